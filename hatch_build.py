@@ -1,7 +1,7 @@
-"""Build hook: the wheel has man pages and examples, and the hot modules compiled where that can be done.
+"""Build hook that adds man pages and examples to the wheel, and compiles the hot modules with mypyc if possible.
 
-The modules stay in the wheel as Python, too, so that tracebacks and `inspect` have their source. Editable installs are
-plain Python. Otherwise TOTEMD_COMPILE in the environment chooses: 0 plain, 1 compiled or a failure.
+The wheel also keeps their Python source, for tracebacks and `inspect`. Editable installs are never compiled.
+TOTEMD_COMPILE=0 in the environment disables compilation; TOTEMD_COMPILE=1 makes a failure to compile an error.
 """
 
 import os
@@ -18,31 +18,30 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 SWITCH = "TOTEMD_COMPILE"
 SOURCE = "src"
 TOOLS = ["mypy>=1.14", "setuptools>=70"]
-"""What compiling needs besides a C compiler."""
+"""The packages needed for compilation, besides a C compiler."""
 
 WHY_PLAIN = "totemd/why_plain.txt"
-"""In a wheel that should have been compiled: for `--version`, because pip shows nothing of what a build says."""
+"""The file in the wheel that says why compilation failed. `--version` prints it, because pip hides build output."""
 
 
 class WheelHook(BuildHookInterface[Any]):
-    """See the module."""
+    """The hatchling plugin that adds generated files to the wheel."""
 
     PLUGIN_NAME = "custom"
 
     def dependencies(self) -> list[str]:
-        """What the build environment needs besides hatchling. Without it there is no installation, so only who insists
-        on the compiled form has requirements."""
+        """Return extra build requirements. A missing one fails the install, so only TOTEMD_COMPILE=1 has any."""
         return TOOLS if self.target_name == "wheel" and os.environ.get(SWITCH) == "1" else []
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Make what the source does not have in a directory of our own, and have the wheel take it."""
+        """Generate man pages and compiled modules in a temporary directory, and add them to the wheel."""
         if self.target_name != "wheel" or version == "editable":
             return
         self._directory = tempfile.mkdtemp(prefix="totemd-build-")
         try:
             self._make(Path(self._directory), build_data)
         except BaseException:
-            # Else it is removed once the wheel has been packed.
+            # hatchling calls finalize only after a successful build.
             self.finalize(version, build_data, "")
             raise
 
@@ -66,35 +65,35 @@ class WheelHook(BuildHookInterface[Any]):
         build_data["infer_tag"] = True
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
-        """Remove what was made for the wheel."""
+        """Remove the temporary build directory."""
         if hasattr(self, "_directory"):
             shutil.rmtree(self._directory, ignore_errors=True)
 
 
 def documents(root: Path, into: Path) -> dict[str, str]:
-    """Man pages, which are made in `into`, and the examples: where they are, and where they go in an environment."""
+    """Generate the man pages in `into`. Return source and install paths for them and for the examples."""
     # The commands' parsers need nothing but Python. No bytecode: the source may be another user's.
     environment = {**os.environ, "PYTHONPATH": str(root / SOURCE), "PYTHONDONTWRITEBYTECODE": "1"}
     command = [sys.executable, str(root / "packaging" / "manuals.py"), str(into), "man"]
     subprocess.run(command, env=environment, stdout=subprocess.DEVNULL, check=True)
     found = {str(into / "man"): "share/man/man8"}
     if (root / "examples").is_dir():
-        # An image's source lacks them.
+        # The container image is built without the examples.
         found[str(root / "examples")] = "share/totemd/examples"
     return found
 
 
 def compile_hot_modules(root: Path, into: Path, tools: Path) -> str:
-    """The libraries, which lie in `into` as in site-packages; or what is in the way, in a few words."""
+    """Compile extension modules into `into`, laid out like site-packages. Return the reason for a failure, or ""."""
     script = [sys.executable, str(root / "packaging" / "compiling.py")]
-    # What an interrupted compiler leaves goes with all else.
+    # Set TMPDIR so that an interrupted compiler's files are removed with the build directory.
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1", "TMPDIR": str(tools.parent)}
-    # Nobody should fetch anything, or wait, only to learn that there is no C compiler.
+    # Check for a C compiler before downloading anything.
     obstacle = last_line([*script, "--check"], environment)
     if not obstacle and find_spec("mypyc") is None:
-        # With this Python's own pip, which the build environment hides, and its settings.
+        # Use this Python's own pip and its settings. The build environment hides it unless -I is given.
         pip = [sys.executable, "-I", "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-compile"]
-        # Who has no way to an index should not wait long for that to be found.
+        # Fail fast if no package index is reachable.
         if last_line([*pip, "--retries=1", "--timeout=15", "--target", str(tools), *TOOLS], environment):
             return "pip cannot fetch mypy"
         environment["PYTHONPATH"] = os.pathsep.join([str(tools), *filter(None, [environment.get("PYTHONPATH")])])
@@ -102,7 +101,7 @@ def compile_hot_modules(root: Path, into: Path, tools: Path) -> str:
 
 
 def last_line(command: list[str], environment: dict[str, str]) -> str:
-    """What a command that fails says at last; nothing of one that does its work."""
+    """Run a command. Return its last line of standard error if it fails, or "" if it succeeds."""
     done = subprocess.run(
         command, env=environment, stderr=subprocess.PIPE, encoding="utf-8", errors="replace", check=False
     )

@@ -1,6 +1,7 @@
-"""Man pages and shell completion for totemd, totemctl and totemd-files, from the commands' own parsers: `make man`.
+"""Generate man pages and shell completion for totemd, totemctl and totemd-files from their parsers: `make man`.
 
-Whatever `--help` says stands in the page, and whatever the parser takes is completed, so neither can be out of date.
+shtab generates the completion. The man pages are formatted here because argparse-manpage omits the epilogs of
+subcommands, which hold their examples and exit statuses.
 """
 
 import argparse
@@ -22,7 +23,7 @@ COMPLETIONS: Final = tuple(file for name in PROGRAMS for file in (f"{name}.bash"
 
 @dataclass
 class Command:
-    """One parser: the words that lead to it, and what it says of itself."""
+    """A command or subcommand: its full name as words, its parser, its one-line summary and its subcommands."""
 
     words: tuple[str, ...]
     parser: argparse.ArgumentParser
@@ -30,23 +31,23 @@ class Command:
     children: list["Command"]
 
     def walk(self) -> Iterator["Command"]:
-        """This one and all below it."""
+        """Yield this command and all its subcommands, depth first."""
         yield self
         for child in self.children:
             yield from child.walk()
 
     def options(self) -> list[argparse.Action]:
-        """What begins with a dash."""
+        """Return the options, including --help."""
         return [action for action in self.parser._actions if action.option_strings]
 
     def positionals(self) -> list[argparse.Action]:
-        """What does not, commands excepted."""
+        """Return the positional arguments, without the subcommand."""
         actions = self.parser._get_positional_actions()
         return [action for action in actions if not isinstance(action, argparse._SubParsersAction)]
 
 
 def read(parser: argparse.ArgumentParser, words: tuple[str, ...], brief: str = "") -> Command:
-    """The tree of a program's commands."""
+    """Build the tree of commands from a parser. argparse has no public API for this."""
     children = []
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
@@ -56,7 +57,7 @@ def read(parser: argparse.ArgumentParser, words: tuple[str, ...], brief: str = "
 
 
 def programs() -> dict[str, Command]:
-    """All programs."""
+    """Return the command tree of each program, by name."""
     parsers = (totemd._parser(), ctl.build_parser(), files_daemon._parser())
     briefs = (
         "run one node of a Totem ring",
@@ -70,13 +71,13 @@ def programs() -> dict[str, Command]:
 
 
 def escaped(text: str) -> str:
-    """Text that troff prints as it is."""
+    """Escape the characters that troff would interpret."""
     text = text.replace("\\", "\\e").replace("-", "\\-").replace("'", "\\(aq").replace("`", "\\(ga")
     return re.sub(r"(?m)^([.'])", r"\\&\1", text)
 
 
 def prose(text: str) -> list[str]:
-    """Paragraphs; lines that are indented, as examples and tables are, stay lines."""
+    """Convert help text to troff paragraphs, keeping the line breaks of indented examples and tables."""
     lines: list[str] = []
     fixed = False
     for line in text.strip("\n").split("\n"):
@@ -99,7 +100,7 @@ def prose(text: str) -> list[str]:
 
 
 def usage(command: Command) -> list[str]:
-    """The synopsis, in one paragraph."""
+    """Format a command's synopsis as one troff paragraph."""
     parts = [f"\\fB{escaped(' '.join(command.words))}\\fR"]
     for action in _own_options(command):
         flag = action.option_strings[-1]
@@ -114,7 +115,7 @@ def usage(command: Command) -> list[str]:
 
 
 def arguments(command: Command) -> list[str]:
-    """A tagged paragraph for each argument and option."""
+    """Format each argument and option as a tagged troff paragraph."""
     lines = []
     for action in (*command.positionals(), *_own_options(command)):
         names = ", ".join(f"\\fB{escaped(flag)}\\fR" for flag in action.option_strings)
@@ -124,7 +125,7 @@ def arguments(command: Command) -> list[str]:
 
 
 def _own_options(command: Command) -> list[argparse.Action]:
-    """Without --help, and without what all commands of a program take, except where they are told of once."""
+    """Return the options to document for a command, without --help and those that its man page lists only once."""
     has_common = command.words[0] == "totemctl" and len(command.words) > 1 and command.words[-1] != "cluster"
     common = ("-h", "--socket", "--json") if has_common else ("-h",)
     return [action for action in command.options() if action.option_strings[0] not in common]
@@ -147,7 +148,7 @@ def _help(action: argparse.Action, parser: argparse.ArgumentParser) -> str:
 
 
 def page(name: str, section: int, brief: str, command: Command, commands: Sequence[Command]) -> str:
-    """One page: `command` itself, then a subsection for each of `commands`."""
+    """Format a man page for `command`, with a subsection for each of `commands`."""
     parser = command.parser
     lines = [
         '.\\" Made from the commands\\(aq own help by packaging/manuals.py.',
@@ -177,7 +178,7 @@ def page(name: str, section: int, brief: str, command: Command, commands: Sequen
 
 
 def man_pages() -> dict[str, str]:
-    """All pages by file name."""
+    """Return the text of all man pages, by file name."""
     found = programs()
     ctl_ = found["totemctl"]
     cluster = next(child for child in ctl_.children if child.words[-1] == "cluster")

@@ -270,12 +270,12 @@ def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> Iterator[str]:
 
 def configuration_page() -> str:
     """Return the text of docs/configuration.md."""
-    obeyed = [directive for directive in SCHEMA.directives if directive.status is not Status.IGNORED]
+    supported = [directive for directive in SCHEMA.directives if directive.status is not Status.IGNORED]
     lines = [CONFIGURATION_HEAD]
     for section, about in SECTIONS.items():
         rows = [
             (f"`{one.key}`", values(one), one.default, takes_effect(one), MEANINGS[place(one)])
-            for one in obeyed
+            for one in supported
             if one.section == section
         ]
         lines += [f"## {section}", "", about, ""]
@@ -298,7 +298,7 @@ def takes_effect(directive: Directive) -> str:
     return f"{usual}; with knet reload" if place(directive) in KNET_PROTECTION and usual != "reload" else usual
 
 
-def shown(name: str) -> str:
+def limit_text(name: str) -> str:
     """Format a limit with the unit that its name implies."""
     value = getattr(limits, name)
     if name.endswith("_S"):
@@ -346,7 +346,7 @@ def limits_page() -> str:
         "The shared files have [their own limits](files.md#limits).",
         "",
     ]
-    rows = [(what, shown(name), remark) for what, name, remark in LIMITS]
+    rows = [(what, limit_text(name), remark) for what, name, remark in LIMITS]
     rows.append(
         ("Expected votes in a ring with corosync nodes", str(PEER_EXPECTED_VOTES_MAX), "corosync counts in 8 bits")
     )
@@ -372,10 +372,10 @@ def metrics_page() -> str:
         "The ring and its links": "The view of the node that is queried.",
         "Counters": "Counters (`..._total`) start at 0 when the daemon starts. The other metrics are gauges.",
     }
-    theirs = [family for family in FAMILIES if family.name.startswith("ha_cluster_")]
+    compatible = [family for family in FAMILIES if family.name.startswith("ha_cluster_")]
     rows = [
-        [(family.name, family.labels, family.help) for family in theirs],
-        [(family.name, family.labels, family.help) for family in FAMILIES if family not in theirs],
+        [(family.name, family.labels, family.help) for family in compatible],
+        [(family.name, family.labels, family.help) for family in FAMILIES if family not in compatible],
         [(name_of(metric), labels_of(metric), metric.help) for metric in told],
     ]
     lines = [METRICS_HEAD]

@@ -6,7 +6,7 @@ import pytest
 
 from totemd.cli.command import CommandError
 from totemd.cli.corosync_stack import check_no_locks, resources, votes
-from totemd.cli.replace_corosync import _check_spared
+from totemd.cli.replace_corosync import _check_safe_to_stop
 
 QUORUM = """\
 Quorum information
@@ -66,7 +66,7 @@ def test_checks_whether_quorum_survives_without_this_node(
     assert (found.total, found.own, found.quorate, found.spares_this_node) == (total, own, True, spared)
     if not spared:
         with pytest.raises(CommandError, match="would lose quorum without this node"):
-            _check_spared(found, None)
+            _check_safe_to_stop(found, None)
 
 
 @pytest.mark.parametrize(("maintenance", "here"), [("true", 2), ("false", 0), ("false", 1)])
@@ -80,9 +80,9 @@ def test_checks_whether_pacemaker_would_stop_resources(tools: Path, maintenance:
     assert found.online == {"n1", "n2"}
     if maintenance == "false" and here:
         with pytest.raises(CommandError, match="1 resource"):
-            _check_spared(ring, found)
+            _check_safe_to_stop(ring, found)
     else:
-        _check_spared(ring, found)
+        _check_safe_to_stop(ring, found)
 
 
 def test_votes_and_resources_are_none_without_a_reply(tools: Path) -> None:

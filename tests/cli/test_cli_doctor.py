@@ -477,7 +477,7 @@ def test_snooping_check_depends_on_the_probe_duration(
     status: Status | None, heard: bool, lasted_s: float, verdict: str
 ) -> None:
     members = {2} if status is not None else set()
-    assert cluster_doctor._check_trap(status, members, heard, lasted_s).verdict == verdict
+    assert cluster_doctor._check_snooping(status, members, heard, lasted_s).verdict == verdict
 
 
 # --- the command

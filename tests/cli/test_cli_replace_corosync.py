@@ -25,12 +25,12 @@ def machine(monkeypatch):
     monkeypatch.setattr(module, "_runs", lambda unit: unit in UNITS)
     monkeypatch.setattr(module, "is_enabled", lambda unit: unit in UNITS)
     monkeypatch.setattr(module, "_check_configuration", lambda *, undo: None)
-    monkeypatch.setattr(module, "_check_place", lambda: None)
-    monkeypatch.setattr(module, "_await_return", lambda before, pacemaker: None)
+    monkeypatch.setattr(module, "_check_units", lambda: None)
+    monkeypatch.setattr(module, "_wait_for_rejoin", lambda before, pacemaker: None)
     monkeypatch.setattr(module, "replaces_corosync", lambda: False)
     monkeypatch.setattr(module, "votes", lambda: Votes(3, 2, 1, quorate=True, survives_alone=False))
-    monkeypatch.setattr(module, "_take_place", lambda: asked.append(("take",)) or {})
-    monkeypatch.setattr(module, "_give_back", lambda: asked.append(("give",)) or {})
+    monkeypatch.setattr(module, "_install_replacement", lambda: asked.append(("take",)) or {})
+    monkeypatch.setattr(module, "_restore_corosync", lambda: asked.append(("give",)) or {})
     handlers = [signal.getsignal(number) for number in (signal.SIGHUP, signal.SIGTERM)]
     yield asked
     assert [signal.getsignal(number) for number in (signal.SIGHUP, signal.SIGTERM)] == handlers
@@ -57,7 +57,7 @@ def test_a_change_that_fails_leaves_nothing_stopped(machine, monkeypatch):
     def fail():
         raise CommandError("no room")
 
-    monkeypatch.setattr(module, "_take_place", fail)
+    monkeypatch.setattr(module, "_install_replacement", fail)
     with pytest.raises(CommandError, match="no room"):
         run()
     assert machine[-1] == ("start", *UNITS)

@@ -61,13 +61,13 @@ class Reminder:
 
     def __init__(self) -> None:
         self._last = ""
-        self._said_at = 0.0
+        self._printed_at = 0.0
 
     def __call__(self, text: str) -> None:
         now = time.monotonic()
-        if text != self._last or now - self._said_at >= REMIND_S:
+        if text != self._last or now - self._printed_at >= REMIND_S:
             print(f"totemctl: {text}", file=sys.stderr, flush=True)
-            self._last, self._said_at = text, now
+            self._last, self._printed_at = text, now
 
 
 def asked(question: str, *, default: bool = False) -> bool:

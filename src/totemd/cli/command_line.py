@@ -117,15 +117,15 @@ def tell_failure(text: str, status: int, *, as_json: bool, also_as_result: bool 
     # Imported lazily because most commands succeed and never get here.
     import json
 
-    told = json.dumps({"error": text, "code": status})
-    print(told, file=sys.stderr)
+    encoded = json.dumps({"error": text, "code": status})
+    print(encoded, file=sys.stderr)
     if also_as_result:
         with suppress(OSError):
-            print(told, flush=True)
+            print(encoded, flush=True)
 
 
 def interrupted_status(interrupt: KeyboardInterrupt) -> int:
-    """Return the exit status for an interrupt: the one that the exception carries, or else that of Ctrl-C."""
+    """Return the exit status after a signal: 128 plus the signal number if it is known, else 130 (Ctrl-C)."""
     return int(getattr(interrupt, "status", EXIT_INTERRUPTED))
 
 
@@ -146,7 +146,7 @@ def prepare_streams() -> None:
     # Open them in descriptor order, so that each stream gets its usual number.
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
-            setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - open for life
+            setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - stays open until exit
     for stream in (sys.stdin, sys.stdout):
         if isinstance(stream, io.TextIOWrapper):
             # Python uses the same error handler for standard error.
@@ -221,12 +221,12 @@ class Commands:
         common: argparse.ArgumentParser | None = None,
     ) -> argparse.ArgumentParser:
         """Add a subcommand and return its parser. `common` replaces the shared options for this subcommand."""
-        says_exit = target == "cli.commands_ring:status" or "Exit status:" in epilog
+        has_exit_help = target == "cli.commands_ring:status" or "Exit status:" in epilog
         parser: argparse.ArgumentParser = self._commands.add_parser(
             name,
             help=brief,
             description=text or f"{brief[0].upper()}{brief[1:]}.",
-            epilog=epilog.strip() if says_exit else f"{epilog.strip()}\n\n{EXIT_HELP}",
+            epilog=epilog.strip() if has_exit_help else f"{epilog.strip()}\n\n{EXIT_HELP}",
             formatter_class=Help,
             parents=[common or self._common],
         )

@@ -60,7 +60,7 @@ def votes() -> Votes | None:
 
     Raise CommandError if the tool is not installed.
     """
-    text = _told("corosync-quorumtool", "-s")
+    text = _tool_output("corosync-quorumtool", "-s")
     numbers = {name: int(number) for name, number in re.findall(r"^(Total votes|Quorum): +(\d+)", text, re.MULTILINE)}
     own = re.search(r"^ *\w+ +(\d+) .*\(local\)", text, re.MULTILINE)
     flags = re.search(r"^Flags: +(.*)", text, re.MULTILINE)
@@ -72,13 +72,13 @@ def votes() -> Votes | None:
 
 def resources() -> Resources | None:
     """Return pacemaker's state, or None if it does not answer. Raise CommandError if its tools are missing."""
-    name = _told("crm_node", "--name").strip()
+    name = _tool_output("crm_node", "--name").strip()
     try:
-        told = ElementTree.fromstring(_told("crm_mon", "--one-shot", "--output-as=xml"))
+        report = ElementTree.fromstring(_tool_output("crm_mon", "--one-shot", "--output-as=xml"))
     except ElementTree.ParseError:
         return None
-    nodes = {node.get("name", ""): node for node in told.iterfind("./nodes/node")}
-    options = told.find("./summary/cluster_options")
+    nodes = {node.get("name", ""): node for node in report.iterfind("./nodes/node")}
+    options = report.find("./summary/cluster_options")
     if name not in nodes or options is None:
         return None
     return Resources(
@@ -98,7 +98,7 @@ def check_no_locks(directory: Path = LOCKSPACES) -> None:
         )
 
 
-def _told(*command: str) -> str:
+def _tool_output(*command: str) -> str:
     try:
         done = subprocess.run(
             command,

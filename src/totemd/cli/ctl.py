@@ -1,8 +1,8 @@
 """`totemctl`: query and control the local daemon over its native socket.
 
-This module defines the command line and its help. The `cluster`, `files` and `web` subcommands are defined in
-parsers.py of the packages with those names. The handlers are in commands_ring.py, commands_data.py, decode.py, demo.py,
-simulate.py and those packages. All of them are imported on demand, because monitoring calls `totemctl status` often.
+This module defines the command line and its help. The `cluster`, `files`, `web` and `alerts` subcommands are defined in
+parsers.py of the packages with those names. These parsers and all command handlers are imported on demand, because
+monitoring calls `totemctl status` often.
 """
 
 import argparse

@@ -109,7 +109,7 @@ def _run(options: argparse.Namespace) -> int:
 
         keeper = Keeper()
         while True:
-            configuration, committed = _in_force_at_home(options)
+            configuration, committed = _wait_for_local_address(options)
             status = _serve(configuration, committed, options, keeper)
             if status != NEW_START or configuration.config_version <= served:
                 return EXIT_ERROR if status == NEW_START else status
@@ -171,7 +171,7 @@ def protection(configuration: Configuration) -> str:
     return f"authenticated by {knet.hash}" if knet.cipher == "none" else f"encrypted by {knet.cipher}/{knet.hash}"
 
 
-def _in_force_at_home(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
+def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
     """Wait until this host has its node's address, and return the configuration that the daemon should run with.
 
     The second value is the last committed configuration change if the cluster is managed, or else None. The wait is
@@ -181,7 +181,7 @@ def _in_force_at_home(options: argparse.Namespace) -> "tuple[Configuration, Chan
     from totemd.host.addresses import may_bind
 
     def find() -> "tuple[str, tuple[Configuration, Change | None]]":
-        found = _in_force(options)
+        found = _active_configuration(options)
         first = found[0].transport.local_address
         if not found[0].uses_several_networks:
             return first, found
@@ -191,7 +191,7 @@ def _in_force_at_home(options: argparse.Namespace) -> "tuple[Configuration, Chan
     return once_at_home(find, lambda text: print(f"totemd: {text}", file=sys.stderr, flush=True))
 
 
-def _in_force(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
+def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
     """Return the configuration to run with, and the committed change if the cluster is managed.
 
     In a managed cluster the committed version takes precedence over the file. Raise ConfigError or MachineError if
@@ -210,11 +210,11 @@ def _in_force(options: argparse.Namespace) -> "tuple[Configuration, Change | Non
             raise problem
         return configuration, None
     try:
-        in_force = read_configuration(options.config, options.node, keyfile=options.keyfile, text=committed.text)
+        active = read_configuration(options.config, options.node, keyfile=options.keyfile, text=committed.text)
     except AddressAway:
         raise
     except ConfigError as error:
-        _check_belongs(committed, _state_dir(options, configuration))
+        _check_not_removed(committed, _state_dir(options, configuration))
         where = _state_dir(options, configuration) / "changes"
         raise ConfigError(
             f"{error.text}. (This is version {committed.version} of the cluster's configuration, from {where}, "
@@ -225,16 +225,16 @@ def _in_force(options: argparse.Namespace) -> "tuple[Configuration, Change | Non
             key=error.key,
         ) from None
     cluster_id = None if configuration is None else configuration.cluster_id
-    if cluster_id not in (None, in_force.cluster_id):
+    if cluster_id not in (None, active.cluster_id):
         raise ConfigError(
             f"this configuration is for a different cluster: the state directory {_state_dir(options, configuration)} "
-            f"belongs to {in_force.cluster_name}; leave that cluster (totemctl cluster separate), or restore the file",
+            f"belongs to {active.cluster_name}; leave that cluster (totemctl cluster separate), or restore the file",
             file=options.config,
         )
-    return in_force, committed
+    return active, committed
 
 
-def _check_belongs(committed: "Change", state_dir: Path) -> None:
+def _check_not_removed(committed: "Change", state_dir: Path) -> None:
     """Raise Removed if the cluster's committed configuration no longer lists this host, judging by the nodes' UUIDs."""
     from totemd.daemon.managed.node_files import load_identity
 
@@ -267,7 +267,7 @@ def _committed(state_dir: Path) -> "Change | None":
 
 
 def _check_version(configuration: Configuration, options: argparse.Namespace) -> list[str]:
-    """Return a warning if the configuration file differs from the committed version."""
+    """Return a warning if corosync.conf differs from the configuration that the managed cluster last committed."""
     committed = _committed(_state_dir(options, configuration))
     if committed is None:
         return []
@@ -354,13 +354,13 @@ def _serve(
             managed=managed,
             keeper=keeper,
         )
-        handled = _hear_no_signal_twice(daemon)
+        handled = _ignore_signals_after_shutdown(daemon)
         status = run(daemon.run)
-        starts_anew = status == EXIT_ERROR and managed is not None and managed.needs_new_start
+        restarts = status == EXIT_ERROR and managed is not None and managed.needs_new_start
         for number in handled:
             # At exit Python resets signal handlers to the default action, but leaves ignored signals ignored.
-            signal.signal(number, signal.SIG_DFL if starts_anew else signal.SIG_IGN)
-        return NEW_START if starts_anew else status
+            signal.signal(number, signal.SIG_DFL if restarts else signal.SIG_IGN)
+        return NEW_START if restarts else status
     except (OperatorError, MachineError) as error:
         print(f"totemd: {error}", file=sys.stderr)
         return EXIT_ERROR
@@ -368,7 +368,7 @@ def _serve(
         logger.close()
 
 
-def _hear_no_signal_twice(daemon: "Daemon") -> tuple[int, ...]:
+def _ignore_signals_after_shutdown(daemon: "Daemon") -> tuple[int, ...]:
     """Keep a late SIGTERM or SIGHUP from killing a daemon that has already left the ring.
 
     Until the daemon installs its own handlers, these signals still terminate the process. Return the signal numbers.

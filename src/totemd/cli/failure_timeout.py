@@ -35,7 +35,10 @@ def configured(configuration: "Configuration") -> FailureTimeout:
 
 
 def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
-    """Yield lines with the timeout and its source, the failover time, and why a quorum lease is missing, if so."""
+    """Yield status lines with the failure timeout, the setting it comes from, and the expected failover time.
+
+    If the ring cannot use quorum leases (time-limited vote promises that prevent split brain), a last line says why.
+    """
     if timeout is None:
         return
     own = f"{timeout.seconds:g} s" if timeout.seconds else "off"

@@ -1,4 +1,4 @@
-"""Reporting for interrupted commands: a change that the nodes are already deciding on continues regardless."""
+"""Messages for commands interrupted by Ctrl-C, which say whether a proposed configuration change is still pending."""
 
 from argparse import Namespace
 from collections.abc import Callable, Iterator
@@ -29,23 +29,23 @@ def telling(arguments: Namespace, what: Callable[[], str]) -> Iterator[None]:
 @contextmanager
 def telling_what_goes_on(arguments: Namespace) -> Iterator[None]:
     """Report whether a cluster change is still pending if the `with` block is interrupted or loses the daemon."""
-    with telling(arguments, lambda: _ask_what_goes_on(arguments)):
+    with telling(arguments, lambda: _query_pending_change(arguments)):
         try:
             yield
         except ConnectionLost as error:
             text = str(error)
             with suppress(TotemdError, OSError):
-                text += f"; {_ask_what_goes_on(arguments)}"
+                text += f"; {_query_pending_change(arguments)}"
             raise CommandError(text) from None
 
 
-def _ask_what_goes_on(arguments: Namespace) -> str:
+def _query_pending_change(arguments: Namespace) -> str:
     # Closing the original connection has cancelled any request that was still queued.
     with connect(arguments) as client:
-        return _what_goes_on(client.config_show())
+        return _describe_pending_change(client.config_show())
 
 
-def _what_goes_on(found: ConfigurationVersion) -> str:
+def _describe_pending_change(found: ConfigurationVersion) -> str:
     if found.pending is not None:
         what = f"{printable(found.pending.what)}, by {printable(found.pending.who)}"
         return (

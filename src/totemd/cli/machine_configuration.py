@@ -119,10 +119,10 @@ def is_virtual_machine() -> bool:
         return True
     try:
         with Path("/proc/cpuinfo").open("rb") as opened:
-            first_processor = opened.read(CPUINFO_SIZE)
+            first_cpu = opened.read(CPUINFO_SIZE)
     except OSError:
         return False
-    return re.search(rb"^flags\b.*\bhypervisor\b", first_processor, re.MULTILINE) is not None
+    return re.search(rb"^flags\b.*\bhypervisor\b", first_cpu, re.MULTILINE) is not None
 
 
 def read_text(file: Path) -> str:

@@ -70,7 +70,7 @@ def waiting_lines(configuration: ConfigurationInForce | None) -> Iterable[str]:
 
 
 def kept_out_lines(kept_out: KeptOut | None) -> Iterable[str]:
-    """Yield lines that explain why this node is excluded from the ring, and what to do."""
+    """Yield status lines that explain why the other nodes exclude this node from the ring, and how to fix it."""
     if kept_out is not None:
         problem = printable(kept_out.text)
         yield f"This node is excluded from the ring: {problem}, and those of other nodes do not arrive."
@@ -146,10 +146,10 @@ def by_network(ways: Iterable[Way]) -> dict[int, list[Way]]:
 
 def network_facts(networks: Mapping[int, Iterable[Way]]) -> list[dict[str, object]]:
     """Return JSON data for each network, with the state of the link to each node."""
-    return [{"number": number, "nodes": [_way_facts(*way) for way in there]} for number, there in networks.items()]
+    return [{"number": number, "nodes": [_link_json(*way) for way in there]} for number, there in networks.items()]
 
 
-def _way_facts(node: Node, link: NodeLink) -> dict[str, object]:
+def _link_json(node: Node, link: NodeLink) -> dict[str, object]:
     return {
         "nodeid": node.nodeid,
         "name": node.name,

@@ -28,7 +28,7 @@ from totemd.cli.service_units import (
 from totemd.daemon.managed.node_files import PUBLIC, write_file
 from totemd.errors import MachineError, OperatorError
 
-_AT_REST: Final = ("inactive", "failed")
+_STOPPED_STATES: Final = ("inactive", "failed")
 
 
 AWAY_MAX_S: Final = 180.0
@@ -39,7 +39,7 @@ LOOK_S: Final = 0.5
 
 def replace_corosync(arguments: Namespace) -> int:
     """Run `totemctl replace-corosync [--undo] [--now]`."""
-    change = _give_back if arguments.undo else _take_place
+    change = _restore_corosync if arguments.undo else _install_replacement
     if arguments.now:
         _replace_now(arguments, change)
     else:
@@ -50,8 +50,8 @@ def replace_corosync(arguments: Namespace) -> int:
 def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> None:
     """Switch a running node between corosync and totemd: stop the cluster services, call `change`, and start them."""
     if arguments.undo != replaces_corosync():
-        place = "does not run totemd" if arguments.undo else "already runs totemd"
-        raise CommandError(f"{REPLACING_UNIT} {place}: there is nothing to do")
+        state = "does not run totemd" if arguments.undo else "already runs totemd"
+        raise CommandError(f"{REPLACING_UNIT} {state}: there is nothing to do")
     running = [unit for unit in (REPLACING_UNIT, OWN_UNIT, *REQUIRING) if _runs(unit)]
     before = votes() if running else None
     is_stuck = before is None and arguments.undo and bool(running)
@@ -62,20 +62,20 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
         )
     _check_configuration(undo=arguments.undo)
     if not arguments.undo:
-        _check_place()
+        _check_units()
     pacemaker = resources() if "pacemaker.service" in running and not is_stuck else None
     if not arguments.force and before is not None:
         if pacemaker is None and "pacemaker.service" in running:
             raise CommandError(
                 "cannot get this node's resources from pacemaker (crm_mon): try again later, or use --force"
             )
-        _check_spared(before, pacemaker)
+        _check_safe_to_stop(before, pacemaker)
     enabled = is_enabled(REPLACING_UNIT) or is_enabled(OWN_UNIT)
     started = [REPLACING_UNIT, *(unit for unit in REQUIRING if unit in running or (is_stuck and is_enabled(unit)))]
     progress(arguments, f"stopping {', '.join(running)}")
     begun = time.monotonic()
     # Always start the node again, even after an error or after the terminal has gone away.
-    with _deaf():
+    with _ignore_termination():
         try:
             _systemctl("stop", *reversed(running))
             change()
@@ -85,7 +85,7 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
             with suppress(OSError):
                 progress(arguments, f"starting {', '.join(started)}")
             _start(started, undo=arguments.undo)
-    _await_return(before, pacemaker)
+    _wait_for_rejoin(before, pacemaker)
     away_s = time.monotonic() - begun
     kind = "corosync" if arguments.undo else "totemd"
     text = f"{REPLACING_UNIT} runs {kind}, and this node rejoined after {away_s:.0f} s. Continue with the next node."
@@ -93,7 +93,7 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
 
 
 @contextmanager
-def _deaf() -> Iterator[None]:
+def _ignore_termination() -> Iterator[None]:
     """Ignore SIGHUP and SIGTERM for the duration of the block."""
     handlers = {number: signal.signal(number, signal.SIG_IGN) for number in (signal.SIGHUP, signal.SIGTERM)}
     try:
@@ -131,7 +131,7 @@ def _check_configuration(*, undo: bool) -> None:
         raise CommandError(f"totemd would not start, and nothing was changed: {error}") from None
 
 
-def _check_spared(before: Votes, pacemaker: Resources | None) -> None:
+def _check_safe_to_stop(before: Votes, pacemaker: Resources | None) -> None:
     """Raise CommandError if briefly stopping this node would affect quorum, DLM or pacemaker resources."""
     if before.quorate and not before.spares_this_node:
         raise CommandError(
@@ -143,7 +143,7 @@ def _check_spared(before: Votes, pacemaker: Resources | None) -> None:
         pacemaker.check_left_alone()
 
 
-def _await_return(before: Votes | None, pacemaker: Resources | None) -> None:
+def _wait_for_rejoin(before: Votes | None, pacemaker: Resources | None) -> None:
     """Wait until the cluster again has the votes, quorum and online pacemaker nodes it had before this node stopped.
 
     Raise CommandError on timeout.
@@ -164,7 +164,7 @@ def _await_return(before: Votes | None, pacemaker: Resources | None) -> None:
     )
 
 
-def _check_place() -> None:
+def _check_units() -> None:
     """Raise CommandError if totemd's unit is not installed, or a custom corosync.service would be overwritten."""
     if not is_installed(OWN_UNIT):
         raise CommandError(f"{OWN_UNIT} is not installed: run make install in totemd's source tree")
@@ -172,8 +172,8 @@ def _check_place() -> None:
         raise CommandError(f"{REPLACING_FILE} is a custom unit: move it out of the way first")
 
 
-def _take_place() -> dict[str, Any]:
-    _check_place()
+def _install_replacement() -> dict[str, Any]:
+    _check_units()
     if not replaces_corosync():
         _check_stopped()
     # Rewrite the unit even if it exists, because an upgrade may have changed it. A running daemon is unaffected.
@@ -184,7 +184,7 @@ def _take_place() -> dict[str, Any]:
         _systemctl("mask", OWN_UNIT)
         if enabled:
             _systemctl("enable", REPLACING_UNIT)
-    _read_units()
+    _reload_units()
     enabled = is_enabled(REPLACING_UNIT)
     if _runs(REPLACING_UNIT):
         text = f"{REPLACING_UNIT} runs totemd and was not restarted. To apply an update: systemctl restart corosync"
@@ -194,7 +194,7 @@ def _take_place() -> dict[str, Any]:
     return {"text": text, "unit": REPLACING_UNIT, "enabled": enabled}
 
 
-def _give_back() -> dict[str, Any]:
+def _restore_corosync() -> dict[str, Any]:
     if not replaces_corosync():
         raise CommandError(f"{REPLACING_UNIT} does not run totemd, so there is nothing to undo")
     _check_stopped()
@@ -202,7 +202,7 @@ def _give_back() -> dict[str, Any]:
     _systemctl("disable", REPLACING_UNIT)
     _systemctl("unmask", OWN_UNIT)
     REPLACING_FILE.unlink()
-    _read_units()
+    _reload_units()
     text = f"""\
 {REPLACING_UNIT} will run corosync again. Neither corosync nor totemd starts at boot until you enable one:
   systemctl enable --now totemd
@@ -220,10 +220,10 @@ def _check_stopped() -> None:
 
 
 def _runs(unit: str) -> bool:
-    return has_systemd() and _systemctl("show", "--value", "--property=ActiveState", unit) not in _AT_REST
+    return has_systemd() and _systemctl("show", "--value", "--property=ActiveState", unit) not in _STOPPED_STATES
 
 
-def _read_units() -> None:
+def _reload_units() -> None:
     if has_systemd():
         _systemctl("daemon-reload")
 

@@ -21,7 +21,7 @@ REQUIRING: Final = ("pacemaker.service", "dlm.service", "corosync-qdevice.servic
 """Units that require corosync.service."""
 
 _MARK: Final = b"# totemd in corosync's place"
-_PLACES: Final = (
+_UNIT_DIRECTORIES: Final = (
     "/etc/systemd/system",
     "/run/systemd/system",
     "/usr/local/lib/systemd/system",
@@ -56,7 +56,7 @@ def left_without_corosync(system: Path = REPLACING_FILE.parent) -> list[str]:
 
 def is_installed(unit: str) -> bool:
     """Return whether a unit file of this name exists in one of systemd's directories."""
-    return any((Path(place) / unit).exists() for place in _PLACES)
+    return any((Path(directory) / unit).exists() for directory in _UNIT_DIRECTORIES)
 
 
 def is_masked(unit: str) -> bool:

@@ -25,12 +25,12 @@ class Signals:
     NUMBERS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
     def __init__(self) -> None:
-        self._hold = False
+        self._deferring = False
         self._pending: int | None = None
 
     def __enter__(self) -> Self:
-        heard = [number for number in self.NUMBERS if signal.getsignal(number) is not signal.SIG_IGN]
-        self._before = {number: signal.signal(number, self._came) for number in heard}
+        handled = [number for number in self.NUMBERS if signal.getsignal(number) is not signal.SIG_IGN]
+        self._before = {number: signal.signal(number, self._handle) for number in handled}
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -45,16 +45,16 @@ class Signals:
     @contextmanager
     def held(self) -> Iterator[None]:
         """Defer SIGINT, SIGTERM and SIGHUP until the `with` block ends, then raise Interrupted if one has arrived."""
-        self._hold = True
+        self._deferring = True
         try:
             yield
         finally:
-            self._hold = False
+            self._deferring = False
         if self._pending is not None:
-            self._came(self._pending, None)
+            self._handle(self._pending, None)
 
-    def _came(self, number: int, frame: FrameType | None) -> None:
-        if self._hold:
+    def _handle(self, number: int, frame: FrameType | None) -> None:
+        if self._deferring:
             self._pending = number
             return
         self.ignore()

@@ -52,7 +52,7 @@ def adopt(arguments: Namespace) -> int:
         check_pacemaker()
         progress(arguments, "this node was prepared for adoption; switching over now")
         files.agree()
-        return _change_over(arguments, files)
+        return _switch_over(arguments, files)
     secret = None
     if arguments.code is not None:
         secret = parse_code(secret_word(arguments.code, "Code", CODE_SIZE_MAX, parse_code))
@@ -60,14 +60,14 @@ def adopt(arguments: Namespace) -> int:
         with connect(arguments) as client:
             machine = AdoptedMachine(arguments, client, files)
             with client.join(GROUP) as group:
-                party = Leading(arguments, machine, files, group) if secret is None else None
-                (party or Led(arguments, machine, files, group, secret or b"")).run()
+                leader = Leading(arguments, machine, files, group) if secret is None else None
+                (leader or Led(arguments, machine, files, group, secret or b"")).run()
     except KeyboardInterrupt:
         if files.prepared and not files.agreed:
             text = "interrupted; nothing was changed on this node. If the other nodes switch over anyway, run "
             tell_failure(f"{text}totemctl cluster adopt --finish", EXIT_INTERRUPTED, as_json=arguments.json)
         raise
-    return _change_over(arguments, files)
+    return _switch_over(arguments, files)
 
 
 def _state_dir(arguments: Namespace) -> Path:
@@ -80,7 +80,7 @@ def _state_dir(arguments: Namespace) -> Path:
     return Path(arguments.state_dir or written or DEFAULT_STATE_DIR).absolute()
 
 
-def _change_over(arguments: Namespace, files: AdoptionFiles) -> int:
+def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
     """Switch this node to the managed cluster. If interrupted, running the command again resumes the switch."""
     document = Document(files.new, arguments.config)
     cluster_id, count = document.table("totem").text("cluster_id"), len(document.nodes)
@@ -94,7 +94,7 @@ def _change_over(arguments: Namespace, files: AdoptionFiles) -> int:
         _restart(arguments)
     progress(arguments, "waiting for quorum")
     found = _await(arguments, cluster_id, lambda status: status.quorate)
-    stood_still_s = time.monotonic() - begun
+    without_quorum_for_s = time.monotonic() - begun
     if found is None or not found.quorate:
         raise NoQuorumError(
             f"this node has switched over but has no quorum after {arguments.timeout:g} s: too few other nodes have "
@@ -107,14 +107,14 @@ def _change_over(arguments: Namespace, files: AdoptionFiles) -> int:
     here = {member.nodeid for member in found.members}
     absent = [name for nodeid, name in _names(document).items() if nodeid not in here]
     text = f"This node is one of {len(here)} in the managed cluster {found.cluster_name}: totemctl cluster status.\n"
-    text += f"It was without quorum for {stood_still_s:.1f} s."
+    text += f"It was without quorum for {without_quorum_for_s:.1f} s."
     facts = {"cluster_name": found.cluster_name, "members": len(here), "absent": absent}
     if absent:
         text += (
             f"\nNot switched over yet: {printable(', '.join(absent))}. The cluster continues without them; on each, "
             "run totemctl cluster adopt --finish"
         )
-    say(arguments, text, **facts, without_quorum_s=round(stood_still_s, 1))
+    say(arguments, text, **facts, without_quorum_s=round(without_quorum_for_s, 1))
     return 0
 
 

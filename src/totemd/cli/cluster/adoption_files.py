@@ -24,7 +24,7 @@ DIRECTORY: Final = "adoption"
 
 _CONFIGURATION: Final = "corosync.conf"
 _KEYS: Final = "authkey"
-_PLACES: Final = "places"
+_PATHS_FILE: Final = "places"
 _MANAGED: Final = (CHANGES_DIRECTORY, WRITTEN, KEYS_WRITTEN, NOTED, IDENTITY_FILE)
 """The entries of the state directory that exist only in a managed cluster."""
 
@@ -58,7 +58,7 @@ class AdoptionFiles:
     @property
     def prepared(self) -> bool:
         """Whether the configuration, keys and identity for the managed cluster have been staged on this node."""
-        return (self._new / _PLACES).exists()
+        return (self._new / _PATHS_FILE).exists()
 
     @property
     def agreed(self) -> bool:
@@ -79,7 +79,7 @@ class AdoptionFiles:
     @property
     def nodeid(self) -> str:
         """This host's node id, as recorded when the files for the managed cluster were staged."""
-        return self._places(self._before)[2]
+        return self._read_paths(self._before)[2]
 
     def prepare(self, config: Path, key: Path, nodeid: NodeId, text: str, key_ring: bytes, identity: Identity) -> None:
         """Back up the current corosync.conf and key, and stage the managed cluster's configuration, keys and identity.
@@ -87,20 +87,20 @@ class AdoptionFiles:
         The staged files have no effect until `install` is called.
         """
         remove(self.state_dir / DIRECTORY)
-        places = json.dumps([str(config), str(key), str(nodeid)]).encode()
+        paths = json.dumps([str(config), str(key), str(nodeid)]).encode()
         # Preserve the file's mode, because it may contain a key and be readable only by its owner.
         write_file(self._before / _CONFIGURATION, read_file(config, FILE_SIZE_MAX) or b"", _mode(config))
         old_key = read_file(key, FILE_SIZE_MAX)
         if old_key is not None:
             write_file(self._before / _KEYS, old_key, SECRET)
-        write_file(self._before / _PLACES, places, PUBLIC)
+        write_file(self._before / _PATHS_FILE, paths, PUBLIC)
         write_file(self._new / _CONFIGURATION, text.encode(), PUBLIC)
         write_file(self._new / _KEYS, key_ring, SECRET)
         store_identity(self._new, identity)
-        write_file(self._new / _PLACES, places, PUBLIC)
+        write_file(self._new / _PATHS_FILE, paths, PUBLIC)
 
     def forget(self) -> None:
-        """Remove all adoption files, including the backup."""
+        """Delete the files that `totemctl cluster adopt` staged, and its backup of the old configuration and key."""
         remove(self.state_dir / DIRECTORY)
 
     def agree(self) -> None:
@@ -115,7 +115,7 @@ class AdoptionFiles:
         if self._installed.exists():
             # The daemon may have run since then and received a newer configuration.
             return
-        config, key, _ = self._places(self._new)
+        config, key, _ = self._read_paths(self._new)
         for name in _MANAGED:
             remove(self.state_dir / name)
         write_file(self.state_dir / IDENTITY_FILE, self._read(self._new / IDENTITY_FILE), SECRET)
@@ -134,7 +134,7 @@ class AdoptionFiles:
 
         This takes effect when the daemon next starts, and can safely be repeated.
         """
-        config, key, _ = self._places(self._before)
+        config, key, _ = self._read_paths(self._before)
         # Otherwise a later adoption would resume this one.
         for path in (self._agreed, self._new, self._installed):
             remove(path)
@@ -147,8 +147,8 @@ class AdoptionFiles:
             write_file(key, old_key, SECRET)
         write_file(config, self._read(self._before / _CONFIGURATION), _mode(self._before / _CONFIGURATION))
 
-    def _places(self, directory: Path) -> tuple[Path, Path, str]:
-        config, key, nodeid = json.loads(self._read(directory / _PLACES))
+    def _read_paths(self, directory: Path) -> tuple[Path, Path, str]:
+        config, key, nodeid = json.loads(self._read(directory / _PATHS_FILE))
         return Path(config), Path(key), nodeid
 
     def _read(self, file: Path) -> bytes:

@@ -48,10 +48,10 @@ OTHERS_PATIENCE_S: Final = 1800.0
 """How long the first `totemctl cluster adopt` waits for the command to be run on all other nodes."""
 
 SETTLE_S: Final = 0.1
-"""How long the process group must be quiet before the leader assumes that it has read all pending messages."""
+"""How long `totemctl cluster adopt` waits for further messages from other nodes before it orders the switch."""
 
 
-class _Party:
+class _Participant:
     """The base class for the leader and the followers of `totemctl cluster adopt`.
 
     It stores the leader's offer (the managed cluster's configuration and keys), and recognizes the order to switch to
@@ -109,7 +109,7 @@ class _Party:
         return False
 
 
-class Led(_Party):
+class Led(_Participant):
     """The follower role in `totemctl cluster adopt`, taken by each node where the first node's code is entered."""
 
     def run(self) -> None:
@@ -118,7 +118,7 @@ class Led(_Party):
         Raise CommandError on failure.
         """
         deadline = time.monotonic() + LEADER_PATIENCE_S
-        leader, digest = self._meet(deadline)
+        leader, digest = self._wait_for_leader(deadline)
         progress(
             self.arguments, f"{self.machine.name_of(leader)} is leading the adoption; waiting until all nodes are ready"
         )
@@ -140,7 +140,7 @@ class Led(_Party):
                 self.files.forget()
                 raise CommandError(f"{name} cancelled the adoption; nothing was changed")
 
-    def _meet(self, deadline: float) -> tuple[NodeId, bytes]:
+    def _wait_for_leader(self, deadline: float) -> tuple[NodeId, bytes]:
         """Wait for the node that leads the adoption to announce itself, and send it this node's name and identity.
 
         Return the leader's node id and the digest of its configuration.
@@ -163,15 +163,15 @@ class Led(_Party):
         )
 
 
-class Leading(_Party):
-    """The leader: the node on which the administrator started the adoption and confirms it."""
+class Leading(_Participant):
+    """The coordinator of a ring's conversion to a managed cluster: the first node to run `totemctl cluster adopt`."""
 
     def __init__(
         self, arguments: Namespace, machine: AdoptedMachine, files: AdoptionFiles, group: BlockingGroup
     ) -> None:
         super().__init__(arguments, machine, files, group, secrets.token_bytes(SECRET_SIZE))
         self._cluster_id = secrets.token_bytes(16)
-        self._left_out: list[str] = []
+        self._dropped_settings: list[str] = []
         self._begun = False
         self._waits_for: frozenset[NodeId] = frozenset()
         key_ring = KeyRing(new_key(os.urandom)).to_bytes()
@@ -188,7 +188,7 @@ class Leading(_Party):
         if not self.arguments.yes and not sys.stdin.isatty():
             raise CommandError("cannot ask for confirmation without a terminal: use --yes")
         if len(self.machine.names) > 1:
-            self._tell_code()
+            self._print_code()
         deadline = time.monotonic() + OTHERS_PATIENCE_S
         try:
             while not self._begun:
@@ -196,21 +196,21 @@ class Leading(_Party):
                 if self._leader.complete:
                     self._begin()
                 elif (event := self.group.next_event(max(0.0, deadline - time.monotonic()))) is not None:
-                    self._take(event)
+                    self._handle_event(event)
                 else:
                     minutes = f"{OTHERS_PATIENCE_S / 60:.0f} minutes"
                     raise CommandError(f"not all nodes were ready within {minutes}; nothing was changed")
         finally:
             if not self._begun:
                 self.files.forget()
-        while not self._take(self.group.next_event()):
+        while not self._handle_event(self.group.next_event()):
             pass
 
     def _begin(self) -> None:
         """Ask for confirmation, then order all nodes to switch to the managed cluster if all are still ready."""
-        self._ask()
+        self._confirm()
         while (event := self.group.next_event(SETTLE_S)) is not None:
-            self._take(event)
+            self._handle_event(event)
         if self._leader.offer is not None and self._leader.complete:
             # Set this before sending: if the command is interrupted from now on, the others may have the order.
             self._begun = True
@@ -228,7 +228,7 @@ class Leading(_Party):
             progress(self.arguments, "all nodes have connected; sending the configuration and keys")
             self.send(offer)
 
-    def _take(self, event: Delivered | MembersChanged | None) -> bool:
+    def _handle_event(self, event: Delivered | MembersChanged | None) -> bool:
         """Handle a message or membership change of the adoption's process group.
 
         Return whether it is the order to switch to the managed cluster.
@@ -271,7 +271,7 @@ class Leading(_Party):
                     "same version on all nodes and restart the daemons one by one"
                 )
         nodes = {nodeid: AdoptedNode(card.name, card.uuid, card.public_key) for nodeid, card in cards.items()}
-        text, self._left_out = adopted_text(
+        text, self._dropped_settings = adopted_text(
             self.machine.text, configuration, nodes, cluster_id=self._cluster_id, transport=self._transport
         )
         return text
@@ -283,7 +283,7 @@ class Leading(_Party):
             return TransportKind(self.arguments.transport)
         return TransportKind.UDPU if kind is TransportKind.KNET else kind
 
-    def _tell_code(self) -> None:
+    def _print_code(self) -> None:
         code = code_of(self.secret)
         others = [self.machine.name_of(nodeid) for nodeid in self.machine.names if nodeid != self.machine.nodeid]
         text = (
@@ -292,14 +292,16 @@ class Leading(_Party):
         )
         say(self.arguments, text, code=code, nodes=others)
 
-    def _ask(self) -> None:
+    def _confirm(self) -> None:
         """Print what the switch to a managed cluster will change, and raise CommandError unless the user confirms."""
         configuration, transport = self.machine.configuration, self._transport
         lines = [f"All {counted(len(self.machine.names), 'node')} are ready."]
         if transport is not configuration.transport.kind:
             lines.append(f"The transport will be {transport.value} instead of {configuration.transport.kind.value}.")
-        if self._left_out:
-            lines.append(f"Settings removed because managed clusters do not use them: {', '.join(self._left_out)}.")
+        if self._dropped_settings:
+            lines.append(
+                f"Settings removed because managed clusters do not use them: {', '.join(self._dropped_settings)}."
+            )
         differing = [
             self.machine.name_of(nodeid)
             for nodeid, card in self._leader.cards.items()

@@ -1,4 +1,4 @@
-"""The local node's part in `totemctl cluster adopt`: its preconditions, and the data that it contributes."""
+"""The local steps of converting a ring to a managed cluster: check preconditions, create an identity, stage files."""
 
 import os
 import shutil
@@ -24,7 +24,7 @@ from totemd.managed.text import digest
 from totemd.seal.keys import KeyRing
 
 DIFFERENCES: Final = ("nodelist", "options", "transport")
-"""The kinds of daemon warning that show that the nodes' configuration files differ, which prevents an adoption."""
+"""The kinds of daemon warning that mean that corosync.conf differs between nodes. They block `cluster adopt`."""
 
 
 class AdoptedMachine:

@@ -47,7 +47,7 @@ def apply(arguments: Namespace) -> int:
         warnings = new_warnings(client, text, path)
         if arguments.dry_run:
             outcome = client.config_validate(text)
-            return _tell_dry_run(arguments, now, path, text, outcome, warnings)
+            return _print_dry_run(arguments, now, path, text, outcome, warnings)
     what = arguments.message or f"{path} applied"
     return _change(arguments, lambda client: _propose(client, text, base, what, arguments.rollback_after), warnings)
 
@@ -80,19 +80,19 @@ def edit(arguments: Namespace) -> int:
     copy = directory / "corosync.conf"
     copy.write_text(now.text, encoding="utf-8")
     status = EXIT_ERROR
-    told = False
+    path_reported = False
     try:
         status = _edit_and_change(arguments, copy, now)
     except TotemdError as error:
         if _is_unchanged(copy, now.text):
             raise
-        told = True
+        path_reported = True
         raise CommandError(f"{error}; your edits are saved in {copy}") from None
     finally:
         # Keep the user's edits after any failure: a rejection, a lost connection, Ctrl-C and so on.
         if status == EXIT_OK or _is_unchanged(copy, now.text):
             shutil.rmtree(directory)
-        elif not told:
+        elif not path_reported:
             print(f"totemctl: your edits are saved in {copy}", file=sys.stderr)
     return status
 
@@ -144,7 +144,7 @@ def _nothing_to_do(arguments: Namespace, text: str, version: int) -> int:
     return 0
 
 
-def _tell_dry_run(
+def _print_dry_run(
     arguments: Namespace, now: ConfigurationVersion, path: str, text: str, outcome: ChangeOutcome, warnings: list[str]
 ) -> int:
     lines = difference(now.text or "", text, f"version {now.version}", path)
@@ -178,9 +178,9 @@ def _edited(copy: Path, now: ConfigurationVersion, arguments: Namespace) -> str 
         problem = _problem(text, copy, arguments)
         if problem is None:
             # With --json, standard output is reserved for the result object.
-            told = sys.stderr if arguments.json else sys.stdout
-            told.write(shown(difference(now.text, text, f"version {now.version}", "your edits")))
-            told.flush()
+            stream = sys.stderr if arguments.json else sys.stdout
+            stream.write(shown(difference(now.text, text, f"version {now.version}", "your edits")))
+            stream.flush()
             with connect(arguments) as client:
                 new_warnings(client, text, str(copy))
             if arguments.yes or asked("Apply this to the whole cluster? [y/N] ", default=False):
@@ -229,18 +229,18 @@ class _Change:
         self._warnings = warnings
         self._propose = propose
         self._names: dict[int, str] = {}
-        self._told = ""
+        self._last_line = ""
 
     async def run(self) -> int:
         async with open_client(self._arguments.socket, name="totemctl") as client:
             self._names = names_of(await client.nodes())
-            outcome = await self._followed(client)
+            outcome = await self._propose_with_progress(client)
             if not outcome.accepted:
-                return self._tell_refusal(outcome)
-            self._say(f"Version {outcome.version} is active on all members.")
+                return self._print_refusal(outcome)
+            self._print(f"Version {outcome.version} is active on all members.")
             for reason in outcome.reasons:
                 name = printable(reason.name or f"node {reason.nodeid}")
-                self._say(
+                self._print(
                     f"{name} cannot store this version and cannot vote on changes until it does: "
                     f"{printable(reason.reason)}."
                 )
@@ -260,7 +260,7 @@ class _Change:
             )
         return 0 if confirmed else NOT_QUORATE
 
-    async def _followed(self, client: Client) -> ChangeOutcome:
+    async def _propose_with_progress(self, client: Client) -> ChangeOutcome:
         failure: TotemdClientError | None = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow, client)
@@ -281,7 +281,7 @@ class _Change:
             except TotemdClientError:
                 return
             if found.pending is not None:
-                self._tell_progress(found.pending)
+                self._print_progress(found.pending)
             await trio.sleep(POLL_S)
 
     async def _confirmed(self, client: Client, version: int) -> bool:
@@ -299,7 +299,7 @@ class _Change:
                 await trio.sleep(POLL_S)
         return False
 
-    def _tell_progress(self, progress: ChangeProgress) -> None:
+    def _print_progress(self, progress: ChangeProgress) -> None:
         words = [f"version {progress.version}"]
         for verb, nodes in (("prepared by", progress.prepared), ("waiting for", progress.waiting)):
             if nodes:
@@ -307,11 +307,11 @@ class _Change:
         if progress.withdrawn:
             words.append("being withdrawn")
         line = ", ".join(words)
-        if line != self._told:
-            self._told = line
-            self._say(f"{line[0].upper()}{line[1:]}.")
+        if line != self._last_line:
+            self._last_line = line
+            self._print(f"{line[0].upper()}{line[1:]}.")
 
-    def _tell_refusal(self, outcome: ChangeOutcome) -> int:
+    def _print_refusal(self, outcome: ChangeOutcome) -> int:
         status = REFUSED if outcome.quorate else NOT_QUORATE
         if self._arguments.json:
             print_json({"accepted": False, "undecided": outcome.undecided, **_reasons(outcome)})
@@ -321,7 +321,7 @@ class _Change:
             print_refusal("refused; nothing was changed", outcome)
         return status
 
-    def _say(self, text: str) -> None:
+    def _print(self, text: str) -> None:
         if not self._arguments.json:
             print(text, flush=True)
 

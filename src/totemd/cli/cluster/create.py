@@ -167,7 +167,7 @@ def _multicast_warnings(arguments: Namespace, address: str) -> list[str]:
     found = []
     if arguments.mcast_addr is None:
         found += _name_warnings(arguments.name, group, ipv6)
-    if heard := _heard(group, port, address):
+    if heard := _other_sender(group, port, address):
         found.append(
             f"another host ({heard}) is already sending to {group} port {port}. To join that cluster, get a ticket "
             "from it and run totemctl cluster join --replace. Otherwise choose another --mcast-addr or --mcast-port "
@@ -187,7 +187,7 @@ def _name_warnings(name: str, group: str, ipv6: bool) -> list[str]:
     return [text + "clusters in this network, compare them with totemctl cluster mcast-addr"]
 
 
-def _heard(group: str, port: int, address: str) -> str:
+def _other_sender(group: str, port: int, address: str) -> str:
     """Return the address of another sender to the multicast group, or "" if none is heard or listening fails."""
     if ":" in group:
         return ""

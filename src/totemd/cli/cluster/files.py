@@ -65,8 +65,7 @@ class NodeFiles:
         self.aside = state_dir / time.strftime("separated-%Y%m%d-%H%M%S")
         """The directory to which the files of a previous cluster are moved."""
         self._moved: list[Path] = []
-        """The original paths of the previous cluster's files that were moved away, kept so that they can be put
-        back."""
+        """The original paths of the previous cluster's files, for restoring them from the backup if a join fails."""
         self._joins = False
         """Whether this command has begun to join a cluster, so that undoing the join must remove the identity file."""
 
@@ -83,11 +82,11 @@ class NodeFiles:
 
     def leftovers(self) -> list[str]:
         """Describe the files left from a previous cluster, one sentence each."""
-        pieces = self._pieces()
-        if self.joining.exists() and [file for _, file in pieces] == [self.identity]:
+        existing = self._existing_files()
+        if self.joining.exists() and [file for _, file in existing] == [self.identity]:
             # The identity is from a join that was killed before it received anything from the cluster.
-            pieces = []
-        found = [f"found {what}: {file}" for what, file in pieces]
+            existing = []
+        found = [f"found {what}: {file}" for what, file in existing]
         found += [f"found a configuration history: {path}" for path in self._histories()]
         return found
 
@@ -145,7 +144,7 @@ class NodeFiles:
             self._write_configuration(text)
         except BaseException:
             # Clean up after Ctrl-C too, because any one of these files would make this host look like a node.
-            for _, file in self._pieces():
+            for _, file in self._existing_files():
                 # Leave anything else that has appeared at the path, such as a directory.
                 with suppress(OSError):
                     file.unlink()
@@ -197,10 +196,9 @@ class NodeFiles:
         write_file(self.config, text.encode(), PUBLIC)
 
     def has_begun(self, cluster: str) -> bool:
-        """Return whether an earlier attempt to join `cluster` with the same file paths is unfinished and can be
-        resumed.
+        """Return whether this host has an unfinished join of `cluster` that can be resumed.
 
-        May raise MachineError.
+        The earlier attempt must have used the same file paths. May raise MachineError.
         """
         mark = read_file(self.joining, _MARK_SIZE_MAX) or b""
         mine = self._mark(cluster)
@@ -257,12 +255,12 @@ class NodeFiles:
         # Record the paths, so that a retry overwrites only files that an earlier attempt has checked.
         return f"{cluster}\n{self.config}\n{self.key}\n".encode()
 
-    def _pieces(self) -> list[tuple[str, Path]]:
+    def _existing_files(self) -> list[tuple[str, Path]]:
         """Return the existing files that make this host a node, each with a description."""
-        pieces = [("a configuration", self.config), ("a key", self.key), ("an identity", self.identity)]
+        existing = [("a configuration", self.config), ("a key", self.key), ("an identity", self.identity)]
         return [
             (what, file)
-            for what, file in pieces
+            for what, file in existing
             if file.exists() and not (file == self.config and describes_no_cluster(file))
         ]
 

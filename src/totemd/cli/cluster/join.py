@@ -79,7 +79,7 @@ def _join(arguments: Namespace, signals: Signals) -> int:
     ticket = parse_ticket(secret_word(arguments.ticket, "Ticket", 2 * TICKET_SIZE_MAX, parse_ticket))
     name = arguments.node_name or default_node_name()
     check_node_name(name)
-    _check_wishes(arguments, ticket)
+    _check_options(arguments, ticket)
     files = NodeFiles.of(arguments)
     begun = not arguments.replace and files.has_begun(ticket.cluster)
     deadline = time.monotonic() + arguments.timeout
@@ -89,11 +89,11 @@ def _join(arguments: Namespace, signals: Signals) -> int:
             raise CommandError(f'this host runs a daemon of cluster "{cluster}", but the ticket is for another cluster')
         # An earlier attempt completed everything but the final wait.
         return _finish(arguments, files, Finish(nodeid, 0), deadline, name, ticket.cluster, None)
-    replaces = _check_free(arguments, files, begun)
+    replaces = _check_may_join(arguments, files, begun)
     identity = (load_identity(files.state_dir) if begun else None) or new_identity(os.urandom)
     attempt = _Attempt(arguments, ticket, identity, name, files)
     with (
-        telling(arguments, lambda: _PLACE if attempt.reported else "the cluster has no record of this host"),
+        telling(arguments, lambda: _RESUME_HINT if attempt.reported else "the cluster has no record of this host"),
         _undone_unless_listed(attempt, begun),
     ):
         with signals.held():
@@ -103,40 +103,42 @@ def _join(arguments: Namespace, signals: Signals) -> int:
         hint = _start(arguments, files)
     if hint is not None:
         text = f"This host is node {finish.nodeid} ({name}) of {ticket.cluster}, without votes until it is a member.\n"
-        text += f"Start its daemon within {finish.patience_s} s:\n  {hint}{_about_copy(files)}"
+        text += f"Start its daemon within {finish.patience_s} s:\n  {hint}{_replica_hint(files)}"
         facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": ticket.cluster, "put_aside": aside}
         say(arguments, text, **facts, counted=False, start=hint)
         return 0
     return _finish(arguments, files, finish, deadline, name, ticket.cluster, aside)
 
 
-_PLACE: Final = (
+_RESUME_HINT: Final = (
     "this host may already be in the nodelist, without votes, and its daemon may have been started. To resume, run "
     "totemctl cluster join with the same ticket (without --replace); to undo, run totemctl cluster leave"
 )
-_DAEMON: Final = "the daemon is running, and this host will become a member anyway. To undo, run totemctl cluster leave"
+_DAEMON_STARTED_HINT: Final = (
+    "the daemon is running, and this host will become a member anyway. To undo, run totemctl cluster leave"
+)
 
 
 def _finish(
     arguments: Namespace, files: NodeFiles, finish: Finish, deadline: float, name: str, cluster: str, aside: str | None
 ) -> int:
     progress(arguments, f"waiting until the votes of node {finish.nodeid} count")
-    with telling(arguments, lambda: _DAEMON):
+    with telling(arguments, lambda: _DAEMON_STARTED_HINT):
         _wait_until_counted(arguments, finish.nodeid, deadline)
     files.end_joining()
     facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": cluster, "put_aside": aside}
-    text = f"This host is node {finish.nodeid} ({name}) of {cluster}.{_about_copy(files)}"
+    text = f"This host is node {finish.nodeid} ({name}) of {cluster}.{_replica_hint(files)}"
     say(arguments, text, **facts, counted=True)
     return 0
 
 
-def _about_copy(files: NodeFiles) -> str:
+def _replica_hint(files: NodeFiles) -> str:
     """Return instructions for starting the replica of the shared files, if the user has to do that."""
     hint = files_copy.start_hint(files.config)
     return f"\nTo run a replica of the shared files:\n  {hint}" if hint else ""
 
 
-def _check_wishes(arguments: Namespace, ticket: Ticket) -> None:
+def _check_options(arguments: Namespace, ticket: Ticket) -> None:
     """Raise WrongUsage if --address or --link is not an IP address, or if --votes exceeds what the ticket allows."""
     for address in given_addresses(arguments):
         try:
@@ -151,7 +153,7 @@ def _check_wishes(arguments: Namespace, ticket: Ticket) -> None:
         )
 
 
-def _check_free(arguments: Namespace, files: NodeFiles, begun: bool) -> bool:
+def _check_may_join(arguments: Namespace, files: NodeFiles, begun: bool) -> bool:
     """Check that this host may join a cluster, and return whether a previous cluster's files must be moved away first.
 
     Raise CommandError if a daemon is running, or if this host is already a node and --replace was not given.
@@ -202,7 +204,7 @@ def _join_in_time(attempt: "_Attempt", deadline: float) -> Finish:
         except JoinFailed as error:
             if not error.again or time.monotonic() + AGAIN_S >= deadline:
                 raise
-            attempt.tell_of(error)
+            attempt.report_retry(error)
             time.sleep(AGAIN_S)
 
 
@@ -217,23 +219,23 @@ class _Attempt:
         self.files = files
         self.reported = False
         """Whether the join has got far enough that the cluster may have added this host to its nodelist."""
-        self._told = ""
+        self._last_failure = ""
         self._connecting: set[str] = set()
 
-    def _tell_once(self, text: str) -> None:
+    def _report_once(self, text: str) -> None:
         if text not in self._connecting:
             self._connecting.add(text)
             progress(self._arguments, text)
 
-    def tell_of(self, failure: JoinFailed) -> None:
+    def report_retry(self, failure: JoinFailed) -> None:
         """Report why the join is being retried, unless the reason is the same as last time."""
-        if str(failure) != self._told:
-            self._told = str(failure)
+        if str(failure) != self._last_failure:
+            self._last_failure = str(failure)
             progress(self._arguments, f"{failure}\ntrying again")
 
     def run(self) -> Finish:
         """Make one attempt to join. Raise JoinFailed or MachineError on failure."""
-        with _connect(self._ticket, self._tell_once) as connection:
+        with _connect(self._ticket, self._report_once) as connection:
             address, *_ = *given_addresses(self._arguments), str(connection.getsockname()[0]).partition("%")[0]
             joiner = Joiner(
                 self._ticket,
@@ -289,7 +291,8 @@ class _Attempt:
     def _probe(self, order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs, Links]:
         """Send test packets to the cluster's members on every link, to verify that this host can join their ring.
 
-        Return the problems found, the proofs of connectivity, and this host's addresses on the additional links.
+        Return the problems found, the values that prove to the inviting node that the members' replies arrived, and
+        this host's addresses on the additional links.
         """
         try:
             links = choose_links(order, given_addresses(self._arguments)[1:], machine_subnets())
@@ -376,13 +379,13 @@ def _connect(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
 
 
 def _receive(connection: ssl.SSLSocket) -> Message:
-    size = int.from_bytes(_exactly(connection, LENGTH_SIZE), "big")
+    size = int.from_bytes(_receive_exactly(connection, LENGTH_SIZE), "big")
     if size > FROM_MEMBER_MAX:
         raise BadPacket("bad join message", f"{size} bytes, expected at most {FROM_MEMBER_MAX}")
-    return decode(_exactly(connection, size))
+    return decode(_receive_exactly(connection, size))
 
 
-def _exactly(connection: ssl.SSLSocket, size: int) -> bytes:
+def _receive_exactly(connection: ssl.SSLSocket, size: int) -> bytes:
     data = bytearray()
     while len(data) < size:
         part = connection.recv(min(65536, size - len(data)))
@@ -428,7 +431,7 @@ def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -
     while time.monotonic() < deadline:
         try:
             with blocking.connect(arguments.socket, name="totemctl") as client:
-                problem = _uncounted(client, nodeid)
+                problem = _why_not_voting(client, nodeid)
             if not problem:
                 return
         except JoinFailed:
@@ -442,7 +445,7 @@ def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -
     )
 
 
-def _uncounted(client: blocking.BlockingClient, nodeid: NodeId) -> str:
+def _why_not_voting(client: blocking.BlockingClient, nodeid: NodeId) -> str:
     """Return why this node's votes do not count yet, or "" if they do. Raise JoinFailed if they never will."""
     status = client.status()
     if any(refusal.reason == Reason.UNLISTED for refusal in status.refused_by):

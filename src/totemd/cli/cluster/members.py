@@ -89,7 +89,7 @@ def remove(arguments: Namespace) -> int:
     text = f"Removed node {found['nodeid']} ({found['name']}) in configuration version {found['version']}. "
     text += "The others have a new key. " if found["sealed"] else ""
     text += "It can return only as a new node, with a new ticket."
-    _tell(arguments, text, found)
+    _report_removal(arguments, text, found)
     return 0
 
 
@@ -107,11 +107,11 @@ def leave(arguments: Namespace) -> int:
         f"{' and rotate the key' if found['sealed'] else ''} now. To join a cluster again: "
         "totemctl cluster join --replace"
     )
-    _tell(arguments, text, found, ended=ended)
+    _report_removal(arguments, text, found, ended=ended)
     return 0 if ended else 1
 
 
-def _tell(arguments: Namespace, text: str, found: dict[str, Any], **more: object) -> None:
+def _report_removal(arguments: Namespace, text: str, found: dict[str, Any], **more: object) -> None:
     """Report that a node has been removed, with advice on what to do next."""
     # Older daemons send no advice.
     advice = f"\n{found['advice']}." if found.get("advice") else ""

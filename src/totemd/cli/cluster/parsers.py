@@ -21,7 +21,7 @@ def add_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
     _add_quorum(commands)
     cluster_link_parsers.add(commands, common)
     cluster_config_parsers.add(commands, common)
-    _add_care(commands)
+    _add_maintenance(commands)
 
 
 def _add_views(commands: Commands) -> None:
@@ -102,7 +102,7 @@ examples:
     )
 
 
-def _add_care(commands: Commands) -> None:
+def _add_maintenance(commands: Commands) -> None:
     mcast = commands.add(
         "mcast-addr",
         "cli.cluster.names:mcast_addr",

@@ -1,4 +1,4 @@
-"""`totemctl cluster readmit`: end the quarantine wait of a node."""
+"""`totemctl cluster readmit`: let a node that was excluded for unreliable links try to rejoin without waiting."""
 
 from argparse import Namespace
 

@@ -34,16 +34,14 @@ def separate(arguments: Namespace) -> int:
     files = NodeFiles(configuration, state_dir, str(keyfile))
     if not arguments.yes:
         listed = "\n".join(f"  {path}" for path in (*found, *kept))
-        text = (
-            f"To leave {name}, these files would be moved to {files.aside}:\n{listed}\n{_about_key(document, keyfile)}"
-        )
-        text += f"{_elsewhere()}\n"
+        text = f"To leave {name}, these files would be moved to {files.aside}:\n{listed}\n{_keyfile_hint(document, keyfile)}"
+        text += f"{_next_steps()}\n"
         text += f"Nothing was changed. To proceed: totemctl cluster separate{_options(arguments)} --yes"
         say(arguments, text, done=False, aside=str(files.aside), files=[str(path) for path in (*found, *kept)])
         return 0
     files.put_aside()
     moved = [str(files.aside / path.name) for path in (*kept, *found)]
-    text = f"This node is no longer a member of {name}; its files are in {files.aside}.\n{_elsewhere()}"
+    text = f"This node is no longer a member of {name}; its files are in {files.aside}.\n{_next_steps()}"
     say(arguments, text, done=True, aside=str(files.aside), files=moved)
     return 0
 
@@ -54,7 +52,7 @@ def _options(arguments: Namespace) -> str:
     return "".join(f" {option} {quote(path)}" for option, path in given.items() if path not in (None, DEFAULT_FILE))
 
 
-def _about_key(document: Section, keyfile: Path) -> str:
+def _keyfile_hint(document: Section, keyfile: Path) -> str:
     """Return a hint about --keyfile if the ring is encrypted and the key is not at the configured path."""
     if keyfile.is_file() or value_of(document, "totem", "crypto_cipher") in (None, "none"):
         return ""
@@ -63,7 +61,7 @@ def _about_key(document: Section, keyfile: Path) -> str:
     )
 
 
-def _elsewhere() -> str:
+def _next_steps() -> str:
     return f"""\
 The other nodes still expect its vote. On one of them run `totemctl cluster remove {socket.gethostname()}` (or use the
 name or id that they know it by), which also rotates the key. If they have no quorum without this node, first run

@@ -55,8 +55,7 @@ class Teller:
                 daemon.start()
 
     def limit_s(self) -> float:
-        """Return the timeout for the demo's next step: STEP_LIMIT_S, or the demo's remaining time if that is
-        shorter."""
+        """Return the timeout for the demo's next step: STEP_LIMIT_S, capped by the demo's remaining time."""
         return max(0.0, min(STEP_LIMIT_S, self._deadline_s - time.monotonic()))
 
     def wait(self, what: str, done: Callable[[], bool]) -> float:
@@ -89,9 +88,9 @@ def run(*, as_json: bool) -> int:
     begin_s = time.monotonic()
     try:
         with Signals() as signals, Cluster() as cluster:
-            teller = Teller(signals, as_json=as_json)
+            narrator = Teller(signals, as_json=as_json)
             try:
-                _tell(teller, cluster)
+                _run_steps(narrator, cluster)
             except (DemoFailed, TotemdClientError) as error:
                 raise DemoFailed(f"{error}\n{cluster.log_tails()}") from None
             finally:
@@ -104,102 +103,102 @@ def run(*, as_json: bool) -> int:
         tell_failure(text, interrupt.status, as_json=as_json)
         return interrupt.status
     took_s = time.monotonic() - begin_s
-    teller.say(f"\nDone in {took_s:.0f} s. All daemons exited with status 0; no files are left.")
+    narrator.say(f"\nDone in {took_s:.0f} s. All daemons exited with status 0; no files are left.")
     if as_json:
-        print(json.dumps({**teller.facts, "took_s": round(took_s, 1)}))
+        print(json.dumps({**narrator.facts, "took_s": round(took_s, 1)}))
     return 0
 
 
-def _tell(teller: Teller, cluster: Cluster) -> None:
+def _run_steps(narrator: Teller, cluster: Cluster) -> None:
     names = ", ".join(f"{daemon.name} ({daemon.address})" for daemon in cluster.daemons)
-    teller.say("totemd lets a group of hosts agree on who is in the group and on the order of their messages.")
-    teller.say(f"In this demo, the nodes are three daemons on this host: {names}.")
-    teller.say(f"They talk over {cluster.where}.")
-    _form(teller, cluster)
-    _one_order(teller, cluster)
-    _crash(teller, cluster)
-    _lose_quorum(teller, cluster)
-    _heal(teller, cluster)
-    _stop(teller, cluster)
+    narrator.say("totemd lets a group of hosts agree on who is in the group and on the order of their messages.")
+    narrator.say(f"In this demo, the nodes are three daemons on this host: {names}.")
+    narrator.say(f"They talk over {cluster.where}.")
+    _form(narrator, cluster)
+    _one_order(narrator, cluster)
+    _crash(narrator, cluster)
+    _lose_quorum(narrator, cluster)
+    _heal(narrator, cluster)
+    _stop(narrator, cluster)
 
 
-def _form(teller: Teller, cluster: Cluster) -> None:
-    teller.step("1. Three daemons start and form one ring")
-    teller.start(*cluster.daemons)
-    took_s = teller.wait("a ring of three, quorate on each node", lambda: whole(cluster.daemons))
-    teller.facts["formed_s"] = round(took_s, 2)
-    _show_status(teller, cluster.daemons[0], expected=0)
+def _form(narrator: Teller, cluster: Cluster) -> None:
+    narrator.step("1. Three daemons start and form one ring")
+    narrator.start(*cluster.daemons)
+    took_s = narrator.wait("a ring of three, quorate on each node", lambda: whole(cluster.daemons))
+    narrator.facts["formed_s"] = round(took_s, 2)
+    _show_status(narrator, cluster.daemons[0], expected=0)
 
 
-def _one_order(teller: Teller, cluster: Cluster) -> None:
+def _one_order(narrator: Teller, cluster: Cluster) -> None:
     total = MESSAGES_PER_CLIENT * len(cluster.daemons)
-    teller.step(f"2. Three clients multicast {MESSAGES_PER_CLIENT} messages each, all at once")
-    teller.say("   Each node numbers what it receives and hashes it, order included.")
-    chorus = Chorus(cluster.daemons, teller.limit_s())
-    teller.wait(f"{total} deliveries on each node", chorus.finished)
-    for name, (count, digest) in chorus.results.items():
-        teller.say(f"   {name:<8} {count} messages, sha256 {digest[:32]}...")
-    if len(set(chorus.results.values())) != 1:
+    narrator.step(f"2. Three clients multicast {MESSAGES_PER_CLIENT} messages each, all at once")
+    narrator.say("   Each node numbers what it receives and hashes it, order included.")
+    senders = Chorus(cluster.daemons, narrator.limit_s())
+    narrator.wait(f"{total} deliveries on each node", senders.finished)
+    for name, (count, digest) in senders.results.items():
+        narrator.say(f"   {name:<8} {count} messages, sha256 {digest[:32]}...")
+    if len(set(senders.results.values())) != 1:
         raise DemoFailed("the nodes do not agree on the order of messages")
-    teller.say("   The same messages in the same order everywhere.")
-    teller.facts["order"] = {name: {"messages": n, "sha256": h} for name, (n, h) in chorus.results.items()}
+    narrator.say("   The same messages in the same order everywhere.")
+    narrator.facts["order"] = {name: {"messages": n, "sha256": h} for name, (n, h) in senders.results.items()}
 
 
-def _crash(teller: Teller, cluster: Cluster) -> None:
+def _crash(narrator: Teller, cluster: Cluster) -> None:
     first, second, victim = cluster.daemons
-    teller.step(f"3. {victim.name} is killed (kill -9 {victim.pid})")
-    took_s = _kill(teller, victim, [first, second])
-    teller.say(f"   {first.name} and {second.name} agree on a membership without it, {took_s:.1f} s after the kill.")
-    teller.say("   Two of three votes are a majority: the cluster stays quorate.")
-    teller.facts["crash_noticed_s"] = round(took_s, 2)
+    narrator.step(f"3. {victim.name} is killed (kill -9 {victim.pid})")
+    took_s = _kill(narrator, victim, [first, second])
+    narrator.say(f"   {first.name} and {second.name} agree on a membership without it, {took_s:.1f} s after the kill.")
+    narrator.say("   Two of three votes are a majority: the cluster stays quorate.")
+    narrator.facts["crash_noticed_s"] = round(took_s, 2)
 
 
-def _lose_quorum(teller: Teller, cluster: Cluster) -> None:
+def _lose_quorum(narrator: Teller, cluster: Cluster) -> None:
     survivor, victim, _ = cluster.daemons
-    teller.step(f"4. {victim.name} is killed as well (kill -9 {victim.pid})")
-    _kill(teller, victim, [survivor])
-    teller.wait("the loss of quorum", lambda: not quorate(survivor))
-    teller.say("   One vote of three is not a majority: quorum is lost, and `totemctl status` says so.")
-    _show_status(teller, survivor, expected=2)
-    teller.facts["exit_status_without_quorum"] = 2
+    narrator.step(f"4. {victim.name} is killed as well (kill -9 {victim.pid})")
+    _kill(narrator, victim, [survivor])
+    narrator.wait("the loss of quorum", lambda: not quorate(survivor))
+    narrator.say("   One vote of three is not a majority: quorum is lost, and `totemctl status` says so.")
+    _show_status(narrator, survivor, expected=2)
+    narrator.facts["exit_status_without_quorum"] = 2
 
 
-def _heal(teller: Teller, cluster: Cluster) -> None:
+def _heal(narrator: Teller, cluster: Cluster) -> None:
     _, second, third = cluster.daemons
-    teller.step(f"5. {second.name} and {third.name} start again")
-    teller.start(second, third)
-    teller.facts["healed_s"] = round(teller.wait("a whole ring", lambda: whole(cluster.daemons)), 2)
-    _show_status(teller, third, expected=0)
+    narrator.step(f"5. {second.name} and {third.name} start again")
+    narrator.start(second, third)
+    narrator.facts["healed_s"] = round(narrator.wait("a whole ring", lambda: whole(cluster.daemons)), 2)
+    _show_status(narrator, third, expected=0)
 
 
-def _stop(teller: Teller, cluster: Cluster) -> None:
-    teller.step("6. All leave cleanly (SIGTERM)")
+def _stop(narrator: Teller, cluster: Cluster) -> None:
+    narrator.step("6. All leave cleanly (SIGTERM)")
     for daemon in cluster.daemons:
         daemon.terminate()
-    teller.wait("the daemons to exit", lambda: not any(daemon.running for daemon in cluster.daemons))
+    narrator.wait("the daemons to exit", lambda: not any(daemon.running for daemon in cluster.daemons))
     for daemon in cluster.daemons:
         if daemon.exit_status != 0:
             raise DemoFailed(f"{daemon.name} exited with status {daemon.exit_status}")
 
 
-def _kill(teller: Teller, victim: Daemon, survivors: list[Daemon]) -> float:
+def _kill(narrator: Teller, victim: Daemon, survivors: list[Daemon]) -> float:
     """SIGKILL `victim` and return the seconds until all survivors have a regular configuration without it."""
-    witnesses = [Witness(survivor, victim.nodeid, teller.limit_s()) for survivor in survivors]
+    watchers = [Witness(survivor, victim.nodeid, narrator.limit_s()) for survivor in survivors]
     begin_s = time.monotonic()
     victim.kill()
-    teller.wait("the others to notice", lambda: all(witness.finished() for witness in witnesses))
-    return max(witness.seen_s for witness in witnesses) - begin_s
+    narrator.wait("the others to notice", lambda: all(watcher.finished() for watcher in watchers))
+    return max(watcher.seen_s for watcher in watchers) - begin_s
 
 
-def _show_status(teller: Teller, daemon: Daemon, *, expected: int) -> None:
+def _show_status(narrator: Teller, daemon: Daemon, *, expected: int) -> None:
     """Run `totemctl status` and show its output."""
     output = io.StringIO()
     with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
         status = ctl.main(["--socket", str(daemon.socket), "status"])
-    teller.say(f"   $ totemctl status                  # on {daemon.name}")
+    narrator.say(f"   $ totemctl status                  # on {daemon.name}")
     for line in output.getvalue().splitlines():
-        teller.say(f"   {line}".rstrip())
-    teller.say(f"   (exit status {status})")
+        narrator.say(f"   {line}".rstrip())
+    narrator.say(f"   (exit status {status})")
     if status != expected:
         raise DemoFailed(f"`totemctl status` exited with {status}, expected {expected}")
 
@@ -311,16 +310,16 @@ class Chorus:
     """A set of demo clients, one per node, that multicast at the same time and record the order of delivery."""
 
     def __init__(self, daemons: list[Daemon], limit_s: float) -> None:
-        self._singers = [Singer(daemon, len(daemons), limit_s) for daemon in daemons]
-        for singer in self._singers:
-            singer.start()
+        self._senders = [Singer(daemon, len(daemons), limit_s) for daemon in daemons]
+        for sender in self._senders:
+            sender.start()
 
     def finished(self) -> bool:
         # Poll every worker, so that a failure is reported even while another worker is still running.
-        finished = [singer.finished() for singer in self._singers]
+        finished = [sender.finished() for sender in self._senders]
         return all(finished)
 
     @property
     def results(self) -> dict[str, tuple[int, str]]:
         """The message count and the hash of the ordered messages, by node name."""
-        return {singer.daemon.name: (singer.count, singer.digest.hexdigest()) for singer in self._singers}
+        return {sender.daemon.name: (sender.count, sender.digest.hexdigest()) for sender in self._senders}

@@ -78,8 +78,8 @@ def simulate(arguments: Namespace) -> int:
     except OperatorError as error:
         raise WrongUsage(str(error)) from error
     if schedule is not None or arguments.trace is not None or (arguments.seed is not None and arguments.seeds is None):
-        return _play_one(job, arguments, schedule)
-    return _play_many(job, arguments)
+        return _run_one(job, arguments, schedule)
+    return _run_many(job, arguments)
 
 
 def _read_schedule(path: str) -> Schedule:
@@ -93,7 +93,7 @@ def _read_schedule(path: str) -> Schedule:
 # One run
 
 
-def _play_one(job: Job, arguments: Namespace, schedule: Schedule | None) -> int:
+def _run_one(job: Job, arguments: Namespace, schedule: Schedule | None) -> int:
     seed = schedule.seed if schedule is not None else arguments.seed or 0
     file: TextIO | None = None
     try:
@@ -142,7 +142,7 @@ def _outcome_json(outcome: Outcome) -> dict[str, Any]:
 # Many runs
 
 
-def _play_seeds(work: tuple[Job, range]) -> list[Verdict]:
+def _run_seeds(work: tuple[Job, range]) -> list[Verdict]:
     """Simulate one cluster for each seed in a range, and return the results. This runs in a worker process."""
     job, seeds = work
     faults = preset(job.faults)
@@ -216,7 +216,7 @@ def _verdicts(job: Job, seeds: range, jobs: int) -> Iterator[Verdict]:
     if jobs == 1:
         for chunk in chunks:
             for seed in chunk[1]:
-                yield from _play_seeds((job, range(seed, seed + 1)))
+                yield from _run_seeds((job, range(seed, seed + 1)))
         return
     context = multiprocessing.get_context("fork")
     # Only the parent handles Ctrl-C: it prints the summary and stops the workers. Block SIGINT while forking, so that
@@ -227,11 +227,11 @@ def _verdicts(job: Job, seeds: range, jobs: int) -> Iterator[Verdict]:
     finally:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
     with pool:
-        for verdicts in pool.imap_unordered(_play_seeds, chunks):
+        for verdicts in pool.imap_unordered(_run_seeds, chunks):
             yield from verdicts
 
 
-def _play_many(job: Job, arguments: Namespace) -> int:
+def _run_many(job: Job, arguments: Namespace) -> int:
     first = arguments.seed or 0
     seeds = range(first, first + (arguments.seeds if arguments.seeds is not None else 100))
     progress = _Progress(len(seeds), quiet=arguments.json)
@@ -332,10 +332,10 @@ def _save(path: Path, text: str, out: TextIO) -> None:
     print(f"replay: {shlex.join(['totemctl', 'simulate', '--schedule', str(path), '--trace', '-'])}", file=out)
 
 
-def _breaks(schedule: Schedule, promise: str, job: Job) -> bool:
+def _breaks(schedule: Schedule, guarantee: str, job: Job) -> bool:
     try:
         outcome = run_seed(schedule.seed, nodes=job.nodes, faults=preset(job.faults), schedule=schedule)
     except OperatorError:
         # The shrunk schedule is not a valid configuration.
         return False
-    return any(violation.property == promise for violation in outcome.violations)
+    return any(violation.property == guarantee for violation in outcome.violations)

@@ -173,8 +173,7 @@ def full_datagram_bytes(configuration: Configuration) -> int:
 
 
 def check_timeouts(configuration: Configuration, status: Status | None = None) -> Iterator[Finding]:
-    """Report the failure timeout and the failover time that the daemon uses, or that corosync.conf gives without
-    one."""
+    """Report the failure timeout and the failover time, from the daemon if it runs, else from corosync.conf."""
     running = None if status is None else status.failure_timeout
     timeout = running or configured(configuration)
     text = "; ".join(timeout_lines(timeout))

@@ -84,7 +84,7 @@ def examine(
     try:
         configuration = read_configuration(arguments.config, arguments.node, keyfile=arguments.keyfile)
     except (OperatorError, MachineError) as error:
-        in_force = _in_force(arguments)
+        in_force = _active_configuration(arguments)
         if in_force is None:
             yield problem("configuration", str(error), "run totemd -t; checks that need the file were skipped")
             yield from check_clock()
@@ -134,7 +134,7 @@ def ask_daemon(arguments: Namespace) -> Told:
         return Told(reason=str(error), refused=isinstance(error.__context__, PermissionError))
 
 
-def _in_force(arguments: Namespace) -> Configuration | None:
+def _active_configuration(arguments: Namespace) -> Configuration | None:
     """Return the configuration that a managed node's daemon is using, or None if it cannot be obtained."""
     try:
         with connect(arguments) as client:
@@ -157,7 +157,7 @@ def probe_port(ring_port: int) -> int:
 def check_network(
     configuration: Configuration, status: Status | None, port: int | None, seconds: float
 ) -> Iterator[Finding]:
-    """Check connectivity to each other node, from ring membership and from probes exchanged with its doctor."""
+    """Check connectivity to each other node, from ring membership and by UDP probes if it also runs `doctor`."""
     others = {node.nodeid: node for node in configuration.nodes if node.nodeid != configuration.local.nodeid}
     names = {nodeid: f"{node.name or node.address} ({nodeid})" for nodeid, node in others.items()}
     if not others:
@@ -210,7 +210,7 @@ def check_network(
         yield advice("network", text, "compare the configurations; give the clusters other names or ports")
     if multicast and not configuration.transport.broadcast and not is_loopback(configuration.local.address):
         heard = any(peer.here for peer in exchange.peers.values())
-        yield _check_trap(status, in_ring & others.keys(), heard, lasted_s, ipv6=configuration.transport.ipv6)
+        yield _check_snooping(status, in_ring & others.keys(), heard, lasted_s, ipv6=configuration.transport.ipv6)
 
 
 def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterator[Finding]:
@@ -249,8 +249,7 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
 
 
 def _check_size(found: Echo, name: str) -> Finding:
-    """Report whether full-size pings reach a node and return. This MTU check is for nodes that are not running
-    doctor."""
+    """Report whether full-size pings reach a node and return: the MTU check for nodes that do not run doctor."""
     if found.full:
         return ok("mtu", f"full packets pass to {name} and back")
     text = f"full packets to {name} or back are lost, small ones pass"
@@ -275,7 +274,7 @@ def _check_offset(peer: Peer, name: str) -> Iterator[Finding]:
         yield ok("clock", text)
 
 
-def _check_trap(
+def _check_snooping(
     status: Status | None, members: set[int], heard: bool, lasted_s: float, *, ipv6: bool = False
 ) -> Finding:
     """Check that multicast has kept working for longer than a snooping switch's membership timeout."""

@@ -38,28 +38,28 @@ def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
         text = f"this node's disk cannot store changes; the other replicas continue: {printable(status['disk_error'])}"
         yield problem("files", text, "free up space or check the kernel log: df -h, dmesg")
     absent = [printable(copy["name"]) for copy in status["copies"] if not copy["here"]]
-    back = f"start these nodes, or totemd-files on them: {', '.join(absent)}"
+    start_hint = f"start these nodes, or totemd-files on them: {', '.join(absent)}"
     if status["reason"]:
-        remedy = back if status["reason"] == "no_majority" else "the files remain readable meanwhile"
+        remedy = start_hint if status["reason"] == "no_majority" else "the files remain readable meanwhile"
         yield problem("files", f"the shared files are read-only: {printable(status['text'])}", remedy)
     else:
         if status["behind"]:
             yield advice("files", "this node is catching up", "wait, then check again")
-        yield _check_copies(len(status["copies"]), len(absent), back)
+        yield _check_replicas(len(status["copies"]), len(absent), start_hint)
     yield from _check_limits(status)
 
 
-def _check_copies(count: int, absent: int, back: str) -> Finding:
+def _check_replicas(count: int, absent: int, start_hint: str) -> Finding:
     """Report how many more replicas may fail. Writes need more than half of all replicas."""
-    text = f"{count - absent} of {_copies(count)}" if absent else _copies(count)
+    text = f"{count - absent} of {_replicas(count)}" if absent else _replicas(count)
     may_fail = count - absent - count // 2 - 1
     if may_fail > 0:
         return ok("files", f"the shared files are writable; {text}, of which {may_fail} may fail")
-    remedy = back if absent else "run replicas on three nodes: systemctl enable --now totemd-files"
+    remedy = start_hint if absent else "run replicas on three nodes: systemctl enable --now totemd-files"
     return advice("files", f"the shared files are writable; {text}, but read-only if one more fails", remedy)
 
 
-def _copies(count: int) -> str:
+def _replicas(count: int) -> str:
     return "1 replica" if count == 1 else f"{count} replicas"
 
 

@@ -23,9 +23,9 @@ def each_link(
     if not links:
         yield 0, configuration, status
     for link in links:
-        nodes = tuple(_on(node, link.number) for node in configuration.nodes)
-        local = _on(configuration.local, link.number)
-        seen = None if status is None else _seen(status, link.number)
+        nodes = tuple(_node_on_link(node, link.number) for node in configuration.nodes)
+        local = _node_on_link(configuration.local, link.number)
+        seen = None if status is None else _status_on_link(status, link.number)
         own_address = configuration.local.bind_addresses.get(link.number, local.address)
         here = replace(transport, local_address=own_address, port=link.port, ipv6=":" in local.address)
         there = replace(configuration, nodes=nodes, local=local, transport=here)
@@ -46,12 +46,12 @@ def _as_udpu(configuration: Configuration, mtu_bytes: int) -> Configuration:
     return replace(configuration, transport=transport, totem=replace(configuration.totem, netmtu_bytes=netmtu_bytes))
 
 
-def _on(node: NodeEntry, number: int) -> NodeEntry:
+def _node_on_link(node: NodeEntry, number: int) -> NodeEntry:
     address = dict(node.links)[number]
     return replace(node, address=address, addresses=(address,))
 
 
-def _seen(status: Status, number: int) -> Status:
+def _status_on_link(status: Status, number: int) -> Status:
     members = tuple(
         member
         for member in status.members

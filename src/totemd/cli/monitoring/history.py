@@ -17,7 +17,7 @@ _NODES: Final = re.compile(r"\bnodes? ([0-9]+(?:, [0-9]+)*)\b(?: \(([^()]+)\))?"
 _LISTS: Final = re.compile(r"(?<=: )[0-9]+(?:, [0-9]+)*(?=;|$)")
 """Matches a list of node ids in the reason for a membership change, as in "joined: 2, 3"."""
 
-_TOLD_TWICE: Final = re.compile(
+_REPEATED_NODE: Final = re.compile(
     r"^(node ([0-9]+) (?:joins|left|crashed)\b[^;]*); (?:joined|left with a goodbye|crashed): \2(?=;|$)"
 )
 """The pattern for a membership change reason that names the same node twice, as in "node 2 joins; joined: 2"."""
@@ -82,4 +82,4 @@ def with_names(text: str, names: Mapping[int, str]) -> str:
 
 def reason_text(reason: str, names: Mapping[int, str]) -> str:
     """Format the reason for a membership change, with node names."""
-    return with_names(_LISTS.sub(r"node \g<0>", _TOLD_TWICE.sub(r"\1", reason)), names)
+    return with_names(_LISTS.sub(r"node \g<0>", _REPEATED_NODE.sub(r"\1", reason)), names)

@@ -29,7 +29,7 @@ OUTPUT_MAX: Final = 4 * 1024 * 1024
 
 PAGE: Final = 1000
 
-_MACHINE: Final[Mapping[str, tuple[str, ...]]] = {
+_HOST_COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "log.txt": ("journalctl", "--no-pager", "-o", "short-iso-precise", "-n", str(LOG_LINES)),
     "addresses.txt": ("ip", "-s", "address"),
     "sockets.txt": ("ss", "-uanm"),
@@ -52,11 +52,11 @@ def report(arguments: Namespace) -> int:
     try:
         with connect(arguments) as client:
             node = client.welcome.nodeid
-            parts |= _told(client)
+            parts |= _daemon_data(client)
     except CannotConnect as error:
         node, parts["daemon.txt"] = 0, str(error)
     parts["corosync.conf"] = _read(Path(arguments.config))
-    parts |= {name: _said(name, command) for name, command in _MACHINE.items()}
+    parts |= {name: _command_output(name, command) for name, command in _HOST_COMMANDS.items()}
     parts["machine.txt"] = "".join(f"== {name}\n{_read(Path(name))}" for name in _FILES)
     when = time.strftime("%Y%m%d-%H%M%S")
     name = f"totemd-report-{node or platform.node()}-{when}"
@@ -72,7 +72,7 @@ def _about() -> str:
     return "\n".join([*lines, time.strftime("%Y-%m-%d %H:%M:%S %z"), ""])
 
 
-def _told(client: BlockingClient) -> dict[str, str]:
+def _daemon_data(client: BlockingClient) -> dict[str, str]:
     """Return the daemon's status, nodes, counters, token activity, history and cmap as JSON texts, by file name.
 
     If an older daemon rejects a request, that file holds the error instead.
@@ -118,7 +118,7 @@ def _read(path: Path) -> str:
         return f"cannot be read: {error.strerror}\n"
 
 
-def _said(name: str, command: tuple[str, ...]) -> str:
+def _command_output(name: str, command: tuple[str, ...]) -> str:
     """Return a command's output, or an error message if the command is missing or hangs."""
     units = (daemon_unit(), FILES_UNIT)
     more = [f"--unit={unit}" for unit in units] if name == "log.txt" else units if name == "units.txt" else ()

@@ -24,7 +24,7 @@ END_KEYS: Final = (ord("q"), ord("Q"))
 def top(arguments: Namespace) -> int:
     """Run `totemctl top`."""
     if arguments.json and not arguments.once:
-        return _for_programs(arguments)
+        return _stream_json(arguments)
     if arguments.once or not sys.stdout.isatty():
         return _once(arguments)
     try:
@@ -52,7 +52,7 @@ def _once(arguments: Namespace) -> int:
     return 0
 
 
-def _for_programs(arguments: Namespace) -> int:
+def _stream_json(arguments: Namespace) -> int:
     source = _Source(arguments)
     before: Sample | None = None
     while True:
@@ -70,8 +70,7 @@ def _facts(now: Sample, before: Sample | None) -> dict[str, object]:
 
 
 class _Source:
-    """A reader of the daemon's status, nodes and counters for `totemctl top`, which reconnects after a daemon
-    restart."""
+    """A reader of the daemon's status, nodes and counters for `totemctl top`. It reconnects after a restart."""
 
     def __init__(self, arguments: Namespace) -> None:
         self._arguments = arguments

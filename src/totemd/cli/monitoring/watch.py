@@ -20,7 +20,7 @@ AGAIN_S: Final = 0.5
 
 Happening: TypeAlias = Membership | QuorumStatus | ExpectedVotes | Synchronized
 
-_WORDS: Final[dict[type, str]] = {
+_EVENT_NAMES: Final[dict[type, str]] = {
     Membership: "membership",
     QuorumStatus: "quorum",
     ExpectedVotes: "expected_votes",
@@ -34,17 +34,17 @@ def watch(arguments: Namespace) -> int:
 
     Fail if the daemon is unreachable at the start, but reconnect if it is lost later.
     """
-    teller = _Teller(as_json=arguments.json)
+    printer = _EventPrinter(as_json=arguments.json)
     client = connect(arguments)
     while True:
         with client:
             try:
-                _follow(client, teller)
+                _follow(client, printer)
             except ConnectionLost as error:
-                teller.lost(str(error))
+                printer.lost(str(error))
         before = client.welcome.incarnation
         client = _connect_again(arguments)
-        teller.back(restarted=client.welcome.incarnation != before)
+        printer.back(restarted=client.welcome.incarnation != before)
 
 
 def _connect_again(arguments: Namespace) -> BlockingClient:
@@ -60,28 +60,28 @@ def _connect_again(arguments: Namespace) -> BlockingClient:
                 raise
 
 
-def _follow(client: BlockingClient, teller: "_Teller") -> None:
+def _follow(client: BlockingClient, printer: "_EventPrinter") -> None:
     with client.track() as tracker:
         names = names_of(client.nodes())
         quorate: bool | None = None
         for event in tracker:
             if isinstance(event, Membership) and not names.keys() >= set(event.members):
                 names = names_of(client.nodes())
-            teller.tell(event, names, quorate)
+            printer.print_event(event, names, quorate)
             if isinstance(event, QuorumStatus):
                 quorate = event.quorate
 
 
-class _Teller:
+class _EventPrinter:
     """A printer of events, as lines of text or JSON objects."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json
         self._paint = Painter(sys.stdout)
 
-    def tell(self, event: Happening, names: Mapping[int, str], was_quorate: bool | None) -> None:
+    def print_event(self, event: Happening, names: Mapping[int, str], was_quorate: bool | None) -> None:
         if self._as_json:
-            print_json({"time": time.time(), "event": _WORDS[type(event)], **render.jsonable(event)})
+            print_json({"time": time.time(), "event": _EVENT_NAMES[type(event)], **render.jsonable(event)})
         else:
             self._line(*describe(event, names, was_quorate))
 

@@ -28,17 +28,17 @@ EVENTS: Final = 1000
 
 def why(arguments: Namespace) -> int:
     """Run `totemctl why`."""
-    found, names = _look(arguments)
-    _tell(arguments, found, names)
+    found, names = _diagnose(arguments)
+    _print_diagnosis(arguments, found, names)
     return EXIT_OK if names else EXIT_ERROR
 
 
 def reason(arguments: Namespace) -> list[dict[str, object]]:
     """Return the diagnosis of `totemctl why` as a list of JSON objects, most important first."""
-    return [jsonable(explanation) for explanation in _look(arguments)[0]]
+    return [jsonable(explanation) for explanation in _diagnose(arguments)[0]]
 
 
-def _look(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[int, str]]:
+def _diagnose(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[int, str]]:
     """Diagnose the cluster's state, and return the explanations and the node names by id.
 
     If no daemon answers, the explanation says why, and the names are empty.
@@ -67,7 +67,7 @@ def _explained(client: BlockingClient) -> tuple[Explanation, ...]:
     return explain(client.status(), client.nodes(), events, time.time())
 
 
-def _tell(arguments: Namespace, found: tuple[Explanation, ...], names: Mapping[int, str]) -> None:
+def _print_diagnosis(arguments: Namespace, found: tuple[Explanation, ...], names: Mapping[int, str]) -> None:
     if arguments.json:
         first, *others = found
         print_json({**jsonable(first), "others": others})
@@ -76,7 +76,7 @@ def _tell(arguments: Namespace, found: tuple[Explanation, ...], names: Mapping[i
 
 
 def told(found: Sequence[Explanation], names: Mapping[int, str]) -> Iterator[str]:
-    """Yield the explanations as lines of text."""
+    """Yield the output lines of `totemctl why`: the main diagnosis, its evidence and remedy, then other findings."""
     first, *others = found
     yield sentence(first.sentence, names)
     if first.evidence:
@@ -107,7 +107,7 @@ def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
         text = f"the daemon is not running and cannot start: {error}"
         return Explanation("file", text, "fix the error (check with totemd -t), then: systemctl start totemd")
     state_dir = Path(arguments.state_dir or configuration.system.state_dir or DEFAULT_STATE_DIR)
-    last = _last_word(state_dir, configuration.local.nodeid)
+    last = _last_event(state_dir, configuration.local.nodeid)
     remedy = "check its log with journalctl -u totemd; start it with systemctl start totemd"
     if last is None:
         # Drop the rest of the error, which is advice for users who chose another socket.
@@ -118,7 +118,7 @@ def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
     return Explanation("crash", text, remedy, "", (last.node,), (last,))
 
 
-def _last_word(state_dir: Path, nodeid: int) -> HistoryEvent | None:
+def _last_event(state_dir: Path, nodeid: int) -> HistoryEvent | None:
     """Return the last event in this node's history file, if any."""
     from totemd.host.state import read_file
     from totemd.services.history.node_log import NodeLog
