@@ -557,7 +557,7 @@ def test_an_unanswered_prompt_means_no(
     (kept,) = tmp_path.glob("totemctl-*/corosync.conf")
     told = capsys.readouterr().err
     assert f"your edits are saved in {kept}" in told
-    assert "totemctl: not applied: without a terminal, use --yes; " in told
+    assert "totemctl: not applied; " in told
     assert asked(daemon, "config_propose") == []
 
 

@@ -34,8 +34,8 @@ def separate(arguments: Namespace) -> int:
     files = NodeFiles(configuration, state_dir, str(keyfile))
     if not arguments.yes:
         listed = "\n".join(f"  {path}" for path in (*found, *kept))
-        text = f"To leave {name}, these files would be moved to {files.aside}:\n{listed}\n{_keyfile_hint(document, keyfile)}"
-        text += f"{_next_steps()}\n"
+        text = f"To leave {name}, these files would be moved to {files.aside}:\n{listed}\n"
+        text += f"{_keyfile_hint(document, keyfile)}{_next_steps()}\n"
         text += f"Nothing was changed. To proceed: totemctl cluster separate{_options(arguments)} --yes"
         say(arguments, text, done=False, aside=str(files.aside), files=[str(path) for path in (*found, *kept)])
         return 0
