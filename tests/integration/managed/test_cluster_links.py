@@ -45,7 +45,7 @@ def test_links_are_added_and_removed_while_the_cluster_runs(machines: Machines) 
     for machine in members:
         wait_until(lambda machine=machine: all_up(machine, 2, 3), 10, machine.run("link"))
 
-    assert f"1, {further(hake)}: up to 2 of 2 other members" in hake.run("status")
+    assert f"1, {further(hake)}: reaches 2 of 2 other members" in hake.run("status")
     assert "link 0 cannot be removed" in hake.run("link", "remove", "0", status=1)
     assert hake.ask("link", "remove", "1")["number"] == 1
     settled(members)

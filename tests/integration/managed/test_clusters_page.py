@@ -38,7 +38,7 @@ case "$1 $2" in
 "cluster separate")
     set -- "$@" --config {home}/etc/corosync.conf --state-dir {home}/state
     # What it proposes names them; on a machine of its own nobody has to.
-    {python} -m totemd.cli.ctl "$@" | sed 's/ --config .* --i-know/ --i-know/'
+    {python} -m totemd.cli.ctl "$@" | sed 's/ --config .* --yes/ --yes/'
     exit ;;
 "cluster mcast-addr") set -- "$@" --config {home}/none ;;
 esac

@@ -222,7 +222,7 @@ def test_edit_and_rollback(cluster: ManagedCluster, nodes: list[ManagedNode], tm
     edit = editor.format(change)
     assert "nothing to do" in nodes[0].ctl("cluster", "config", "edit", EDITOR="true", VISUAL="").stdout
     unasked = nodes[0].ctl("cluster", "config", "edit", check=1, VISUAL=edit)
-    assert "not applied; your edits are saved in" in unasked.stderr
+    assert "not applied: without a terminal, use --yes; your edits are saved in" in unasked.stderr
     wrong = nodes[0].ctl("cluster", "config", "edit", "--yes", check=1, VISUAL=editor.format("t + '}'"))
     assert "unexpected }" in wrong.stderr
     assert version(nodes[0]) == before

@@ -76,7 +76,7 @@ def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
     fetched(PYTHON, "-m", "venv", directory / "python")
     wheels = directory / "wheels"
     pip = ("env", "TOTEMD_COMPILE=0", directory / "python/bin/pip")
-    fetched(*pip, "wheel", "--quiet", "--wheel-dir", wheels, f"{ROOT}[web]", "hatchling>=1.25")
+    fetched(*pip, "wheel", "--quiet", "--wheel-dir", wheels, f"{ROOT}[web]", "hatchling>=1.25", "shtab>=1.14.2")
     shutil.rmtree(directory / "python")
     for name in ("packages", "lists"):
         (directory / name / "partial").mkdir(parents=True)
