@@ -1,8 +1,8 @@
 """`totemctl`: query and control the local daemon over its native socket.
 
-This module defines the command line and its help. The `cluster`, `files` and `web` subcommands are defined in
-parsers.py of the packages with those names. The handlers are in commands_ring.py, commands_data.py, decode.py, demo.py,
-simulate.py and those packages. All of them are imported on demand, because monitoring calls `totemctl status` often.
+This module defines the command line and its help. The `cluster`, `files`, `web` and `alerts` subcommands are defined in
+parsers.py of the packages with those names. These parsers and all command handlers are imported on demand, because
+monitoring calls `totemctl status` often.
 """
 
 import argparse
@@ -38,8 +38,8 @@ from totemd.errors import TotemdError
 
 _EPILOG: Final = f"""\
 examples:
-  totemctl status                  membership, votes and quorum of this node
-  totemctl --json status | jq .quorate
+  totemctl cluster status          membership, votes and quorum of this node
+  totemctl --json cluster status | jq .quorate
   totemctl watch                   follow nodes that come and go, until Ctrl-C
   totemctl cpg send chat 'hello'   send a message to the group "chat"
   totemctl demo                    run a three-node cluster on this host
@@ -113,10 +113,11 @@ examples:
 
 
 _COMMAND_GROUPS: Final = {
-    "monitoring": ("status", "nodes", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
-    "cluster management": ("cluster", "reload", "expected", "votes", "replace-corosync"),
+    "cluster management": ("cluster", "reload", "votes", "replace-corosync"),
+    "monitoring": ("why", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "node control": ("shutdown", "kill", "pause"),
     "shared data": ("files", "lock", "cpg", "cmap"),
+    "aliases (each keeps its own options and output)": ("status", "nodes", "expected"),
     "developer tools": ("demo", "simulate", "decode"),
 }
 """The headings under which `totemctl --help` lists the commands."""
@@ -169,10 +170,11 @@ def _add_ring_commands(commands: Commands) -> None:
     commands.add(
         "status",
         "cli.commands_ring:status",
-        "show membership, votes and quorum",
-        "Show this node's ring, its votes and its members, in the layout of `corosync-quorumtool -siH`.",
+        "`cluster status` in corosync-quorumtool's layout",
+        "Alias of `totemctl cluster status` for scripts and health checks: show this node's ring, its votes and its\n"
+        "members, in the layout of `corosync-quorumtool -siH`.",
         """\
-"Nodes" and the table list the current members of the ring; use `nodes --all` to include nodes that are down.
+"Nodes" and the table list the current members of the ring; `cluster nodes --all` includes nodes that are down.
 "Ring ID" changes with every membership change.
 The failure timeout and the failover time (unless the output goes to /dev/null) are printed on standard error, as are
 warnings, such as a quarantined node.
@@ -189,8 +191,8 @@ example:
     nodes = commands.add(
         "nodes",
         "cli.commands_ring:nodes",
-        "list the members by name",
-        "List the members of the ring by name, in the layout of `corosync-quorumtool -l`.",
+        "`cluster nodes` without removed nodes",
+        "Alias of `totemctl cluster nodes`: list the members by name, in the layout of `corosync-quorumtool -l`.",
         """\
 --all (implied by --json) includes non-members and shows each node's state: member, dead, leaving, or never
 (listed in the configuration but not seen since this daemon started).""",
@@ -230,8 +232,9 @@ one object per line unless --once is given, or {time, error} while the daemon do
     expected = commands.add(
         "expected",
         "cli.commands_ring:expected",
-        "set the expected votes of the whole cluster",
-        "Set how many votes the cluster expects, on all members, until the next reconfiguration.",
+        "`cluster expected` without confirmation or time limit",
+        "Alias of `totemctl cluster expected` that needs no confirmation and has no time limit: set the expected\n"
+        "votes on all members, until the next reconfiguration.",
         """\
 Quorum is more than half of the expected votes. Lowering them lets a partition continue alone: make sure that the other
 nodes are really down, or both sides may have quorum (split brain).
@@ -241,7 +244,7 @@ A value below the configured one has no time limit: the command warns, and `stat
 example:
   totemctl expected 1        let the last surviving node continue""",
     )
-    expected.add_argument("votes", metavar="N", type=number(1, "number of votes"), help="votes, at least 1")
+    expected.add_argument("votes", metavar="N", type=number(1, "number of votes"), help="expected votes")
     votes = commands.add("votes", "cli.commands_ring:votes", "set the votes of one node")
     votes.add_argument("node", metavar="NODE", help="node id or name")
     votes.add_argument("votes", metavar="N", type=number(0, "number of votes"), help="votes, 0 or more")
@@ -384,7 +387,7 @@ example:
     list_.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     track = actions.add("track", "cli.commands_data:cmap_track", "follow changes until Ctrl-C")
     track.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
-    track.add_argument("--exact", action="store_true", help="PREFIX is one whole key")
+    track.add_argument("--exact", action="store_true", help="track only the key whose full name is PREFIX")
     for reading in (get, list_, track):
         reading.add_argument(
             "--map", choices=("icmap", "stats"), default="icmap", help="the configuration map or the statistics map"
@@ -407,7 +410,7 @@ example:
     )
     form = stats.add_mutually_exclusive_group()
     form.add_argument("--prometheus", action="store_true", help="print in the Prometheus text format")
-    form.add_argument("--textfile", metavar="FILE", help="write that format to FILE, replacing it atomically")
+    form.add_argument("--textfile", metavar="FILE", help="atomically write Prometheus metrics to FILE")
     kill = commands.add(
         "kill",
         "cli.commands_ring:kill",
@@ -470,7 +473,7 @@ examples:
   totemctl replace-corosync --undo         switch back to corosync""",
     )
     replace.add_argument("--undo", action="store_true", help="restore corosync.service and unmask totemd.service")
-    replace.add_argument("--now", action="store_true", help="stop this node, replace, and start it again")
+    replace.add_argument("--now", action="store_true", help="stop this node, switch daemons and start it again")
     replace.add_argument("--force", action="store_true", help="with --now: proceed even if it disrupts the cluster")
 
 
@@ -478,7 +481,7 @@ def _add_cluster_commands(commands: Commands, common: argparse.ArgumentParser, *
     cluster = commands.add(
         "cluster",
         None,
-        "create, extend, configure and check a cluster",
+        "show status and nodes; create, extend, configure and check a cluster",
         "Create a cluster, add and remove nodes, change the configuration on all nodes at once, and check its health.",
         CLUSTER_EPILOG,
     )
@@ -632,21 +635,21 @@ examples:
   totemctl simulate --seed 17 --nodes 2-9 --trace -
   totemctl simulate --schedule simulate-17.txt --trace trace.txt""",
     )
-    simulate.add_argument("--seeds", metavar="N", type=number(1, "count"), help="how many seeds (default: 100)")
+    simulate.add_argument("--seeds", metavar="N", type=number(1, "count"), help="number of runs (default: 100)")
     simulate.add_argument(
-        "--seed", metavar="S", type=number(0, "seed"), help="the first seed; without --seeds, the only one"
+        "--seed", metavar="S", type=number(0, "seed"), help="first random seed; without --seeds, run only this one"
     )
     simulate.add_argument("--nodes", metavar="A-B", default="2-5", help="cluster sizes, up to 64 (default: 2-5)")
     simulate.add_argument("--faults", metavar="FAULTS", default="all", help="fault sets to inject (default: all)")
-    simulate.add_argument("--schedule", metavar="FILE", help="replay this schedule instead of generating one")
+    simulate.add_argument("--schedule", metavar="FILE", help="replay a saved fault schedule")
     simulate.add_argument("--trace", metavar="FILE", help="write every packet, timer, effect and event (-: to stdout)")
     simulate.add_argument("--jobs", metavar="J", type=number(1, "count"), help="processes (default: one per CPU)")
     simulate.add_argument("--keep-going", action="store_true", help="do not stop at the first violation")
-    simulate.add_argument("--no-shrink", action="store_true", help="do not minimize the schedule after a violation")
+    simulate.add_argument("--no-shrink", action="store_true", help="do not minimize a failing fault schedule")
     simulate.add_argument(
         "--save",
         metavar="FILE",
-        help="file for the schedule (default: ./simulate-SEED.txt); a single run is saved even without a violation",
+        help="where to save the fault schedule (default: ./simulate-SEED.txt); also saves a single run that passes",
     )
 
 

@@ -216,6 +216,27 @@ def test_nodes(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert found["removed"] == CONFIGURATION["removed"]
 
 
+def test_nodes_shows_versions(run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+    nodes = [
+        {"nodeid": 1, "name": "n1", "local": True, "state": "member"},
+        {"nodeid": 2, "name": "n2", "local": False, "state": "member", "version": "0.3.1"},
+        {"nodeid": 3, "name": "n3", "local": False, "state": "dead"},
+    ]
+    daemon.on("nodes", {"nodes": [{**node, "address": "192.0.2.1", "votes": 1} for node in nodes]})
+    daemon.on("status", {**STATUS, "version": "0.2.0", "configuration": CONFIGURATION})
+    expected = [
+        "    Nodeid      Votes      State Version         Name",
+        "         1          1     member 0.2.0           n1 (local)",
+        "         2          1     member 0.3.1           n2",
+        "         3          1       dead unknown         n3",
+        "         5          0    removed -               pike (in version 6)",
+    ]
+    assert run("nodes", "--versions") == 0
+    assert capsys.readouterr().out.splitlines() == expected[:3]
+    assert run("nodes", "--versions", "--all") == 0
+    assert capsys.readouterr().out.splitlines() == expected
+
+
 # --- expected votes
 
 
@@ -264,13 +285,13 @@ def test_raising_expected_votes_also_needs_yes(run, daemon, capsys):
 
 def test_expected_votes_that_would_cost_quorum_are_refused(run, daemon, capsys):
     assert run("expected", "9") == 1
-    assert "3 votes present: with 9 expected 5 would be needed, and quorum would be lost" in capsys.readouterr().err
+    assert "to 9: quorum would need 5 votes and be lost, with only 3 votes present" in capsys.readouterr().err
     assert "force_expected" not in [name for name, _ in daemon.seen]
 
 
 def test_expected_below_the_votes_present_is_refused(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("expected", "2", "--yes") == 1
-    assert "3 votes present: fewer cannot be expected" in capsys.readouterr().err
+    assert ", below the 3 votes present" in capsys.readouterr().err
 
 
 def test_expected_is_compared_with_what_is_configured(
@@ -465,7 +486,7 @@ def test_separate_needs_confirmation(node: tuple[str, ...], tmp_path: Path, caps
     out = capsys.readouterr().out
     assert "To leave sea" in out
     # With the files of another node it would take that one out.
-    assert f"Nothing was changed. To proceed: totemctl cluster {' '.join(node[3:])} --i-know" in out
+    assert f"Nothing was changed. To proceed: totemctl cluster {' '.join(node[3:])} --yes" in out
     assert files_below(tmp_path) == before
 
 
@@ -492,8 +513,8 @@ def test_separate_finds_the_key_that_the_daemon_was_given(node, tmp_path, capsys
     assert ctl.main([*node, "--keyfile", str(own)]) == 0
     out = capsys.readouterr().out
     assert "There is no key" not in out
-    assert f"--keyfile '{own}' --i-know" in out
-    assert ctl.main([*node, "--keyfile", str(own), "--i-know"]) == 0
+    assert f"--keyfile '{own}' --yes" in out
+    assert ctl.main([*node, "--keyfile", str(own), "--yes"]) == 0
     assert not own.exists()
     assert list(tmp_path.glob("state/separated-*/own key"))
 

@@ -47,12 +47,12 @@ def adopt(arguments: Namespace) -> int:
     if arguments.undo:
         return _undo(arguments, files)
     if arguments.finish and not files.prepared:
-        raise CommandError("this node has no prepared adoption: there is nothing to finish")
+        raise CommandError("nothing to finish: no conversion to a managed cluster was interrupted on this node")
     if files.agreed or arguments.finish:
         check_pacemaker()
         progress(arguments, "this node was prepared for adoption; switching over now")
         files.agree()
-        return _change_over(arguments, files)
+        return _switch_over(arguments, files)
     secret = None
     if arguments.code is not None:
         secret = parse_code(secret_word(arguments.code, "Code", CODE_SIZE_MAX, parse_code))
@@ -60,14 +60,14 @@ def adopt(arguments: Namespace) -> int:
         with connect(arguments) as client:
             machine = AdoptedMachine(arguments, client, files)
             with client.join(GROUP) as group:
-                party = Leading(arguments, machine, files, group) if secret is None else None
-                (party or Led(arguments, machine, files, group, secret or b"")).run()
+                leader = Leading(arguments, machine, files, group) if secret is None else None
+                (leader or Led(arguments, machine, files, group, secret or b"")).run()
     except KeyboardInterrupt:
         if files.prepared and not files.agreed:
             text = "interrupted; nothing was changed on this node. If the other nodes switch over anyway, run "
             tell_failure(f"{text}totemctl cluster adopt --finish", EXIT_INTERRUPTED, as_json=arguments.json)
         raise
-    return _change_over(arguments, files)
+    return _switch_over(arguments, files)
 
 
 def _state_dir(arguments: Namespace) -> Path:
@@ -80,7 +80,7 @@ def _state_dir(arguments: Namespace) -> Path:
     return Path(arguments.state_dir or written or DEFAULT_STATE_DIR).absolute()
 
 
-def _change_over(arguments: Namespace, files: AdoptionFiles) -> int:
+def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
     """Switch this node to the managed cluster. If interrupted, running the command again resumes the switch."""
     document = Document(files.new, arguments.config)
     cluster_id, count = document.table("totem").text("cluster_id"), len(document.nodes)
@@ -94,7 +94,7 @@ def _change_over(arguments: Namespace, files: AdoptionFiles) -> int:
         _restart(arguments)
     progress(arguments, "waiting for quorum")
     found = _await(arguments, cluster_id, lambda status: status.quorate)
-    stood_still_s = time.monotonic() - begun
+    without_quorum_for_s = time.monotonic() - begun
     if found is None or not found.quorate:
         raise NoQuorumError(
             f"this node has switched over but has no quorum after {arguments.timeout:g} s: too few other nodes have "
@@ -107,14 +107,14 @@ def _change_over(arguments: Namespace, files: AdoptionFiles) -> int:
     here = {member.nodeid for member in found.members}
     absent = [name for nodeid, name in _names(document).items() if nodeid not in here]
     text = f"This node is one of {len(here)} in the managed cluster {found.cluster_name}: totemctl cluster status.\n"
-    text += f"It was without quorum for {stood_still_s:.1f} s."
+    text += f"It was without quorum for {without_quorum_for_s:.1f} s."
     facts = {"cluster_name": found.cluster_name, "members": len(here), "absent": absent}
     if absent:
         text += (
             f"\nNot switched over yet: {printable(', '.join(absent))}. The cluster continues without them; on each, "
             "run totemctl cluster adopt --finish"
         )
-    say(arguments, text, **facts, without_quorum_s=round(stood_still_s, 1))
+    say(arguments, text, **facts, without_quorum_s=round(without_quorum_for_s, 1))
     return 0
 
 
@@ -167,7 +167,7 @@ def _restart(arguments: Namespace) -> None:
 def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
     before = files.before
     if before is None:
-        raise CommandError(f"{files.state_dir} has no backup of a previous ring: there is nothing to undo")
+        raise CommandError(f"{files.state_dir} has no backup from totemctl cluster adopt: there is nothing to undo")
     committed = committed_change(files.state_dir)
     if committed is not None:
         old, now = (read_configuration(arguments.config, files.nodeid, text=text) for text in (before, committed.text))
@@ -180,7 +180,7 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
     check_pacemaker()
     question = "This node will leave the managed cluster and return to its previous ring. Continue? [y/N] "
     if not arguments.yes and not asked(question):
-        raise CommandError("nothing was changed; without a terminal, use --yes")
+        raise CommandError("--undo was not confirmed, so nothing was changed; without a terminal, use --yes")
     files.restore()
     _restart(arguments)
     found = _await(arguments, None, lambda status: True)

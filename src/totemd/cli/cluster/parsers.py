@@ -21,7 +21,7 @@ def add_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
     _add_quorum(commands)
     cluster_link_parsers.add(commands, common)
     cluster_config_parsers.add(commands, common)
-    _add_care(commands)
+    _add_maintenance(commands)
 
 
 def _add_views(commands: Commands) -> None:
@@ -46,9 +46,12 @@ example:
         "List the members by name. --all includes absent and removed nodes.",
         """\
 States: member, leaving, dead (seen since this daemon started, now absent), never (configured, not seen since then),
-joining (listed without votes until its join completes), removed (cannot return with its old identity).""",
+joining (listed without votes until its join completes), removed (cannot return with its old identity).
+The version is unknown for absent nodes, and for those that run corosync or a totemd before 0.2.0. --json always
+includes the versions.""",
     )
     nodes.add_argument("--all", action="store_true", help="include absent and removed nodes")
+    nodes.add_argument("--versions", action="store_true", help="show the totemd version that each member runs")
 
 
 def _add_quorum(commands: Commands) -> None:
@@ -79,7 +82,7 @@ example:
         metavar="SECONDS",
         type=time_up_to(86400, 1),
         default=600.0,
-        help="revert after this time (default: 600)",
+        help="restore the configured expected votes after this time (default: 600)",
     )
     wait = commands.add(
         "wait-quorum",
@@ -99,7 +102,7 @@ examples:
     )
 
 
-def _add_care(commands: Commands) -> None:
+def _add_maintenance(commands: Commands) -> None:
     mcast = commands.add(
         "mcast-addr",
         "cli.cluster.names:mcast_addr",
@@ -156,7 +159,7 @@ Exit status: 0 the wait was ended, 1 the node is unknown or not quarantined, or 
 example:
   totemctl cluster readmit pike    after its cable was replaced""",
     )
-    readmit.add_argument("node", metavar="NODE", help="its name or id")
+    readmit.add_argument("node", metavar="NODE", help="name or id of the quarantined node")
     separate = commands.add(
         "separate",
         "cli.cluster.separate:separate",
@@ -168,10 +171,10 @@ Use this only if neither `totemctl cluster leave` on this node nor `remove` on a
 
 example:
   systemctl stop totemd
-  totemctl cluster separate --i-know""",
+  totemctl cluster separate --yes""",
     )
     separate.add_argument(
-        "--i-know", "--yes", action="store_true", help="move the files (default: only show what would be done)"
+        "--yes", "--i-know", action="store_true", help="detach this node (default: only show what would be done)"
     )
     separate.add_argument("--keyfile", metavar="FILE", help=_KEYFILE)
     add_file_options(separate)

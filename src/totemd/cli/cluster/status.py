@@ -4,21 +4,25 @@ import sys
 from argparse import Namespace
 from collections import defaultdict
 from collections.abc import Iterable
+from typing import Final
 
 from totemd.cli import render
 from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, forced_text, names_of, print_json
 from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.history import reason_text, with_names
 from totemd.cli.monitoring.top_page import ago
+from totemd.cli.table import Table
 from totemd.client import requests
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
 from totemd.diagnosis.detector_messages import lease_text, warning_texts
+from totemd.errors import printable
 from totemd.record import replace
 
-_LABEL_WIDTH = 16
+_FIELDS: Final = Table({"Label": "<15", "Value": ""})
+_VERSIONS: Final = Table({"Nodeid": ">10", "Votes": ">10", "State": ">10", "Version": "<15", "Name": ""})
 
 
 def status(arguments: Namespace) -> int:
@@ -65,7 +69,7 @@ def compat_text(status: Status, date: str | None = None) -> str:
             ("Secure auth", "off" if configuration.sealed is None else "on"),
         )
         block = "Cluster information\n-------------------\n"
-        block += "".join(f"{label + ':':<17} {value}\n" for label, value in fields) + "\n"
+        block += "".join(render.field_line(label, value) for label, value in fields) + "\n"
     return block + render.status_text(status, date)
 
 
@@ -79,13 +83,12 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
         ("" if number else "Excluded", line) for number, line in enumerate(render.kept_out_lines(status.kept_out))
     ]
     lines += [*_refusal_lines(status), *_ring_lines(status, known), *detector_lines(status), *_version_lines(status)]
-    text = "".join(f"{label + ':' if label else '':<{_LABEL_WIDTH}}{value}\n" for label, value in lines)
     absent = [node for node in known if node.state != "member"]
     if absent:
         names = names_of(absent)
         listed = ", ".join(f"{render.node_label(node.nodeid, names)} {node.state}" for node in absent)
-        text += f"{'Absent:':<{_LABEL_WIDTH}}{listed}\n"
-    return text
+        lines.append(("Absent", listed))
+    return "".join(_FIELDS.row(f"{label}:" if label else "", value) + "\n" for label, value in lines)
 
 
 def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iterable[tuple[str, str]]:
@@ -194,18 +197,30 @@ def nodes(arguments: Namespace) -> int:
     """Run `totemctl cluster nodes`."""
     with connect(arguments) as client:
         found = client.status()
-        known = client.nodes() if arguments.all or arguments.json else ()
+        known = client.nodes() if arguments.all or arguments.json or arguments.versions else ()
     configuration = found.configuration
     rows = [_with_join(node, configuration) for node in known]
+    shown = [row for row in rows if arguments.all or row.state in ("member", "leaving", "joining")]
     if arguments.json:
-        shown = [row for row in rows if arguments.all or row.state in ("member", "leaving", "joining")]
         removed = configuration.removed if arguments.all and configuration is not None else ()
         print_json({"nodes": shown, **({"removed": removed} if arguments.all else {})})
+    elif arguments.versions:
+        sys.stdout.write(_versions_text(shown, found.version) + (_removed_text(configuration) if arguments.all else ""))
     elif arguments.all:
         sys.stdout.write(render.all_nodes_text(rows) + _removed_text(configuration))
     else:
         sys.stdout.write(render.members_text(found.members))
     return 0
+
+
+def _versions_text(nodes: Iterable[Node], local_version: str) -> str:
+    """Format the table of `totemctl cluster nodes --versions`. An older daemon reports only its own `local_version`."""
+    lines = [_VERSIONS.header()]
+    for node in nodes:
+        version = printable((local_version if node.local else node.version) or "unknown")
+        name = (node.name or node.address) + (" (local)" if node.local else "")
+        lines.append(_VERSIONS.row(node.nodeid, node.votes, node.state, version, name))
+    return "\n".join(lines) + "\n"
 
 
 def _with_join(node: Node, configuration: ConfigurationInForce | None) -> Node:
@@ -218,6 +233,6 @@ def _removed_text(configuration: ConfigurationInForce | None) -> str:
     if configuration is None:
         return ""
     return "".join(
-        f"{node.nodeid:>10} {0:>10} {'removed':>10} {'-':<15} {node.name} (in version {node.version})\n"
+        render.NODES_TABLE.row(node.nodeid, 0, "removed", "-", f"{node.name} (in version {node.version})") + "\n"
         for node in configuration.removed
     )
