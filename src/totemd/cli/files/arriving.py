@@ -91,7 +91,7 @@ class _Arrival:
         staged = [one for one in self._listing if staging.is_staged(one)]
         self._leftovers = [one for one in staged if _name(one).startswith(self._prefix)]
         for other in sorted(set(staged) - set(self._leftovers)):
-            uploader.progress.note(f"{other} belongs to another import; remove it if that was interrupted")
+            uploader.progress.note(f"{other} belongs to another import; remove it if that import was interrupted")
         self._replaces = False
 
     def _trees(self, tops: Iterable[str]) -> dict[str, FileEntry]:
@@ -135,7 +135,7 @@ class _Arrival:
         places = {one: below(one, staging.new_name(self._prefix)) for one in sorted(set(map(parent, self._tops)))}
         staged = self._staged(places)
         if not (growth + replaced + Usage(len(places))).fits(status):
-            obstacle = "the limits leave no room for a second tree"
+            obstacle = "the size limits leave no room for a staging copy"
         elif any(len(one.encode()) > PATH_BYTES_MAX or one.count("/") > DEPTH_MAX for one in staged):
             obstacle = "the paths are too long for a staging directory"
         elif PRIVATE_PATH in self._tops or (len(staged) > LOOKS_MAX and not self._uploader.is_root):

@@ -54,7 +54,7 @@ example:
         """\
 Exit status: 0 applied, 1 not applied (and never will be) or error, 2 no quorum, 4 unknown, 64 usage error.""",
     )
-    outcome.add_argument("name", metavar="CHANGE", help="the name of the change")
+    outcome.add_argument("name", metavar="CHANGE", help="the change's name, from the timeout error message")
 
 
 def _add_whole(commands: Commands) -> None:

@@ -146,7 +146,7 @@ example:
     wait.add_argument("--timeout", metavar="SECONDS", type=seconds, help="give up after this time (default: never)")
     where = wait.add_mutually_exclusive_group()
     where.add_argument("--mount", metavar="DIR", default=MOUNTPOINT, help=f"the mount point (default: {MOUNTPOINT})")
-    where.add_argument("--no-mount", action="store_true", help="wait for the replica only")
+    where.add_argument("--no-mount", action="store_true", help="wait only for this node's replica, not for the mount")
 
 
 def _add_changes(commands: Commands) -> None:

@@ -48,7 +48,7 @@ class Past:
     mtime_ns: int | None
     read: Callable[[], bytes] = bytes
     content_in: int = 0
-    """The permanent id of a current entry that is known to have the same content as this past one, or 0 if none is."""
+    """The id of an existing file that still has this content, so that it need not be rewritten; 0 if none is known."""
 
 
 class PastTree:
@@ -152,7 +152,7 @@ class PastTree:
             self._contents = {one.number: data for one, data in zip(wanted, contents, strict=False)}
         data = self._contents[entry.number]
         if data is None:
-            raise Refused("not_found", f"version {entry.version} is no longer kept")
+            raise Refused("not_found", f"version {entry.version} of {entry.name!r} is no longer kept on this node")
         return data
 
     def _add_older_versions(self) -> None:
@@ -201,7 +201,7 @@ def current_content(files: Files, entry: FileEntry) -> bytes:
         return (entry.to or "").encode()
     found = files.get(entry.ident)
     if found.version != entry.version:
-        raise Refused("conflict", f"{found.path} has changed")
+        raise Refused("conflict", f"{found.path} has changed during the restore")
     return found.data or b""
 
 

@@ -214,7 +214,7 @@ def verify(arguments: Namespace) -> int:
     if away:
         print(f"Absent, so not checked: {', '.join(map(printable, away))}")
     if any(copy.mended for copy in copies):
-        print("Memory or a disk that has corrupted data once will do it again: test that host.")
+        print("Corruption tends to recur: test the memory and disks of the hosts where entries were repaired.")
     if not equal:
         print("To rebuild a bad replica, stop totemd-files on its node, move its database away and start it again.")
     return 0 if equal else 1

@@ -44,7 +44,7 @@ class Problem:
 
 _GONE: Final = Problem("pruned", "not restored, as this node no longer keeps the content; try another node")
 _CHANGED: Final = Problem("changed", "not restored, as it was changed during the restore; try again")
-_IN_THE_WAY: Final = Problem("in_the_way", "not restored, as a later directory has the name; move that away")
+_IN_THE_WAY: Final = Problem("in_the_way", "not restored, as a newer directory has the same name; move it away")
 
 _GAPS: Final = {
     "away": "may differ, as this node missed the changes {period}; try another node",
@@ -162,7 +162,9 @@ class _Plan:
         """
         above, uploader = parent(path), Uploader(self._files, self._progress)
         if kind_of(self._files, above) != "directory":
-            raise CommandError(f"{printable(above)} no longer exists either: restore that directory")
+            raise CommandError(
+                f"the parent directory {printable(above)} no longer exists either: restore that directory"
+            )
         if self._now:
             above, status = "/", self._files.status()
             check_items(list(self.wanted.values()), above, status)

@@ -133,7 +133,7 @@ def _read_same_file(place: Path, scanned: os.stat_result) -> bytes:
     """
     with open(os.open(place, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
         if not os.path.samestat(os.fstat(file.fileno()), scanned):
-            raise OSError(errno.ESTALE, "it was replaced while the directory was being read", str(place))
+            raise OSError(errno.ESTALE, "the source file was replaced during the upload; try again", str(place))
         return file.read()
 
 

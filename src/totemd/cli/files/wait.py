@@ -65,7 +65,7 @@ def _caught_up(socket: str | None, answer_s: float) -> int:
 
 def _check_mount(directory: Path, answer_s: float) -> None:
     if mounted_source(directory) != FILES:
-        raise _NotReady(f"they are not mounted at {directory} (see --mount and --no-mount)")
+        raise _NotReady(f"the shared files are not mounted at {directory} (see --mount and --no-mount)")
     answers = SimpleQueue[str]()
 
     def ask() -> None:

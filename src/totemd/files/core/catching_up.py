@@ -1,8 +1,9 @@
 """State transfer: how a replica that was offline catches up while the others continue to write.
 
-The source takes a snapshot when the round is decided and sends the requested buckets from it, one message at a time:
-the next goes out when the previous one has been delivered. The receiver buffers all operations since the snapshot and
-applies them after the transfer. If the round ends first, the buckets already received are reused in the next round.
+When replication resumes after a membership change, an up-to-date replica takes a snapshot. From that it sends the
+requested buckets (hash partitions of the file tree), each message after the previous one has been delivered. The
+receiver buffers all operations since the snapshot and applies them after the transfer. If the transfer is interrupted,
+the next one reuses the buckets already received.
 """
 
 from collections.abc import Callable, Mapping
@@ -37,20 +38,19 @@ class Source:
         self._whole = Whole(round_, state.version, state.digest(), state.items())
         self._wanted: set[int] = set()
         self._waits = False
-        """Whether the last piece sent has yet to be delivered."""
+        """Whether the last state transfer message is still in flight."""
         state.tree.freeze()
         send(Digests(round_, b"".join(digest.to_bytes(8, "big") for digest in state.tree.digests)))
 
     def needed(self, buckets: bytes) -> None:
-        """Queue the buckets that a receiver has requested, given as a bitmap."""
+        """Queue the parts of the file tree that an outdated replica has requested, as a bitmap of hash buckets."""
         bits = int.from_bytes(buckets, "big")
         self._wanted.update(bucket for bucket in range(BUCKETS) if bits >> bucket & 1)
         if not self._waits:
             self._send_next()
 
     def came_back(self) -> None:
-        """Send the next state transfer message, if any buckets remain to be sent. Called when the previous one is
-        delivered."""
+        """Send the next state transfer message, if any, now that the previous one has been delivered."""
         self._waits = False
         if self._wanted:
             self._send_next()
@@ -97,7 +97,7 @@ class Receiver:
         self._round = round_
         self._send = send
         self._digests: list[int] = []
-        """The digests of the source's buckets; empty until the source has sent them."""
+        """The sending replica's digest of each hash bucket of the file tree; empty until they arrive."""
         self._missing: set[int] = set()
         self.buckets: Final = dict(buckets)
         self._kept: list[Kept] = []
@@ -110,8 +110,7 @@ class Receiver:
         return self._kept_bytes <= KEPT_BYTES_MAX
 
     def compare(self, digests: bytes) -> None:
-        """Request from the source replica the buckets (hash partitions of the tree) whose digests differ from the local
-        ones."""
+        """Request the hash buckets of the file tree whose local digests differ from the sending replica's."""
         own = self._state.tree.digests
         self._digests = [int.from_bytes(digests[place : place + 8], "big") for place in range(0, 8 * BUCKETS, 8)]
         differ = {bucket for bucket, digest in enumerate(self._digests) if own[bucket] != digest}
@@ -129,7 +128,7 @@ class Receiver:
             if bucket in self._missing:
                 digest = digest_of(entries)
                 if digest != self._digests[bucket]:
-                    raise BadPacket("files digest", f"of bucket {bucket}")
+                    raise BadPacket("files digest", f"the entries received for bucket {bucket} do not match its digest")
                 self._missing.remove(bucket)
                 self.buckets[bucket] = digest, entries
 
@@ -144,7 +143,7 @@ class Receiver:
         for digest in self._digests:
             tree_digest ^= digest
         if whole_digest(whole.version, digest_of_items(whole.items), tree_digest) != whole.digest:
-            raise BadPacket("files digest", "of the whole")
+            raise BadPacket("files digest", f"the state received for version {whole.version} does not match its digest")
         state, tree = self._state, self._state.tree
         before = state.version
         own = [

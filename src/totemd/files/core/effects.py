@@ -1,4 +1,4 @@
-"""The effects that a replica emits. The caller must carry them out in order."""
+"""The IO actions that the replication state machine requests. Its caller must perform them in order."""
 
 from typing import TypeAlias
 
@@ -10,10 +10,10 @@ from totemd.record import record
 
 @record
 class Send:
-    """Multicast `data` to the group.
+    """Multicast `data` to the replicas' process group.
 
-    If `round` is set, the message is valid only in that round and may be dropped after it (`Replica.counts`). If
-    `round` is empty, the message must always be sent.
+    `round` identifies the replication period, which ends when membership or quorum changes. After that, the message may
+    be dropped (`Replica.counts`). If `round` is empty, the message must always be sent.
     """
 
     data: bytes
@@ -41,7 +41,10 @@ class ShareCountdowns:
 
 @record
 class Cause:
-    """An operation as it was applied. Replaying it on the preceding state (`State.apply`) has the same effect."""
+    """A journal record: an encoded operation, with its sender's incarnation, sequence number and timestamp.
+
+    Replaying it on the preceding state (`State.apply`) has the same effect as the original.
+    """
 
     life: bytes
     number: int
@@ -63,12 +66,15 @@ class Store:
 
     changes: Stored
     cause: Cause | None = None
-    """The operation that produced `changes`, as a shorter equivalent of them. None if no operation produced them."""
+    """The operation that produced `changes`, if any. The journal stores it instead, because it is smaller."""
 
 
 @record
 class Promise:
-    """Write to disk this replica's promise not to return to an epoch before `epoch`, then call `Replica.promised`."""
+    """Durably record that this replica has accepted `epoch` and rejects older ones, like a promise in Paxos.
+
+    Then call `Replica.promised`.
+    """
 
     epoch: int
     store: bytes
@@ -76,7 +82,7 @@ class Promise:
 
 @record
 class Answer:
-    """The outcome of the operation submitted under `number`. The code `open` means that it is not known yet."""
+    """Give a local client the result of its operation `number`. The error code `open` means "not known yet"."""
 
     number: int
     outcome: Outcome

@@ -28,8 +28,7 @@ AGAIN_S: Final = 0.05
 class Hold:
     """A lock held by a local client, which no other client can get before the time `until`.
 
-    `term` identifies the period, at the lock's commit, in which the daemon held a majority's quorum lease without a
-    break.
+    `term` is the daemon's quorum term when the lock was committed: a number that changes after any loss of quorum.
     """
 
     token: int
@@ -49,26 +48,22 @@ class Extensions:
         self._leases = leases
         self._holds: dict[str, Hold] = {}
         self.term = 0
-        """The last term that the daemon has reported: a number that changes after any break in its majority's quorum
-        lease."""
+        """The last quorum term that the daemon has reported: a number that changes whenever its quorum lease lapses."""
         self._is_confirmed = False
         self._shortest_s = self._requested_s = inf
-        """The shortest lease of local holders and waiters, and the shortest one requested since the last `review`."""
+        """The shortest lock lease among local clients, and the shortest one requested since the last `review`."""
 
     @property
     def timeout_s(self) -> float:
-        """How long the daemon should wait for this process's next request before it disconnects the process as
-        frozen."""
+        """The watchdog timeout: the daemon disconnects totemd-files if it sends no request for this long."""
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
-        """Record the lease that a client is about to request, so that the daemon's timeout for this process can be
-        shortened."""
+        """Note a lock lease that is about to be requested, so that the daemon's watchdog timeout can adapt to it."""
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Forget the local locks that are no longer safe, and recompute the shortest lease, which determines
-        `timeout_s`.
+        """Forget expired local locks, and recompute the watchdog timeout from the shortest remaining lease.
 
         Call this POLLS times per `timeout_s`.
         """

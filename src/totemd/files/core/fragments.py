@@ -47,7 +47,7 @@ def is_followed(part: bytes) -> bool:
 def only_part(data: bytes) -> bytes:
     """Return the payload of a single-fragment message. Raise BadPacket if the message has more fragments."""
     if data[: _HEAD.size] != _HEAD.pack(0, 1):
-        raise BadPacket("files part", "not a whole message")
+        raise BadPacket("files part", "expected an unfragmented message: the header must say fragment 0 of 1")
     return data[_HEAD.size :]
 
 
@@ -71,10 +71,14 @@ class Joiner:
         malformed.
         """
         if not _HEAD.size <= len(data) <= _HEAD.size + PART_BYTES:
-            raise BadPacket("files part", f"{len(data)} bytes")
+            raise BadPacket(
+                "files part", f"fragment of {len(data)} bytes, expected {_HEAD.size} to {_HEAD.size + PART_BYTES}"
+            )
         number, count = _HEAD.unpack_from(data)
         if not number < count <= PARTS_MAX:
-            raise BadPacket("files part", f"{number} of {count}")
+            raise BadPacket(
+                "files part", f"invalid fragment {number} of {count}: expected index < count <= {PARTS_MAX}"
+            )
         if number == 0:
             self._parts[sender] = []
         parts = self._parts.get(sender)

@@ -49,22 +49,22 @@ class Leases:
         self._emit = emit
         self._countdowns: dict[str, Countdown] = {}
         self._watched: frozenset[Member] = frozenset()
-        """Stores that may extend their clients' locks. Their daemons disconnect them if they freeze."""
+        """The totemd-files processes that may extend locks locally, since their daemons disconnect them if they
+        hang.
+        """
         self._members: frozenset[Member] = frozenset()
         self._lives: dict[Member, bytes] = {}
-        """The incarnation of each member that has sent a `Hello`."""
+        """The incarnation id (new at each process start) of each group member that has announced one."""
         self._seen_as: dict[bytes, Member] = {}
         """The group member for each incarnation id, including members that have left while their clients hold locks."""
         self._round = b""
         """The id of the current replication round (the period between two membership changes); empty between rounds."""
         self._later_s = 0.0
         self._due: dict[str, float] = {}
-        """The time at which this node submits each lock's expiry, by lock name. Cleared when the replication round
-        ends."""
+        """When this node will propose to expire each lock, by name. Cleared whenever replication is suspended."""
         self._heap: list[tuple[float, str]] = []
         self._early: list[tuple[bytes, Countdown]] = []
-        """Lease countdowns received from other nodes while this replica was catching up, each with its replication
-        round id."""
+        """Lock expiry times received while this replica was catching up, each with its replication period's id."""
 
     # Membership
 
@@ -97,8 +97,7 @@ class Leases:
     # Rounds
 
     def round_ended(self) -> None:
-        """Stop submitting lock expiries until replication resumes with a new round. The lease countdowns keep
-        running."""
+        """Stop expiring locks while replication is suspended, as after a membership change. The timers keep running."""
         self._round, self._due, self._heap = b"", {}, []
         if not self._watched:
             # The daemon cannot tell which stores are present, so this store counts every lease and must restart the
@@ -112,9 +111,10 @@ class Leases:
         self._seen_as = {life: member for member, life in self._lives.items()}
 
     def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
-        """Resume expiring locks, now that this replica is up to date in the new replication round `round_`.
+        """Resume expiring locks, now that replication has resumed and this replica is up to date.
 
-        For locks held on other nodes, this node submits the expiry `later_s` seconds after the first member does.
+        `round_` is the id of the new replication period. To avoid duplicates, this node waits an extra `later_s`
+        seconds before it expires a lock that is held on another node.
         """
         self._round, self._later_s = round_, later_s
         self._countdowns = {name: one for name, one in self._countdowns.items() if name in locks}
@@ -169,8 +169,10 @@ class Leases:
         return inf
 
     def take_expired(self, now: float) -> list[Expire]:
-        """Return the `Expire` operations for the locks whose lease has run out. Each is returned once per replication
-        round."""
+        """Return an `Expire` operation for each lock whose lease has run out.
+
+        No lock is returned twice, unless replication was suspended in between.
+        """
         found = []
         while self.next_deadline() <= now:
             _, name = heappop(self._heap)
@@ -222,7 +224,7 @@ def _decode_countdowns(data: bytes, now: float) -> tuple[bytes, list[Countdown]]
         case [bytes(round_), list(rows), *_] if round_ and len(rows) <= SHARED_MAX:
             return round_, [_decode_countdown(row, now) for row in rows]
         case _:
-            raise BadPacket("lock countdowns", "expected a round and a list")
+            raise BadPacket("lock countdowns", f"malformed message: expected a round id and up to {SHARED_MAX} leases")
 
 
 def _decode_countdown(row: object, now: float) -> Countdown:
@@ -230,4 +232,4 @@ def _decode_countdown(row: object, now: float) -> Countdown:
         case [str(name), int(token), int(renewals), int(left_ms)] if 0 <= left_ms <= 2 * LEASE_MS[1]:
             return Countdown(now + left_ms / 1000, Expire(name, token, renewals), False)
         case _:
-            raise BadPacket("lock countdowns", "expected name, token, renewals and milliseconds")
+            raise BadPacket("lock countdowns", "malformed lease: expected lock name, token, renewals and remaining ms")

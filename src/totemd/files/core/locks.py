@@ -73,10 +73,10 @@ def lock_from(data: bytes) -> Lock:
                     case [bytes(other), int(others), int(others_ms)]:
                         waiters.append((Session(other, others), others_ms))
                     case _:
-                        raise BadPacket("files lock", "a waiter")
+                        raise BadPacket("files lock", "malformed waiter: expected incarnation, session and lease")
             return Lock(Session(life, number), token, lease_ms, renewals, tuple(waiters))
         case _:
-            raise BadPacket("files lock", "not its fields")
+            raise BadPacket("files lock", "the lock record has the wrong number or types of fields")
 
 
 class Locks:
@@ -137,7 +137,7 @@ class Locks:
             )
         if self._waiting >= WAITING_MAX:
             raise FileError("busy", f"too many clients are waiting for locks: the limit is {WAITING_MAX}")
-        return self._set(wanted.name, _with(lock, waiters=(*lock.waiters, (session, wanted.lease_ms))))
+        return self._set(wanted.name, _with_waiters(lock, (*lock.waiters, (session, wanted.lease_ms))))
 
     def renew(self, life: bytes, wanted: Renew) -> Lock:
         """Restart a lock's lease. Raise FileError if the fencing token is not the current one.
@@ -174,7 +174,7 @@ class Locks:
     def _forget(self, name: str, is_gone: Callable[[Session], bool]) -> None:
         lock = self._locks.get(name)
         if lock is not None and any(is_gone(waiter) for waiter, _ in lock.waiters):
-            self._set(name, _with(lock, waiters=tuple(one for one in lock.waiters if not is_gone(one[0]))))
+            self._set(name, _with_waiters(lock, tuple(one for one in lock.waiters if not is_gone(one[0]))))
 
     def expire(self, wanted: Expire, version: int) -> None:
         """Expire a lock: pass it to the next waiter, or free it.
@@ -207,11 +207,5 @@ class Locks:
         return lock
 
 
-def _with(lock: Lock, *, renewals: int | None = None, waiters: tuple[tuple[Session, int], ...] | None = None) -> Lock:
-    return Lock(
-        lock.holder,
-        lock.token,
-        lock.lease_ms,
-        lock.renewals if renewals is None else renewals,
-        lock.waiters if waiters is None else waiters,
-    )
+def _with_waiters(lock: Lock, waiters: tuple[tuple[Session, int], ...]) -> Lock:
+    return Lock(lock.holder, lock.token, lock.lease_ms, lock.renewals, waiters)

@@ -60,11 +60,11 @@ class Hello:
     store: bytes
     """The id of the file system; empty if the member has none yet."""
     copies: tuple[bytes, ...]
-    """The ids of the voting replicas, as far as the member knows."""
+    """The ids of the replicas that count towards the write majority, as far as the sender knows."""
     version: int
     digest: bytes
     promised: int
-    """The highest epoch that the member has accepted. It has promised never to return to an earlier one."""
+    """The highest replication epoch (like a Paxos ballot) that the sender has accepted. It rejects older ones."""
     listed: int
     """The number of nodes in the member's configuration."""
     founds: bool
@@ -78,7 +78,10 @@ class Hello:
 
 @record
 class Promised:
-    """The sender will never again accept this round's epoch or an earlier one, and has recorded that on disk."""
+    """Confirms that the sender has the new replication epoch on disk, like a promise in Paxos.
+
+    The sender will accept only higher epochs from now on.
+    """
 
     round: bytes
 
@@ -138,7 +141,7 @@ class Piece:
 
 @record
 class Whole:
-    """The end of a state transfer: everything except the tree, and the digest of the complete state."""
+    """The last message of a state transfer: the locks, limits and other non-file state, and the overall digest."""
 
     round: bytes
     version: int
@@ -155,7 +158,7 @@ class CaughtUp:
 
 @record
 class Ask:
-    """A request to start a new replication round, in which all members compare their state."""
+    """A request that all replicas compare their state again, for example after a change of quorum."""
 
 
 SEVERITIES: Final = "error", "warning", "notice", "info"
@@ -344,7 +347,7 @@ def decode_message(data: bytes) -> Message:
         ):
             return Values(values, whole)
         case _:
-            raise BadPacket("files message", "none that is known")
+            raise BadPacket("files message", f"unknown type or invalid fields in a message of {len(data)} bytes")
 
 
 def _hello_extension(copies: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
@@ -356,7 +359,7 @@ def _hello_extension(copies: list[object]) -> tuple[int, tuple[tuple[bytes, int]
                 isinstance(copy, bytes) and len(copy) == COPY_BYTES and type(version) is int and _are_numbers(version)
                 for copy, version in marks.items()
             ):
-                raise BadPacket("files message", "marks")
+                raise BadPacket("files message", "invalid feature bits or replica versions in a Hello message")
             return features, tuple(marks.items())
         case _:
             return 0, ()
@@ -364,7 +367,7 @@ def _hello_extension(copies: list[object]) -> tuple[int, tuple[tuple[bytes, int]
 
 def _round(value: bytes) -> bytes:
     if len(value) != ROUND_BYTES:
-        raise BadPacket("files message", "round")
+        raise BadPacket("files message", f"invalid round id: {len(value)} bytes, expected {ROUND_BYTES}")
     return value
 
 
@@ -377,7 +380,7 @@ def _member(value: object) -> Member:
         case [int(nodeid), int(pid)] if _are_numbers(nodeid, pid):
             return nodeid, pid
         case _:
-            raise BadPacket("files message", "member")
+            raise BadPacket("files message", "malformed group member: expected a node id and a pid")
 
 
 def _numbered(value: object) -> tuple[int, bytes]:
@@ -385,7 +388,7 @@ def _numbered(value: object) -> tuple[int, bytes]:
         case [int(number), bytes(operation)] if _are_numbers(number):
             return number, operation
         case _:
-            raise BadPacket("files message", "operation")
+            raise BadPacket("files message", "malformed operation: expected a sequence number and bytes")
 
 
 def _log_entry(value: object) -> LogEntry:
@@ -398,7 +401,7 @@ def _log_entry(value: object) -> LogEntry:
         ):
             return LogEntry(turn, nodeid, time_ns, severity, text)
         case _:
-            raise BadPacket("files message", "log entry")
+            raise BadPacket("files message", "a cluster log entry has invalid fields, severity or text")
 
 
 def _bucket(value: object) -> tuple[int, tuple[Entry, ...]]:
@@ -407,4 +410,4 @@ def _bucket(value: object) -> tuple[int, tuple[Entry, ...]]:
             found = tuple(entry_from(unpack(one)) for one in entries if isinstance(one, bytes))
             if len(found) == len(entries) and all(bucket_of(entry.ident) == bucket for entry in found):
                 return bucket, found
-    raise BadPacket("files message", "bucket")
+    raise BadPacket("files message", "a state transfer has an invalid hash bucket, or an entry in the wrong bucket")

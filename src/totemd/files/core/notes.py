@@ -65,10 +65,10 @@ class Notes:
     def set(self, name: str, value: bytes | None) -> None:
         """Publish a status value to all nodes; None deletes it. Raise FileError if it is invalid or over the limits."""
         if not 0 < len(name.encode(errors="replace")) <= NAME_BYTES_MAX or not name.isprintable():
-            raise FileError("invalid", f"a value name must be printable and have 1 to {NAME_BYTES_MAX} bytes")
+            raise FileError("invalid", f"a status value's name must be printable and have 1 to {NAME_BYTES_MAX} bytes")
         changed = _with(self._own, {name: value})
         if changed is None:
-            text = f"a node can have at most {VALUES_MAX} values, with {VALUES_BYTES_MAX} bytes in total"
+            text = f"a node can have at most {VALUES_MAX} status values, with {VALUES_BYTES_MAX} bytes in total"
             raise FileError("full", text)
         if changed != self._own:
             self._own = changed

@@ -51,7 +51,9 @@ def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[b
     fields: list[object]
     if isinstance(operation, Change):
         if len(operation.steps) > STEPS_MAX:
-            raise FileError("too_big", f"a change has at most {STEPS_MAX} steps, not {len(operation.steps)}")
+            raise FileError(
+                "too_big", f"too many steps in one change: {len(operation.steps)}, the limit is {STEPS_MAX}"
+            )
         steps = [[_STEPS.index(type(step)), *_fields(step)] for step in operation.steps]
         fields = [operation.caller.user, operation.caller.groups, *steps]
     else:
@@ -87,7 +89,7 @@ def decode_operation(data: bytes) -> Operation:
         case [int(kind), *fields] if 0 < kind < len(_OPERATIONS):
             return _checked(_OPERATIONS[kind], fields)  # type: ignore[no-any-return]
         case _:
-            raise BadPacket("files operation", "none that is known")
+            raise BadPacket("files operation", "unknown operation type, or invalid user, groups or number of steps")
 
 
 def unpack(data: bytes) -> object:
@@ -95,7 +97,7 @@ def unpack(data: bytes) -> object:
     try:
         return msgpack.unpackb(data, max_ext_len=0, use_list=True, strict_map_key=True)
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise BadPacket("files message", type(error).__name__) from None
+        raise BadPacket("files message", f"invalid msgpack data ({type(error).__name__})") from None
 
 
 def _step(fields: object) -> Step:
@@ -105,7 +107,7 @@ def _step(fields: object) -> Step:
                 rest.append(False)
             return _checked(_STEPS[kind], rest)  # type: ignore[no-any-return]
         case _:
-            raise BadPacket("files operation", "a step that is not known")
+            raise BadPacket("files operation", "a step of the change has an unknown type")
 
 
 def _types(made: type[Any]) -> tuple[tuple[str, frozenset[type], int], ...]:
@@ -124,7 +126,7 @@ def _checked(made: Any, values: list[Any]) -> Any:
     """Build a record of class `made` from `values`, checking each against its annotated type and its bounds."""
     fields = _FIELDS[made]
     if len(values) != len(fields):
-        raise BadPacket("files operation", f"{made.__name__} has {len(fields)} fields, not {len(values)}")
+        raise BadPacket("files operation", f"{made.__name__} has {len(values)} fields, expected {len(fields)}")
     for place, (name, kinds, longest) in enumerate(fields):
         value = values[place]
         kind = type(value)
@@ -135,7 +137,7 @@ def _checked(made: Any, values: list[Any]) -> Any:
         else:
             good = name != "copy" or (kind is bytes and len(value) == COPY_BYTES)
         if kind not in kinds or not good:
-            raise BadPacket("files operation", f"{made.__name__}.{name}")
+            raise BadPacket("files operation", f"{made.__name__}.{name} has an invalid type or value")
         if kind is list:
             values[place] = _rights(value)
     return made(*values)
@@ -148,4 +150,4 @@ def _rights(value: list[object]) -> Rights:
         ):
             return Rights(mode, owner, group)
         case _:
-            raise BadPacket("files operation", "rights")
+            raise BadPacket("files operation", "malformed permissions: expected mode, owner and group")

@@ -8,7 +8,7 @@ from totemd.limits import FILES_STEPS_MAX
 from totemd.record import record
 
 STEPS_MAX: Final = FILES_STEPS_MAX
-"""Maximum number of steps in one change."""
+"""Maximum number of file operations (put, rename, remove, ...) in one atomic change."""
 
 OPERATION_BYTES_MAX: Final = 32 * 1024 * 1024
 
@@ -29,7 +29,7 @@ COPY_BYTES: Final = 16
 
 @record
 class Change:
-    """Steps that are applied atomically, with the permissions of `caller`."""
+    """A transaction: file operations that are applied atomically, with the permissions of `caller`."""
 
     steps: tuple[Step, ...]
     caller: Caller = ROOT_CALLER
@@ -82,10 +82,9 @@ class Expire:
 
 @record
 class Admit:
-    """Add a voting replica.
+    """Add a replica to those that count towards the write majority.
 
-    `since` is the sender's value of `State.copies_since`, so only one of two concurrent changes to the replica set
-    succeeds.
+    `since` is the version of the replica set that the sender saw, so only one of two concurrent updates succeeds.
     """
 
     copy: bytes
@@ -96,10 +95,9 @@ class Admit:
 
 @record
 class Dismiss:
-    """Remove a voting replica.
+    """Stop counting a replica towards the write majority.
 
-    The submitting replica sets `since` to `State.copies_since`, so only one of two concurrent changes to the replica
-    set succeeds.
+    `since` is the version of the replica set that the sender saw, so only one of two concurrent updates succeeds.
     """
 
     copy: bytes

@@ -23,7 +23,7 @@ TOGETHER_BYTES: Final = 256 * 1024
 
 
 class Pending:
-    """A submitted operation that has not been answered yet. `count` is how many had been applied when it was sent."""
+    """A submitted operation that awaits its result. `count` is the replica's operation counter when it was sent."""
 
     __slots__ = ("count", "deadline", "encoded", "is_own", "operation", "outcome", "sent_at", "was_sent")
 
@@ -50,7 +50,7 @@ class PendingOperations:
         self._last = 0
         self._own = 0
         self.deadline = inf
-        """The time by which `look` must next be called to check for timeouts and slow members."""
+        """The time of the next check for timed-out operations and slow replicas."""
 
     def __iter__(self) -> Iterator[tuple[int, Pending]]:
         return iter(list(self._pending.items()))
@@ -63,7 +63,7 @@ class PendingOperations:
     def add(self, encoded: bytes, operation: Operation, deadline: float, *, is_own: bool = False) -> int:
         """Queue an operation and return its number. Raise FileError if the queue is full."""
         if not is_own and (len(self._pending) >= PENDING_MAX or self._bytes + len(encoded) > PENDING_BYTES_MAX):
-            raise FileError("busy", "too many changes are pending")
+            raise FileError("busy", "too many changes are pending on this node: try again later")
         self._last += 1
         self._pending[self._last] = Pending(encoded, operation, deadline, is_own=is_own)
         self._unsent.append(self._last)
@@ -73,7 +73,10 @@ class PendingOperations:
         return self._last
 
     def send(self, now: float, count: int) -> tuple[tuple[int, bytes], ...]:
-        """Return the next batch of numbered operations and mark them as sent. `count` is the current `State.count`."""
+        """Return the next batch of operations to multicast, with their sequence numbers, and mark them as sent.
+
+        `count` is the number of operations that the replica has applied so far.
+        """
         found: list[tuple[int, bytes]] = []
         size = 0
         while self._unsent and len(found) < TOGETHER_MAX and size < TOGETHER_BYTES:
@@ -93,8 +96,7 @@ class PendingOperations:
         return pending.operation if pending is not None and pending.encoded == encoded else decode_operation(encoded)
 
     def send_again(self, numbers: Iterable[int]) -> None:
-        """Queue the operations with these numbers to be sent again, because a new replication round began before they
-        were applied."""
+        """Queue these operations for resending, because replication was suspended before they were applied."""
         self._unsent = deque(numbers)
 
     def done(self, number: int, outcome: Outcome) -> None:
@@ -132,7 +134,7 @@ class PendingOperations:
                 self.end(number, Outcome(0, code, text))
 
     def round_ended(self) -> None:
-        """Handle the end of a replication round: stop the timers that detect slow members.
+        """Stop the timers that detect slow replicas, because replication is suspended.
 
         Also drop the operations that the replica itself submitted; it submits them again if they are still needed.
         """

@@ -63,10 +63,10 @@ The disk is usually faster, and then one message reports both.
 """
 
 LATER_S: Final = 0.25
-"""Seconds before a member multicasts a progress report that nobody waits for, or that it has sent only by unicast."""
+"""Seconds for which a replica may delay multicasting its applied and stored versions if no node waits for that."""
 
 WHISPERS_MAX: Final = 3
-"""The most members to which a progress report is unicast. If more are waiting for it, it is multicast."""
+"""Maximum number of nodes to which a replica acknowledges writes by unicast. If more are waiting, it multicasts."""
 
 SILENT_S: Final = 1.0
 """Seconds after which the replicas restart their state comparison without the members that have not responded.
@@ -154,7 +154,7 @@ class Replica:
         self._round = b""
         self._awaited: frozenset[Member] = frozenset()
         self._peers: dict[Member, Peer] = {}
-        """The members that take part in the current replication round, with the state that they have reported."""
+        """The group members that currently take part in replication, each with its reported state."""
         self._decision: Decision | None = None
         self._open = False
         self._source: Source | None = None
@@ -166,27 +166,24 @@ class Replica:
         self.leases = Leases(identity.life, emit)
         self._round_deadline = inf
         self._soon_deadline = self._later_deadline = inf
-        """Two deadlines for reporting this member's progress: a short one in case its disk is slow, and a later
-        unconditional one."""
+        """When to acknowledge applied writes: early to their senders if the disk is slow, and later to all members."""
         self._behind_deadline = inf
         self._hears_until = -inf
         self._told = (0, 0)
         """The applied and stored versions that this member last multicast."""
         self._all_wait = False
-        """Whether all members wait for this member's next progress report."""
+        """Whether the next acknowledgement of writes must be multicast, because all members are waiting for it."""
         self._waiting: set[Member] = set()
         """The members that wait for this member to confirm that their operations are on its disk."""
         self._patient: set[Member] = set()
-        """The members whose operations usually reach a majority without this member's disk. They get its progress
-        report later."""
+        """The members whose writes usually reach a majority without this disk, and so are acknowledged later."""
         self._copies_fit = -1
-        """The value of `State.copies_since` at which no replica needed adding or removing, cached to skip the check.
+        """The version of the replica set at which no replica needed adding or removing, cached to skip that check.
 
         Reset to -1 when the members or the node list change.
         """
         self._has_begun = False
-        """Whether this member has multicast a `Begin` (start of a replication round) that has not been delivered
-        yet."""
+        """Whether this member's `Begin` message, which makes all replicas compare their state, is still in flight."""
         self._has_sent = False
         """Whether this member has sent operations that have not been delivered yet."""
 
@@ -223,12 +220,11 @@ class Replica:
         return peer is not None and peer.synced and not peer.slow
 
     def nodeid_of(self, life: bytes) -> int:
-        """Return the node on which the store incarnation `life` runs, or 0 if it is gone."""
+        """Return the node id of the totemd-files process with the incarnation id `life`, or 0 if it is gone."""
         return next((member[0] for member, peer in self._peers.items() if peer.hello.life == life), 0)
 
     def counts(self, message: Send) -> bool:
-        """Return whether a queued message is still worth sending: it is not if the replication round it belongs to has
-        ended."""
+        """Return whether a queued message is still valid, or was made obsolete by a change of membership or quorum."""
         return message.round in (b"", self._round)
 
     # Inputs
@@ -407,8 +403,7 @@ class Replica:
     # Rounds
 
     def _close(self, reason: str) -> None:
-        """End the current replication round. Delivered operations are ignored until the members have compared their
-        state again."""
+        """Suspend replication: ignore delivered operations until the replicas have compared their state again."""
         self._open = False
         self.reason = "no_quorum" if reason == "comparing" and not self.quorate else reason
         self._round = b""
@@ -425,12 +420,11 @@ class Replica:
         self._pending.round_ended()
 
     def _first(self) -> Member:
-        """Return the member that starts replication rounds: the lowest one that has not been excluded as
-        unresponsive."""
+        """Return the member that starts the replicas' state comparison: the lowest that is not unresponsive."""
         return next((member for member in self._members if member not in self._left_out), self._me)
 
     def _ask(self) -> None:
-        """Ask the group to start a new replication round, in which all members compare their state."""
+        """Ask all replicas to compare their state again."""
         self._send(Ask())
         self._watch_round()
 
@@ -441,8 +435,7 @@ class Replica:
         self._watch_round()
 
     def _watch_round(self) -> None:
-        """Set the timer after which this member starts a replication round itself, if no other does or one does not
-        respond."""
+        """Set the timeout after which this member restarts the replicas' state comparison without silent members."""
         turn = sum(member <= self._me and member not in self._left_out for member in self._members)
         self._round_deadline = self.now + SILENT_S * max(1, turn)
 
@@ -531,8 +524,7 @@ class Replica:
         self._commit()
 
     def _decide(self) -> None:
-        """Decide from the members' `Hello` messages whether writes can resume, and from whose state. All members decide
-        alike."""
+        """Decide from the reported states whether writes can resume, and from which replica. All members agree."""
         self.present = frozenset(peer.hello.copy for peer in self._peers.values())
         self._compare_marks()
         decision = decide(self._peers, self._round)
@@ -558,8 +550,7 @@ class Replica:
         self._emit(Promise(decision.epoch, decision.store))
 
     def _compare_marks(self) -> None:
-        """Find and report the replicas that have lost writes, using the high-water marks in the members' `Hello`
-        messages."""
+        """Find and report replicas that have lost writes: their version is below one they are known to have stored."""
         hellos = {member: peer.hello for member, peer in self._peers.items()}
         was_damaged = self.is_damaged
         for hello in hellos.values():
@@ -570,7 +561,7 @@ class Replica:
             if hello.copy in self.damaged - known and hello.copy != self.identity.copy:
                 self._emit(Tell("warning", f"the replica of node {nodeid} has lost writes, and has to catch up"))
         if self.is_damaged and not was_damaged:
-            self.report_damage("another replica knows that it had later writes: was its disk rolled back?")
+            self.report_damage("another node has seen it at a newer version: was its disk rolled back?")
 
     def report_damage(self, evidence: str) -> None:
         """Report in the local log and the cluster log that this replica has lost writes."""
@@ -596,7 +587,7 @@ class Replica:
         if decision.founded is not None:
             self._emit(Tell("notice", f"initialized the shared files with {len(decision.founded)} replicas"))
         if decision.left is not None:
-            text = f"an operator declared the other replicas lost: continuing with {len(decision.left)}"
+            text = f"an operator declared the other replicas lost: continuing with {len(decision.left)} remaining"
             self._emit(Tell("warning", text))
         if self._me in decision.synced:
             self._had = {}
@@ -666,7 +657,7 @@ class Replica:
         ]
         if self._receiver is not None:
             if not all(map(self._receiver.keep, found)):
-                self._emit(Tell("warning", "too many changes during catch-up: starting again"))
+                self._emit(Tell("warning", "too many changes during catch-up: restarting the state transfer"))
                 self._close("comparing")
                 self._ask()
             return

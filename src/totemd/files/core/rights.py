@@ -91,7 +91,7 @@ def check(caller: Caller, tree: Tree, entry: Entry, wanted: int) -> None:
 
 
 def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
-    """Check that the caller may perform `step`, and return the step with the caller as the owner of any new entry.
+    """Check the caller's permission for one file operation. Return it with the caller as the owner of any new entry.
 
     Raise FileError if permission is denied.
     """
@@ -138,7 +138,10 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
             if step.group is not None and step.group not in (*caller.groups, found.group):
                 raise FileError("access", f"{caller.user} is not in group {step.group}")
             if caller.user != found.owner:
-                raise FileError("access", f"{tree.path_of(found)} is owned by {found.owner}")
+                raise FileError(
+                    "access",
+                    f"{tree.path_of(found)} is owned by {found.owner}: only the owner or root can change its metadata",
+                )
             return step
 
 

@@ -32,7 +32,7 @@ REASONS: Final = {
 
 
 LOST_EPOCHS: Final = 100_000
-"""How far the epoch jumps when replicas are declared lost, to get past any epochs that those may have begun."""
+"""How far the replication epoch jumps when an operator declares replicas lost, to exceed any that those have used."""
 
 
 class Peer:

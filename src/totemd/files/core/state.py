@@ -51,19 +51,19 @@ _SLOTS: Final = {f"outcome/{slot}": slot for slot in range(OUTCOMES_MAX)}
 COPIES_MAX: Final = 64
 
 EPOCHS_MAX: Final = 1000
-"""The number of past non-empty epochs whose last version is kept."""
+"""How many past epochs with writes have their last version kept, to find where a returning replica diverged."""
 
 LIMITS_MAX: Final = Limits(1024 * 1024, 4 * 1024 * 1024 * 1024, 4_000_000)
 
 
 def first_version(epoch: int) -> int:
-    """Return the first version of an epoch."""
+    """Return the lowest file system version of a replication epoch. The epoch forms the high bits of a version."""
     return epoch << EPOCH_BITS
 
 
 @record
 class Copy:
-    """A voting replica, described by its node."""
+    """The node id and name of a replica that counts towards the write majority."""
 
     nodeid: int
     name: str
@@ -116,7 +116,7 @@ def whole_digest(version: int, items_digest: int, tree_digest: int) -> bytes:
 
 
 def digest_of_items(items: Mapping[str, bytes]) -> int:
-    """Return the digest of the items: all state except the tree."""
+    """Return the digest of the replicated key-value items: locks, limits, replica set, epochs and recent results."""
     digest = 0
     for name, value in items.items():
         digest ^= _item_digest(name, value)
@@ -124,7 +124,7 @@ def digest_of_items(items: Mapping[str, bytes]) -> int:
 
 
 class State:
-    """One replica's state. `version` is the version of the last step."""
+    """One replica's files, locks and replica set. `version` increases with every operation."""
 
     def __init__(self) -> None:
         self.version = 0
@@ -143,7 +143,7 @@ class State:
         self.count = 0
         """The total number of operations ever applied."""
         self._items: dict[str, bytes] = {}
-        """All state except the tree, in its stored form."""
+        """The replicated state other than files (locks, limits, ...), serialized as key-value pairs."""
         self._items_digest = 0
         self._events: list[Event] = []
 
@@ -158,7 +158,10 @@ class State:
     # Operations
 
     def apply(self, life: bytes, number: int, time_ns: int, operation: Operation) -> tuple[Outcome, Stored]:
-        """Apply or reject an operation. `life` and `number` identify it, so that a duplicate is not applied again."""
+        """Apply or reject a replicated operation, and return its result and the changes to write to disk.
+
+        Duplicates are recognized by the sender's incarnation (`life`) and sequence number, and not applied again.
+        """
         known = self._outcomes.get((life, number))
         if known is not None:
             return known, Stored(self.version, {}, {})
@@ -284,10 +287,7 @@ class State:
         return self._settle(b"", 0, None, common=True)
 
     def common_with(self, version: int) -> int:
-        """Return the last version that this history shares with a replica at `version`, or 0 if none is known.
-
-        That replica's later changes are not part of this history.
-        """
+        """Return the last version before another replica, now at `version`, diverged from this one; 0 if unknown."""
         epoch = version >> EPOCH_BITS
         ends = (end for past, end in self._epochs.items() if past <= epoch)
         return min(version, self.version if epoch == self.version >> EPOCH_BITS else max(ends, default=0))
@@ -347,7 +347,7 @@ class State:
             self._items_digest ^= _item_digest(name, value)
 
     def items(self) -> dict[str, bytes]:
-        """Return all state except the tree, in its stored form."""
+        """Return the replicated state other than files (locks, limits, ...), serialized as key-value pairs."""
         return dict(self._items)
 
     def load(self, version: int, items: Mapping[str, bytes], buckets: Mapping[int, Iterable[Entry]]) -> Stored:
@@ -369,7 +369,7 @@ class State:
             elif name == "limits":
                 limits = _limits_from(value)
             else:
-                raise BadPacket("files item", name[:80])
+                raise BadPacket("files item", f"unknown key {name[:80]!r} in the replicated state")
         try:
             self.tree.replace(buckets)
         except BadPacket:
@@ -409,7 +409,7 @@ def _outcome_from(data: bytes) -> tuple[bytes, int, int, Outcome]:
         case [bytes(life), int(number), int(count), int(version), str(code), int(token)]:
             return life, number, count, Outcome(version, code, token=token)
         case _:
-            raise BadPacket("files item", "outcome")
+            raise BadPacket("files item", "the stored result of an operation is malformed")
 
 
 def _copies_from(data: bytes) -> tuple[int, dict[bytes, Copy]]:
@@ -421,9 +421,9 @@ def _copies_from(data: bytes) -> tuple[int, dict[bytes, Copy]]:
                     case bytes(copy), [int(nodeid), str(name)] if len(copy) == COPY_BYTES:
                         found[copy] = Copy(nodeid, name)
                     case _:
-                        raise BadPacket("files item", "copies")
+                        raise BadPacket("files item", "the stored list of replicas is malformed")
         case _:
-            raise BadPacket("files item", "copies")
+            raise BadPacket("files item", "the stored list of replicas is malformed")
     return since, found
 
 
@@ -435,7 +435,7 @@ def _epochs_from(data: bytes) -> dict[int, int]:
         ):
             return dict(pairs[-EPOCHS_MAX:])
         case _:
-            raise BadPacket("files item", "epochs")
+            raise BadPacket("files item", "the stored list of past epochs is malformed")
 
 
 def _limits_from(data: bytes) -> Limits:
@@ -443,4 +443,4 @@ def _limits_from(data: bytes) -> Limits:
         case [int(file_bytes), int(total_bytes), int(entries)] if min(file_bytes, total_bytes, entries) > 0:
             return Limits(file_bytes, total_bytes, entries)
         case _:
-            raise BadPacket("files item", "limits")
+            raise BadPacket("files item", "the stored size limits are malformed: expected three positive integers")

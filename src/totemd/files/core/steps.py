@@ -1,4 +1,4 @@
-"""The steps of a change, as records. Each acts on one entry."""
+"""The file operations (steps) that make up an atomic change. Each acts on one file, directory or link."""
 
 from typing import TypeAlias
 

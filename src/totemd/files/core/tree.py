@@ -80,7 +80,7 @@ class Tree:
         self.buckets: list[dict[int, Entry]] = [{} for _ in range(BUCKETS)]
         self.digests: list[int] = [0] * BUCKETS
         self.digest = 0
-        """The combined digest of all buckets."""
+        """The digest of the whole file tree: the XOR of its entries' digests."""
         self.count = 0
         self.bytes = 0
         """The total size of all contents."""
@@ -281,12 +281,12 @@ class Tree:
         self._frozen = None
 
     def frozen(self, bucket: int) -> list[Entry]:
-        """Return a bucket's entries in the snapshot, sorted by ident."""
+        """Return the entries of one hash bucket, sorted by id, from the snapshot taken for a state transfer."""
         found: dict[int, Entry | None] = {**self.buckets[bucket], **(self._frozen or {}).get(bucket, {})}
         return [entry for _, entry in sorted(found.items()) if entry is not None]
 
     def replace(self, buckets: Mapping[int, Iterable[Entry]]) -> None:
-        """Replace the contents of the given buckets.
+        """Replace all entries in the given hash buckets with entries from disk or from another replica.
 
         Raise BadPacket if the result is not a valid tree; the caller must then call `undo`.
         """
@@ -300,7 +300,7 @@ class Tree:
         new = [entry for entries in buckets.values() for entry in entries]
         for entry in new:
             if entry.ident != ROOT and entry.name in self._children.get(entry.parent, ()):
-                raise BadPacket("files tree", f"another entry has the place of {entry.ident}")
+                raise BadPacket("files tree", f"entry {entry.ident} duplicates a name in directory {entry.parent}")
             self._put(entry)
         self._check(new, gone)
 
@@ -309,7 +309,9 @@ class Tree:
         for ident in (*gone, ROOT):
             found = self.get(ident)
             if (found is None or found.kind != DIRECTORY) and (ident in self._children or ident == ROOT):
-                raise BadPacket("files tree", f"entry {ident} is no directory, but something lies in it")
+                raise BadPacket(
+                    "files tree", f"entry {ident} must be a directory, because it is the root or has children"
+                )
         lies_well = {ROOT}
         for entry in new:
             if entry.kind != DIRECTORY and entry.parent in lies_well:
@@ -319,7 +321,7 @@ class Tree:
             while entry.ident not in lies_well:
                 above = self.get(entry.parent)
                 if above is None or above.kind != DIRECTORY or entry.ident in way:
-                    raise BadPacket("files tree", f"entry {entry.ident} lies nowhere")
+                    raise BadPacket("files tree", f"entry {entry.ident} is not reachable from the root directory")
                 way.add(entry.ident)
                 entry = above
             lies_well |= way
@@ -559,5 +561,5 @@ class Tree:
             return
         if if_version == 0:
             raise FileError("exists", f"{self._words(target)} exists")
-        there = "is gone" if found is None else f"has changed: its version is {found.version}"
-        raise FileError("conflict", f"{self._words(target)} {there}, not {if_version}")
+        there = "no longer exists" if found is None else f"has changed: its version is {found.version}"
+        raise FileError("conflict", f"{self._words(target)} {there}, expected version {if_version}")

@@ -103,7 +103,7 @@ class StoreCalls:
         self._confirmed(began)
 
     def change(self, *steps: Mapping[str, object], caller: Sequence[str] = ()) -> int:
-        """Commit steps atomically, with a user's permissions if there is a `caller`; return the new version."""
+        """Commit file operations atomically and return the new version. With `caller`, use that user's permissions."""
         request = files.change(steps, timeout_s=CHANGE_S, caller=caller)
         began = self._count_change()
         try:

@@ -25,7 +25,7 @@ WRITE_CONFIRMED_S: Final = 0.1
 """Seconds after which a write(2) must check again that the cluster is writable."""
 
 IN_FLIGHT_S: Final = 60.0
-"""How long pages may wait in a socket's queue after sendfile(2)."""
+"""Seconds for which a file's reported size is kept fixed after sendfile(2), while a socket may still hold its pages."""
 
 FMODE_EXEC: Final = 0x20
 """The open flag that the kernel sets when it opens a file for execution."""
@@ -67,8 +67,7 @@ class Draft:
         """The error of the last write, if it failed and left a new content incomplete. Such content is not
         committed."""
         self.doubtful: list[Mark] = []
-        """The sizes and digests of contents that were sent to the store without learning whether they were
-        committed."""
+        """Size and digest of each content whose commit may or may not have succeeded, so that no append is repeated."""
         self.held_bytes = 0
         self.reserved_bytes = 0
 
@@ -83,7 +82,7 @@ class Handle:
         self.appends = bool(flags & os.O_APPEND)
         self.executes = bool(flags & FMODE_EXEC)
         self.is_mapped = self.executes
-        """Whether the handle backs memory pages, which must all come from one version."""
+        """Whether the file is read through the page cache (mmap, exec, sendfile), and so must stay at one version."""
         self.snapshot: Snapshot | None = None
         self.is_pinning = False
         self.has_read = False
@@ -201,7 +200,7 @@ class SharedFile:
         except FileNotFoundError:
             data = None
         if data is None or not snapshot.begins(data):
-            raise OSError(errno.ESTALE, "the file was changed while it was read, and there was no memory to keep it")
+            raise OSError(errno.ESTALE, "the file changed during the read, and the old version did not fit in memory")
         return data[: snapshot.entry.size]
 
     def refresh(self, handle: Handle, *, only_appended: bool = False) -> Snapshot:
@@ -307,7 +306,7 @@ class SharedFile:
         backend = self._backend
         quota = backend.entries.quota()
         if size > quota.file_bytes:
-            raise OSError(errno.EFBIG, f"a file has at most {quota.file_bytes} bytes")
+            raise OSError(errno.EFBIG, f"file too large: {size} bytes, the limit is {quota.file_bytes}")
         growth = max(0, size - (self._stored_bytes(size) if draft.base is None else len(draft.base)))
         held_bytes = size + len(draft.base or b"")
         with backend.lock:
@@ -315,7 +314,7 @@ class SharedFile:
             if more > max(0, quota.free_bytes - backend.reserved_bytes):
                 raise OSError(errno.ENOSPC, "the size limit of the shared files is reached")
             if not backend.budget.take(held_bytes - draft.held_bytes, writes=True):
-                raise OSError(errno.ENOMEM, "open files use too much memory")
+                raise OSError(errno.ENOMEM, "the mount's memory limit for open files is reached")
             backend.reserved_bytes += more
             draft.reserved_bytes, draft.held_bytes = growth, held_bytes
 
@@ -378,7 +377,7 @@ class SharedFile:
         stopping."""
         draft = self.draft
         if draft is not None and draft.data:
-            self._backend.rescue.save(self._entry.path, bytes(draft.data), "the mount was stopped while it was open")
+            self._backend.rescue.save(self._entry.path, bytes(draft.data), "the mount was stopped with the file open")
 
     def _writers(self) -> list[Handle]:
         with self._backend.lock:
@@ -402,11 +401,13 @@ class SharedFile:
         if draft is None:
             return
         if draft.refusal is not None:
-            raise OSError(draft.refusal.errno, f"the content is incomplete: {draft.refusal.strerror}")
+            raise OSError(
+                draft.refusal.errno, f"the content is incomplete after a failed write: {draft.refusal.strerror}"
+            )
         deadline = time.monotonic() + CHANGE_S
         while not self._try_commit(draft):
             if time.monotonic() > deadline:
-                raise OSError(errno.EAGAIN, "other nodes keep changing the file")
+                raise OSError(errno.EAGAIN, "the write timed out because other nodes keep changing the file")
 
     def _try_commit(self, draft: Draft) -> bool:
         """Try to commit the file's uncommitted writes, and return whether that succeeded.
@@ -460,7 +461,7 @@ class SharedFile:
         if draft.only_appends and draft.data.startswith(base):
             draft.data[: len(base)] = data
         elif data != base:
-            raise OSError(errno.ESTALE, "another node has changed the file meanwhile")
+            raise OSError(errno.ESTALE, "write conflict: another node has changed the file")
         draft.base, draft.version = data, entry.version
         draft.doubtful.clear()
 

@@ -19,7 +19,7 @@ TOP: Final = 1
 
 
 class Inode:
-    """An entry as the kernel knows it."""
+    """A file, directory or link for which the kernel holds a FUSE inode number."""
 
     def __init__(self, number: int, entry: Stat) -> None:
         self.number = number
@@ -69,7 +69,7 @@ class Inodes:
         """Return the inode with this number. Raise OSError if the kernel has forgotten it."""
         found = self._by_number.get(number)
         if found is None:
-            raise OSError(errno.ESTALE, "no such inode")
+            raise OSError(errno.ESTALE, f"unknown inode {number}")
         return found
 
     def current(self, ident: int) -> Inode | None:

@@ -108,7 +108,7 @@ def guard(directory: Path, log: Log, *, move_aside: bool) -> None:
                 directory.mkdir(parents=True, exist_ok=True)
                 _guard_bare(directory, move_aside=move_aside)
     except OSError as error:
-        raise MachineError(f"cannot guard {directory}: {error.strerror or error}") from error
+        raise MachineError(f"cannot write-protect the mount point {directory}: {error.strerror or error}") from error
     if text := about_local_files(directory):
         log("warning", text)
 
@@ -122,7 +122,7 @@ def remove_guard(directory: Path) -> None:
                 raise OperatorError(f"{directory} is mounted: systemctl stop totemd-files-mount, then try again")
             _release(directory)
     except OSError as error:
-        raise MachineError(f"cannot remove the guard of {directory}: {error.strerror}") from error
+        raise MachineError(f"cannot remove the write guard of {directory}: {error.strerror}") from error
 
 
 def about_local_files(directory: Path) -> str:
@@ -146,7 +146,7 @@ def _live_source(directory: Path) -> str | None:
     is mounted.
     """
     if os.geteuid() != 0:
-        raise OperatorError(f"only root can change the guard of {directory}")
+        raise OperatorError(f"only root can change the write guard of {directory}")
     while (source := mounted_source(directory)) == FILES and _is_dead(directory):
         unmount(directory)
     if source not in (FILES, COVER, None):
@@ -179,7 +179,9 @@ def _guard_bare(directory: Path, *, move_aside: bool) -> None:
             _move_aside(directory)
     finally:
         os.close(bare)
-    raise MachineError(f"cannot guard {directory}: a process keeps writing to it. Stop that process, then try again")
+    raise MachineError(
+        f"cannot write-protect {directory}: a process keeps writing to it. Stop that process, then try again"
+    )
 
 
 def _move_aside(directory: Path) -> None:

@@ -28,7 +28,7 @@ from totemd.files.mount.snapshots import Snapshot
 from totemd.record import record
 
 LOOKUP_S: Final = 5.0
-"""The longest time between the lookup and the open of one system call."""
+"""The longest time that is assumed to pass between the FUSE LOOKUP and OPEN requests of one open(2)."""
 
 PREFETCHED_MAX: Final = 32
 RETRYING_MAX: Final = 1000
@@ -266,7 +266,7 @@ class Operations:
         if len(self._retrying) >= RETRYING_MAX:
             self._retrying.clear()
         self._retrying[self._who()[2]] = time.monotonic()
-        raise OSError(errno.ESTALE, "the file has changed since its lookup")
+        raise OSError(errno.ESTALE, "the file changed between the kernel's lookup and open")
 
     def _bind(self, handle: Handle, snapshot: Snapshot, access: int) -> None:
         inode = handle.inode
@@ -297,13 +297,13 @@ class Operations:
                         handle.move_to(snapshot)
                 handle.replaces = bool(flags & os.O_TRUNC) and not handle.appends
                 return inode, number
-        raise OSError(errno.EAGAIN, "other nodes keep creating and removing the file")
+        raise OSError(errno.EAGAIN, f"cannot open {name!r}: other nodes keep creating and removing it")
 
     def _open_existing(self, directory: Inode, name: str, flags: int) -> tuple[Inode, int]:
         inode = self.look_up(directory, name)
         try:
             if inode.entry.kind != "file":
-                raise OSError(errno.ESTALE, "another node has created a different entry with that name")
+                raise OSError(errno.ESTALE, f"another node has just created {name!r} as a directory or link")
             return inode, self.open(inode, flags)
         except BaseException:
             self.forget(inode.number, 1)
@@ -375,7 +375,9 @@ class Operations:
         return self._calls.change(*steps, caller=self._process().names())
 
     def _path(self, directory: Inode, name: str) -> str:
-        """Return the path that a name in this directory has now: replicated changes name new entries by path."""
+        """Return the current absolute path of `name` in `directory`. The store needs it to create or rename an
+        entry.
+        """
         return f"{self._entries.fetch(directory.ident).path.rstrip('/')}/{_text(name)}"
 
     def _make(self, directory: Inode, name: str, kind: str, mode: int, step: Mapping[str, object]) -> Inode:
@@ -417,7 +419,10 @@ class Operations:
         entry, deadline = self._entries.stat(directory.ident, name), time.monotonic() + CHANGE_S
         while True:
             if (entry.kind == "directory") != is_directory:
-                raise OSError(errno.ENOTDIR if is_directory else errno.EISDIR, "another node has replaced it")
+                raise OSError(
+                    errno.ENOTDIR if is_directory else errno.EISDIR,
+                    f"another node has replaced {name!r} with a {entry.kind}",
+                )
             try:
                 # The version makes sure that the path still leads to this entry.
                 self._change({"do": "remove", "path": entry.path, "if_version": entry.version})
@@ -484,7 +489,7 @@ class Operations:
     def set_mtime(self, inode: Inode, mtime_ns: int) -> None:
         """Change the modification time."""
         if not 0 <= mtime_ns <= NUMBER_MAX:
-            raise OSError(errno.EINVAL, "times range from 1970 to 2262")
+            raise OSError(errno.EINVAL, "the modification time must be between the years 1970 and 2262")
         self._update(inode)
         process, file = self._process(), self._files.get(inode.ident)
         try:
@@ -525,5 +530,5 @@ def _text(name: str) -> str:
     try:
         name.encode()
     except UnicodeEncodeError:
-        raise OSError(errno.EILSEQ, "names must be UTF-8") from None
+        raise OSError(errno.EILSEQ, f"invalid file name {name!r}: not valid UTF-8") from None
     return name

@@ -94,7 +94,7 @@ class Requests:
                 self._operations.forget(number, lookups)
         elif kind != wire.INTERRUPT:
             # On ENOSYS the kernel does without the operation. Interrupts are ignored because every wait has a timeout.
-            raise OSError(errno.ENOSYS, f"request {kind}")
+            raise OSError(errno.ENOSYS, f"unsupported FUSE opcode {kind}")
         return None
 
     def end(self) -> None:
@@ -104,7 +104,9 @@ class Requests:
     def _greet(self, request: bytes) -> bytes:
         major, minor, ahead_bytes, offered = wire.INIT_IN.unpack_from(request, _BODY)
         if major < wire.OLDEST[0] or (major == wire.OLDEST[0] and minor < wire.OLDEST[1]):
-            raise OSError(errno.EPROTO, "the kernel is too old")
+            raise OSError(
+                errno.EPROTO, f"the kernel's FUSE protocol {major}.{minor} is too old: Linux 3.15 is required"
+            )
         self._began()
         return wire.INIT_OUT.pack(*wire.VERSION, ahead_bytes, offered & WANTED, wire.WRITE_BYTES, 1)
 
@@ -281,5 +283,5 @@ def _lock_kind(request: bytes) -> int:
     """
     kind: int = wire.LOCK_IN.unpack_from(request, _BODY)[0]
     if kind == fcntl.F_WRLCK:
-        raise OSError(errno.ENOLCK, "an exclusive lock would not hold on other nodes")
+        raise OSError(errno.ENOLCK, "exclusive file locks are not supported across nodes: use totemctl lock")
     return kind

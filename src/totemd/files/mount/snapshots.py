@@ -13,7 +13,7 @@ HELD_BYTES_MAX: Final = 256 * 1024 * 1024
 
 @record
 class Mark:
-    """The fingerprint of a content that is not kept in memory."""
+    """The size and digest of a file's content, kept instead of the content to save memory."""
 
     size: int
     digest: bytes

@@ -115,4 +115,4 @@ class Threads:
         except OSError as error:
             # ENOENT and ENODEV mean that the request or the mount is gone. The next read notices an unmount.
             if error.errno not in (errno.ENOENT, errno.ENODEV):
-                self._log("error", f"the kernel rejected the reply to a request of kind {kind}: {error.strerror}")
+                self._log("error", f"the kernel rejected the reply to FUSE opcode {kind}: {error.strerror}")

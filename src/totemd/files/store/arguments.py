@@ -1,4 +1,4 @@
-"""Validation and conversion of request arguments. Every replica can decode a step that passes these checks."""
+"""Validation and conversion of client requests. Every replica can decode a file operation that passes these checks."""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -102,7 +102,7 @@ STEP_ARGUMENTS: Final[Mapping[str, tuple[Argument, ...]]] = {
     "rename": (_AT, _TO, _optional("replaces", True)),
     "rights": (_AT, *_RIGHTS, Argument("mtime_ns", NUMBER, required=False)),
 }
-"""The arguments of each kind of step, by the value of its `do` key."""
+"""The arguments of each file operation in a change request, by the operation's name (its `do` key)."""
 
 
 def step_from(given: object, number: int) -> Step:

@@ -98,8 +98,7 @@ class Daemon:
         self._asked: dict[int, Callable[[Reply | None], None]] = {}
         """The callback of each pending request, by id. It is called with None if no reply will come."""
         self._ready = trio.Event()
-        """An event that is set when the daemon next signals that it is ready for the requests that it has rejected as
-        busy."""
+        """Set when a daemon that has rejected requests as busy signals that they can be retried."""
         self._changed = trio.Event()
         """Set when the daemon's hello arrives or the connection ends."""
         self._unsent: deque[memoryview] = deque()
@@ -136,13 +135,13 @@ class Daemon:
 
     @property
     def welcome(self) -> Welcome:
-        """The daemon's hello."""
+        """The daemon's handshake reply, with its node id and features."""
         assert self._protocol.welcome is not None
         return self._protocol.welcome
 
     @property
     def confirms_presence(self) -> bool:
-        """Whether the daemon supports `presence_watch` and `presence_confirm`. Older versions do not."""
+        """Whether the daemon has the watchdog requests that are needed to extend locks locally. Older ones do not."""
         return "presence" in self.welcome.features
 
     async def _greet(self) -> None:
@@ -202,7 +201,7 @@ class Daemon:
         self._send(frame)
         await answered.wait()
         if not found:
-            raise self.failure or ConnectionLost("the daemon has not answered")
+            raise self.failure or ConnectionLost("the connection to the daemon ended before its reply arrived")
         if isinstance(found[0], TotemdClientError):
             raise found[0]
         return found[0]

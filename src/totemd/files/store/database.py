@@ -36,7 +36,7 @@ _DAMAGE: Final = sqlite3.Error, ValueError, TypeError, OverflowError
 OLD_S: Final = RETENTION_S
 
 OLD_BYTES_MAX: Final = 512 * 1024 * 1024
-"""Size limit for older versions: their contents plus OLD_COST_BYTES each."""
+"""Size limit for all retained older file versions, counting their contents plus a fixed overhead for each."""
 
 OLD_DISK_SHARE: Final = 0.25
 """The largest share of the disk that older versions may use.
@@ -192,7 +192,7 @@ class Database:
             parents: dict[object, object] = {}
             for row in self._connection.execute(_ENTRIES):
                 if row[-1] is None:
-                    raise BadPacket("content", f"of {row[2]} is missing")
+                    raise BadPacket("content", f"the data of file {row[2]} is missing")
                 ident, parent, *rest = row
                 entry = entry_from([ident, parents.setdefault(parent, parent), *rest])
                 buckets.setdefault(bucket_of(entry.ident), []).append(entry)

@@ -59,8 +59,7 @@ class Disk:
         self._present: Unwritten | None = None
         """The batch that is being written."""
         self._announced = 0
-        """The number of operations whose journal write `announce` has started, but whose effects `put` has yet to
-        receive."""
+        """The number of operations that are already being written to the journal, but have not been applied yet."""
         self._next = Unwritten()
         """The batch to write next."""
         self._written: Callable[[Unwritten], None] = lambda _: None
@@ -130,7 +129,7 @@ class Disk:
             self._present, self._announced = Unwritten(), len(causes)
 
     def put(self, effect: Store | Promise) -> None:
-        """Queue a state change or an epoch promise for writing to disk. The write starts with `begin`."""
+        """Queue a state change or a newly accepted replication epoch for writing to disk. `begin` starts the write."""
         if not self._announced:
             self._next.add(effect, time.time_ns(), self.loaded.ctimes)
             return
@@ -141,7 +140,7 @@ class Disk:
             self._present.digest = self.loaded.state.digest()
 
     def begin(self) -> None:
-        """Start writing the queued effects as one batch. If a write is in progress, they follow it."""
+        """Start writing the queued changes to disk as one batch. If a write is in progress, they follow it."""
         if self._present is None and self._next:
             batch, self._next = self._next, Unwritten()
             batch.digest = self.loaded.state.digest()
@@ -233,8 +232,10 @@ class Disk:
             log("notice", "the disk is writable again")
 
     async def _settle(self) -> None:
-        """Write the journaled changes to the database, or raise OSError and leave it unchanged. The caller holds the
-        lock `_turn`."""
+        """Write the journaled changes to the database, or raise OSError and leave it unchanged.
+
+        The caller holds the database lock.
+        """
         behind, self._behind = self._behind, Unwritten()
         if not behind:
             return

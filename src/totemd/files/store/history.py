@@ -122,7 +122,7 @@ class History:
         return ChangeTimes({ident: shared.setdefault(time, time) for ident, time in rows}, self._unrecorded_ns)
 
     def prepare(self) -> None:
-        """Create the tables, and record the period in which an earlier release used the database."""
+        """Create the undo log's tables, and record a gap if a release without an undo log has changed the database."""
         for table in _TABLES:
             self._connection.execute(table)
         if self._missed_changes:

@@ -316,7 +316,7 @@ class Interface(LockRequests, HistoryRequests):
         return Change(steps, caller)
 
     def _private_step(self, step: Step) -> Step:
-        """Adapt a step that touches /private for replication. Raise FileError if the ring is unencrypted."""
+        """Adapt a file operation in /private to what all replicas support. Raise FileError on an unencrypted ring."""
         if not self._store.sealed:
             text = f"/{PRIVATE} exists only in encrypted rings: set totem.secauth, or crypto_cipher on knet"
             raise FileError("not_supported", text)
@@ -350,7 +350,9 @@ class Interface(LockRequests, HistoryRequests):
         except ValueError:
             key = b"", 0
         if len(key[0]) != LIFE_BYTES:
-            raise BadRequest(f"files_outcome: name is {shown(given['name'])}; it must be the name of a change")
+            raise BadRequest(
+                f"files_outcome: name is {shown(given['name'])}; it must be the id that was reported for a change"
+            )
         await self.barrier(given, ident)
         found = self._store.state.outcome(*key)
         if found is not None:
@@ -368,7 +370,7 @@ class Interface(LockRequests, HistoryRequests):
         """Subscribe to all changes at a path and below it, starting now or after a given version."""
         if ident in self._watched or len(self._watched) >= SUBSCRIPTIONS_MAX:
             raise FileError(
-                "busy", f"a client can have at most {SUBSCRIPTIONS_MAX} subscriptions, each with a unique ident"
+                "busy", f"a client can have at most {SUBSCRIPTIONS_MAX} subscriptions, each with a unique request id"
             )
         watchers = self._recent.watchers.values()
         if not self._caller.is_root and (

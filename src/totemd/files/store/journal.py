@@ -57,7 +57,10 @@ Users do not know the id, so they cannot write file content that passes for a ba
 
 @record
 class Batch:
-    """Operations to apply to the state at version `before`. `digest` is that state's digest, or empty if unknown."""
+    """One journal record: operations that apply to the replica at version `before`.
+
+    `digest` is the replica's digest at that version, or empty if unknown.
+    """
 
     before: int
     time_ns: int
@@ -72,7 +75,7 @@ class Batch:
 
 
 def batch_from(data: bytes) -> Batch:
-    """Decode a batch."""
+    """Decode one journal record, in the current format or that of earlier releases."""
     before, *rest = msgpack.unpackb(data)
     if len(rest) == 4:
         # Earlier releases wrote a batch after applying it, with the resulting version and digest.
@@ -84,7 +87,10 @@ def batch_from(data: bytes) -> Batch:
 
 
 class Journal:
-    """Writes one batch at a time. Failures raise OSError, and the failed batch may still have reached the disk."""
+    """The write-ahead journal, which appends one batch of operations at a time.
+
+    Failures raise OSError, and the failed batch may still have reached the disk.
+    """
 
     def __init__(self, beside: Path, copy: bytes, helper: Helper) -> None:
         """Open the journal next to the database file `beside`, whose id is `copy`. The disk worker `helper` must not be
@@ -198,13 +204,13 @@ class Journal:
         """Complete the write that `begin` started. Raise OSError if it has failed."""
         before, size, end = self._begun
         if self._helper.end() != size:
-            raise OSError("short write")
+            raise OSError(f"short write to the journal: fewer than {size} bytes were written")
         self._sizes[self._present] = max(self._sizes[self._present], self._place + size)
         self._begins[self._present] = before
         self._place = end
 
     def close(self) -> None:
-        """Close the files. Closing is optional once the helper has stopped: finished writes are already durable."""
+        """Close the journal files. This is optional once the disk worker has stopped: finished writes are durable."""
         for file in self._files:
             os.close(file)
 

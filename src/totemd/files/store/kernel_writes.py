@@ -31,7 +31,7 @@ class KernelWrites:
         """Set up a context that signals the eventfd `bell` on completion. Raise OSError if the host lacks support."""
         calls = _CALLS.get(platform.machine())
         if calls is None:
-            raise OSError("the system call numbers for this architecture are unknown")
+            raise OSError(f"asynchronous disk writes are not supported on architecture {platform.machine()}")
         self._setup, self._destroy, self._events, self._submit = map(ctypes.c_long, calls)
         self._bell = bell
         # None of these calls blocks, so there is no need to release the GIL.

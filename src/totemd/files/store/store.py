@@ -155,7 +155,7 @@ class FileStore:
         try:
             await self._daemon.ask(requests.history_note(kind, text))
         except TotemdClientError as error:
-            raise FileError("no_quorum", f"the daemon has not recorded the event: {error}") from None
+            raise FileError("no_quorum", f"cannot record the event in the cluster history: {error}") from None
 
     # The replica
 
@@ -327,7 +327,7 @@ class FileStore:
         if self.disk.lost_up_to:
             replica.report_damage(f"a record of the journal beside {self.disk.path} is corrupt: check the disk")
         elif replica.is_damaged:
-            replica.report_damage("it had later writes before: was its disk rolled back?")
+            replica.report_damage("its version is older than in an earlier run: was its disk rolled back?")
         return replica
 
     def _marks(self) -> MarkItems:

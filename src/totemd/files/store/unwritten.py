@@ -36,7 +36,7 @@ class Applied:
 
 
 class Unwritten:
-    """A batch of state changes and epoch promises, merged so that they can be written to disk together."""
+    """A batch of changes to the replica, and any newly accepted epoch, merged for a single disk write."""
 
     __slots__ = (
         "_is_late",
@@ -68,19 +68,18 @@ class Unwritten:
         """The time and version of the latest change that was dropped from the history to save memory; None if none
         was."""
         self.replaced_bytes = 0
-        """The memory that `changes` takes."""
+        """The memory used by the former file versions that this batch holds for the undo log."""
         self._largest_bytes = 0
         self._is_late = False
         self.causes: list[Cause] | None = []
-        """The operations for the journal; None if the batch cannot be expressed as operations."""
+        """The operations to journal; None if the batch must go straight to the database, as after a state transfer."""
         self.causes_bytes = 0
 
     def __bool__(self) -> bool:
         return self.promise is not None or self.version is not None
 
     def add(self, effect: Store | Promise, now_ns: int, ctimes: ChangeTimes | None = None) -> None:
-        """Add a state change or an epoch promise to this batch, and advance the `ctimes` of the entries that it
-        changes."""
+        """Add a state change or a newly accepted epoch to this batch, and advance the ctimes of changed entries."""
         if isinstance(effect, Promise):
             self.promise, self.causes = effect, None
             return

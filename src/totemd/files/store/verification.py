@@ -42,14 +42,14 @@ class Finding:
     """
 
     token: int
-    """The token of the lock that requested the check."""
+    """The id of this verification: the fencing token of the lock that the requester took to start it."""
     version: int
     digest: bytes
     problem: str
     mended: int = 0
 
     def encode(self) -> bytes:
-        """Encode the result as a status value."""
+        """Serialize the verification result, to publish it to the other nodes."""
         packed: bytes = msgpack.packb([self.token, self.version, self.digest, self.problem, self.mended])
         return packed
 
@@ -72,7 +72,6 @@ class Verification:
 
     def __init__(self, store: FileStore) -> None:
         self._store = store
-        self._token = 0
         self._asked = trio.Event()
         self._found = Finding(0, 0, b"", "")
         self._buckets: Sequence[tuple[Entry, ...]] = ()

@@ -36,7 +36,7 @@ class Place:
 
 @record
 class Known:
-    """An event with its source and destination paths."""
+    """A file change event, with the directory permissions that decide which clients may see its paths."""
 
     event: Event
     place: Place
