@@ -113,7 +113,7 @@ def test_lock_waits_until_it_is_free(lonely, files):
         assert running.end() == (b"now\n", 0, "")
 
 
-PARTS = ("totemctl", "keeper", "supervisor")
+PARTS = ("totemctl", "holder", "supervisor")
 
 
 def kill_together(running, parts):
@@ -149,10 +149,10 @@ def test_a_frozen_job_is_killed_before_its_lease_ends(lonely):
     with Running(lonely, "web", "--lease", "2", "--", children=True) as running:
         running.said.read(1)
         pids = running.pids()
-        os.kill(pids["keeper"], signal.SIGSTOP)
+        os.kill(pids["holder"], signal.SIGSTOP)
         frozen_at = time.clock_gettime(time.CLOCK_BOOTTIME)
         assert wait_until(lambda: has_exited(pids["supervisor"]), 30)
-        os.kill(pids["keeper"], signal.SIGCONT)
+        os.kill(pids["holder"], signal.SIGCONT)
         said, status, _ = running.end()
     assert status == 124
     assert max(times(said)) < frozen_at + 2

@@ -204,4 +204,4 @@ def test_a_store_that_still_runs_the_earlier_release(lonely, monkeypatch):
 
 def test_a_path_with_dots_is_refused_and_not_called_unchanged(tmp_path):
     status, told = totemctl(tmp_path / "no.sock", "restore", "--at", "1s", "/a/../a")
-    assert (status, told["error"]) == (1, "invalid name '..'")
+    assert (status, told["error"]) == (1, "invalid name '..': must not be empty, '.' or '..', or contain '/' or NUL")

@@ -118,9 +118,9 @@ class Judge:
     def round(self, now, members, *, watched=None, silent=(), later_s=0.0, name=b"round"):
         self.leases.round_ended()
         self.leases.watched_are(members if watched is None else watched)
-        self.leases.members_are(members)
+        self.leases.set_members(members)
         for member in set(members) - set(silent):
-            self.leases.met(member, LIFE if member == HOLDER else bytes(member))
+            self.leases.note_incarnation(member, LIFE if member == HOLDER else bytes(member))
         self.leases.begin(name, self.state.locks.all(), later_s, now)
         return self.leases.next_deadline()
 

@@ -87,7 +87,7 @@ async def writing(directory):
 
 async def images(writer, directory, number):
     """What a machine finds that ends now."""
-    async with writer.disk._turn:
+    async with writer.disk._database_lock:
         return shutil.copytree(directory, directory.parent / f"{directory.name}-{number}")
 
 
@@ -269,10 +269,10 @@ def test_a_journal_of_earlier_versions_is_read(tmp_path):
     image, before, wanted, digest = trio.run(write)
     file = image / "files.sqlite-operations1"
     data = file.read_bytes()
-    _, size, _ = journal._HEAD.unpack_from(data)
-    _, time_ns, _, causes = msgpack.unpackb(data[journal._HEAD.size :][:size])
+    _, size, _ = journal._HEADER.unpack_from(data)
+    _, time_ns, _, causes = msgpack.unpackb(data[journal._HEADER.size :][:size])
     old = msgpack.packb([before, before + 1, time_ns, digest, causes])
-    file.write_bytes(journal._HEAD.pack(COPY, len(old), crc32(old)) + old)
+    file.write_bytes(journal._HEADER.pack(COPY, len(old), crc32(old)) + old)
     assert facts(loaded(image).state) == wanted
 
 
@@ -346,7 +346,7 @@ def test_a_damaged_byte_loses_nothing_silently_but_the_last_batch(tmp_path_facto
     file = image / "files.sqlite-operations1"
     data = bytearray(file.read_bytes())
     place = [at for at in range(0, len(data), journal.BLOCK_BYTES) if data[at : at + 16] == COPY][number]
-    data[place + offset % (journal._HEAD.size + journal._HEAD.unpack_from(data, place)[1])] ^= 1 << bit
+    data[place + offset % (journal._HEADER.size + journal._HEADER.unpack_from(data, place)[1])] ^= 1 << bit
     file.write_bytes(data)
     # A second start finds the same.
     for _ in range(2):

@@ -87,7 +87,7 @@ def test_the_removal_of_a_large_tree_is_kept_whole(state):
 
 
 def test_a_database_without_the_tables_opens_on_a_full_disk(tmp_path, database, state):
-    database._connection.execute(f"PRAGMA max_page_count = {database._number('PRAGMA page_count')}")
+    database._connection.execute(f"PRAGMA max_page_count = {database._query_int('PRAGMA page_count')}")
     database.load(bytes(16))
     waiting = applied(state, (1, Put("a", b"")))
     with pytest.raises(OSError, match="full"):

@@ -47,8 +47,8 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
     present = _by_path([files.stat(path), *files.list(path, whole=True)])
     # Keep the directory's mode and owner, because they also protect entries that are not in the source.
     wanted.pop(path, None)
-    filled = {parent(one) for one in present if one != "/"}
-    in_the_way = sorted(one for one in filled & wanted.keys() if wanted[one].kind != DIRECTORY)
+    non_empty = {parent(one) for one in present if one != "/"}
+    in_the_way = sorted(one for one in non_empty & wanted.keys() if wanted[one].kind != DIRECTORY)
     if in_the_way:
         raise CommandError(f"nothing was changed because directories are in the way: remove {listed(in_the_way)}")
     (Usage.of(wanted.values()) - Usage.of(present[one] for one in wanted if one in present)).check(status)
@@ -63,15 +63,15 @@ def arrive(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bo
     """
     status = uploader.files.status()
     check_items(items, path, status)
-    arrival = _Arrival(uploader, {path_of(path, item.names): item for item in items}, path)
-    arrival.check_names(replaces)
-    return arrival.run(status)
+    upload = _TreeUpload(uploader, {path_of(path, item.names): item for item in items}, path)
+    upload.check_names(replaces)
+    return upload.run(status)
 
 
-class _Arrival:
+class _TreeUpload:
     """The upload of one tree to its destination.
 
-    "Tops" are the tree's top-level entries, and "containers" are the permanent directories that receive them. The
+    "Containers" are the permanent directories that receive the top-level entries of the uploaded tree. The
     containers are the destination and /private, because nothing can be renamed into /private from outside.
     """
 
@@ -82,12 +82,12 @@ class _Arrival:
         self._containers = [path]
         if path == "/" and PRIVATE_PATH in wanted and wanted[PRIVATE_PATH].kind == DIRECTORY:
             self._containers.append(PRIVATE_PATH)
-        self._tops = [one for one in wanted if parent(one) in self._containers and one not in self._containers]
+        self._top_level = [one for one in wanted if parent(one) in self._containers and one not in self._containers]
         existing = [one for one in self._containers if one == path or kind_of(files, one)]
         self._listing = _by_path(entry for one in existing for entry in files.list(one))
-        self._taken = sorted(self._listing.keys() & set(self._tops))
-        self._present = _by_path(map(files.stat, existing)) | self._trees(self._taken)
-        self._prefix = staging.prefix_for(self._tops)
+        self._conflicts = sorted(self._listing.keys() & set(self._top_level))
+        self._present = _by_path(map(files.stat, existing)) | self._trees(self._conflicts)
+        self._prefix = staging.prefix_for(self._top_level)
         staged = [one for one in self._listing if staging.is_staged(one)]
         self._leftovers = [one for one in staged if _name(one).startswith(self._prefix)]
         for other in sorted(set(staged) - set(self._leftovers)):
@@ -108,13 +108,15 @@ class _Arrival:
         Existing names are accepted if `replaces` is true, or if an interrupted run of the same command wrote them.
         """
         self._replaces = bool(replaces)
-        if self._taken and not replaces and not (self._leftovers and self._is_all_ours()):
+        if self._conflicts and not replaces and not (self._leftovers and self._matches_source()):
             hint = "" if replaces is None else " (use --replace to overwrite)"
-            raise CommandError(f"nothing was changed because these paths already exist: {listed(self._taken)}{hint}")
+            raise CommandError(
+                f"nothing was changed because these paths already exist: {listed(self._conflicts)}{hint}"
+            )
         if not replaces and _has_other_entries(self._listing, self._wanted):
             self._wanted.pop("/", None)
 
-    def _is_all_ours(self) -> bool:
+    def _matches_source(self) -> bool:
         taken = self._present.keys() - set(self._containers)
         # In the source's order, because a compressed archive is slow to read in any other.
         pairs = ((self._present[path], item) for path, item in self._wanted.items() if path in taken)
@@ -132,50 +134,54 @@ class _Arrival:
         new = (item for path, item in self._wanted.items() if path not in self._containers or path not in self._present)
         growth = Usage.of(new) - replaced - Usage.of(self._trees(self._leftovers).values())
         growth.check(status)
-        places = {one: below(one, staging.new_name(self._prefix)) for one in sorted(set(map(parent, self._tops)))}
-        staged = self._staged(places)
-        if not (growth + replaced + Usage(len(places))).fits(status):
+        staging_paths = {
+            one: below(one, staging.new_name(self._prefix)) for one in sorted(set(map(parent, self._top_level)))
+        }
+        staged = self._staged(staging_paths)
+        if not (growth + replaced + Usage(len(staging_paths))).fits(status):
             obstacle = "the size limits leave no room for a staging copy"
         elif any(len(one.encode()) > PATH_BYTES_MAX or one.count("/") > DEPTH_MAX for one in staged):
             obstacle = "the paths are too long for a staging directory"
-        elif PRIVATE_PATH in self._tops or (len(staged) > LOOKS_MAX and not self._uploader.is_root):
+        elif PRIVATE_PATH in self._top_level or (len(staged) > LOOKS_MAX and not self._uploader.is_root):
             obstacle = "the tree cannot be renamed into place"
         else:
-            return self._stage(places, staged)
-        self._announce_parts(obstacle)
+            return self._stage(staging_paths, staged)
+        self._warn_not_atomic(obstacle)
         # An empty staging directory shows a repeated command that the entries are its own.
         has_room = (growth + Usage(1)).fits(status) and not self._replaces and self._containers[0] == "/"
         self._write_in_place([below("/", staging.new_name(self._prefix))] if has_room else [])
         return False
 
-    def _staged(self, places: Mapping[str, str]) -> dict[str, Item]:
+    def _staged(self, staging_paths: Mapping[str, str]) -> dict[str, Item]:
         """Return the entries to upload, keyed by their temporary paths inside the staging directories."""
         staged = {}
         for path, item in self._wanted.items():
             if path not in self._containers:
                 container = next(one for one in reversed(self._containers) if path.startswith(below(one, "")))
-                staged[below(places[container], path.removeprefix(below(container, "")))] = item
+                staged[below(staging_paths[container], path.removeprefix(below(container, "")))] = item
         return staged
 
-    def _stage(self, places: Mapping[str, str], staged: Mapping[str, Item]) -> bool:
+    def _stage(self, staging_paths: Mapping[str, str], staged: Mapping[str, Item]) -> bool:
         renames = []
-        for top in self._tops:
+        for top in self._top_level:
             steps: list[Step] = [_remove(top)] if top in self._present else []
-            steps.append({"do": "rename", "path": below(places[parent(top)], _name(top)), "to": top, "replaces": False})
+            steps.append(
+                {"do": "rename", "path": below(staging_paths[parent(top)], _name(top)), "to": top, "replaces": False}
+            )
             renames.append(Group(steps))
-        changes = list(batches([*renames, self._last_steps(places.values())]))
+        changes = list(batches([*renames, self._last_steps(staging_paths.values())]))
         if len(changes) > 1:
-            self._announce_parts(f"{len(self._tops)} top-level entries are too many for one change")
-        is_partly_there = bool(self._taken) and not self._replaces
+            self._warn_not_atomic(f"{len(self._top_level)} top-level entries are too many for one change")
+        is_partly_there = bool(self._conflicts) and not self._replaces
         try:
-            self._begin(places.values())
+            self._begin(staging_paths.values())
             self._uploader.write(staged, {})
             is_partly_there = is_partly_there or len(changes) > 1
             for change in changes:
                 self._uploader.commit(change)
         except BaseException:
             if not is_partly_there:
-                _clear(self._files, places.values())
+                _clear(self._files, staging_paths.values())
             raise
         return len(changes) == 1
 
@@ -187,20 +193,20 @@ class _Arrival:
         self._uploader.write(self._wanted, self._present, remove=remove)
         self._uploader.commit([self._last_steps(markers)])
 
-    def _announce_parts(self, reason: str) -> None:
+    def _warn_not_atomic(self, reason: str) -> None:
         self._uploader.progress.note(f"{reason}, so other clients will see the entries arrive in parts")
 
-    def _begin(self, places: Collection[str]) -> None:
-        """Create the staging directories `places`, and remove those left by an interrupted run of the same upload."""
+    def _begin(self, staging_paths: Collection[str]) -> None:
+        """Create the staging directories, and remove those left by an interrupted run of the same upload."""
         steps = [_remove(one) for one in self._leftovers]
-        if any(parent(one) == PRIVATE_PATH for one in places) and PRIVATE_PATH not in self._listing:
+        if any(parent(one) == PRIVATE_PATH for one in staging_paths) and PRIVATE_PATH not in self._listing:
             steps.append({"do": "directory", "path": PRIVATE_PATH, "may_exist": True})
-        steps += [{"do": "directory", "path": one, "mode": 0o700} for one in places]
+        steps += [{"do": "directory", "path": one, "mode": 0o700} for one in staging_paths]
         self._uploader.commit([Group(steps)])
 
-    def _last_steps(self, places: Iterable[str]) -> Group:
+    def _last_steps(self, staging_paths: Iterable[str]) -> Group:
         """Return the steps that end an upload: remove the staging directories and set the destination's metadata."""
-        steps: list[Step] = [{"do": "remove", "path": one} for one in places]
+        steps: list[Step] = [{"do": "remove", "path": one} for one in staging_paths]
         optional: list[tuple[Item, Step]] = []
         for path in reversed(self._containers):
             if path in self._wanted:
@@ -235,9 +241,9 @@ def _remove(path: str) -> Step:
     return {"do": "remove", "path": path, "whole": True}
 
 
-def _clear(files: Files, places: Iterable[str]) -> None:
+def _clear(files: Files, staging_paths: Iterable[str]) -> None:
     # Ctrl-C may have left half a request on the connection.
     files.close()
-    for place in places:
+    for path in staging_paths:
         with suppress(TotemdClientError):
-            files.remove(place, whole=True)
+            files.remove(path, whole=True)

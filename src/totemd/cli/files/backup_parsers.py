@@ -8,11 +8,11 @@ from totemd.cli.files.times import moment_from
 
 def add_commands(commands: Commands) -> None:
     """Add the old, restore, outcome, backup and import commands to `totemctl files`."""
-    _add_older(commands)
-    _add_whole(commands)
+    _add_history_commands(commands)
+    _add_archive_commands(commands)
 
 
-def _add_older(commands: Commands) -> None:
+def _add_history_commands(commands: Commands) -> None:
     old = commands.add(
         "old",
         "cli.files.reading:old",
@@ -57,7 +57,7 @@ Exit status: 0 applied, 1 not applied (and never will be) or error, 2 no quorum,
     outcome.add_argument("name", metavar="CHANGE", help="the change's name, from the timeout error message")
 
 
-def _add_whole(commands: Commands) -> None:
+def _add_archive_commands(commands: Commands) -> None:
     backup = commands.add(
         "backup",
         "cli.files.whole:backup",

@@ -42,10 +42,10 @@ def put(arguments: Namespace) -> int:
 
 def _read_file(source: BinaryIO) -> bytes:
     """Read a file's content. Raise CommandError, without reading further, if it exceeds the maximum size."""
-    most = Limits().file_bytes
-    data = source.read(most + 1)
-    if len(data) > most:
-        raise CommandError(f"the content is too large: a shared file has at most {most} bytes (too_big)")
+    limit = Limits().file_bytes
+    data = source.read(limit + 1)
+    if len(data) > limit:
+        raise CommandError(f"the content is too large: a shared file has at most {limit} bytes (too_big)")
     return data
 
 
@@ -150,27 +150,27 @@ def forget(arguments: Namespace) -> int:
     if arguments.lost == (arguments.node is not None):
         raise WrongUsage("specify either NODE or --lost")
     if arguments.lost:
-        return _go_on(arguments)
+        return _forget_lost(arguments)
     with connected(arguments) as files:
-        copies = files.status()["copies"]
-        found = [copy for copy in copies if arguments.node in (copy["name"], str(copy["nodeid"]))]
-        if len({copy["nodeid"] for copy in found}) != 1:
-            known = ", ".join(f"{copy['name']} ({copy['nodeid']})" for copy in copies)
+        replicas = files.status()["copies"]
+        found = [replica for replica in replicas if arguments.node in (replica["name"], str(replica["nodeid"]))]
+        if len({replica["nodeid"] for replica in found}) != 1:
+            known = ", ".join(f"{replica['name']} ({replica['nodeid']})" for replica in replicas)
             raise CommandError(f"no replica on node {arguments.node!r}: expected the name or id of one of {known}")
-        copy = found[0]
-        if copy["here"]:
-            raise CommandError(f"the replica on {copy['name']} is present: stop totemd-files there first")
-        files.forget(copy["nodeid"])
-    say(arguments, f"Forgot the replica on {copy['name']}.", nodeid=copy["nodeid"], name=copy["name"])
+        replica = found[0]
+        if replica["here"]:
+            raise CommandError(f"the replica on {replica['name']} is present: stop totemd-files there first")
+        files.forget(replica["nodeid"])
+    say(arguments, f"Forgot the replica on {replica['name']}.", nodeid=replica["nodeid"], name=replica["name"])
     return 0
 
 
-def _go_on(arguments: Namespace) -> int:
+def _forget_lost(arguments: Namespace) -> int:
     with connected(arguments) as files:
         status = files.status()
-        lost = [copy["name"] for copy in status["copies"] if not copy["here"]]
+        lost = [replica["name"] for replica in status["copies"] if not replica["here"]]
         names = ", ".join(map(printable, lost))
-        damaged = [copy["name"] for copy in status["copies"] if copy.get("damaged")]
+        damaged = [replica["name"] for replica in status["copies"] if replica.get("damaged")]
         if status["reason"] not in ("no_majority", "damaged"):
             why = printable(status["text"]) or "the shared files are writable"
             raise CommandError(f"--lost applies only when missing replicas block writes: {why}")

@@ -1,7 +1,7 @@
 """`totemctl lock`: run a command while a lock is held, and stop it before another node can acquire the lock.
 
-    totemctl             waits for the keeper
-      keeper             holds and renews the lock, even while the terminal has suspended the job
+    totemctl             waits for the holder
+      holder             holds and renews the lock, even while the terminal has suspended the job
         supervisor       stops the command before the lease expires (`supervisor.py`)
           COMMAND ...
 
@@ -70,11 +70,11 @@ def lock(arguments: Namespace) -> int:
     sys.stdout.flush()
     descendants.adopt()
     own = os.getpid()
-    keeper = os.fork()
-    if keeper:
-        return _watch(keeper)
+    holder = os.fork()
+    if holder:
+        return _wait_for_holder(holder)
     descendants.die_with_parent(signal.SIGTERM)
-    return _keep(arguments, command, own) if os.getppid() == own else 1
+    return _hold_lock(arguments, command, own) if os.getppid() == own else 1
 
 
 def _command(arguments: Namespace) -> list[str]:
@@ -93,13 +93,13 @@ def _command(arguments: Namespace) -> list[str]:
     return words
 
 
-def _watch(keeper: int) -> int:
+def _wait_for_holder(holder: int) -> int:
     """Wait for the child process that holds the lock and return its exit status. Forward SIGTERM and SIGHUP to it."""
     for number in (signal.SIGINT, signal.SIGQUIT):
         signal.signal(number, signal.SIG_IGN)
     for number in PASSED_ON:
-        signal.signal(number, lambda number, _: os.kill(keeper, number))
-    status = descendants.exit_status(os.waitpid(keeper, 0)[1])
+        signal.signal(number, lambda number, _: os.kill(holder, number))
+    status = descendants.exit_status(os.waitpid(holder, 0)[1])
     for number in PASSED_ON:
         signal.signal(number, signal.SIG_IGN)
     _kill_leftovers()
@@ -112,14 +112,14 @@ def _kill_leftovers() -> None:
     cgroups.destroy_abandoned()
 
 
-def _keep(arguments: Namespace, command: list[str], parent: int) -> int:
+def _hold_lock(arguments: Namespace, command: list[str], parent: int) -> int:
     """Hold the lock while the command runs; return its exit status."""
     descendants.adopt()
-    run = _Run(command, parent, pid_namespace=arguments.pid_namespace)
+    run = _SupervisorHandle(command, parent, pid_namespace=arguments.pid_namespace)
     with connected(arguments, at_once=False) as files:
         try:
             with files.lock(arguments.name, lease_s=arguments.lease, wait_s=arguments.wait) as held:
-                return run.until_end(held.lease)
+                return run.run_command(held.lease)
         except LockLost as error:
             raise LostError(f"{error}; {command[0]} was terminated") from None
         except Refused as error:
@@ -128,7 +128,7 @@ def _keep(arguments: Namespace, command: list[str], parent: int) -> int:
             raise TakenError(error.message) from None
 
 
-class _Run:
+class _SupervisorHandle:
     """A handle on the supervisor process, which runs the command and stops it before the lock's lease expires.
 
     The supervisor is started at once, and is sent the command after the lock has been acquired.
@@ -139,16 +139,16 @@ class _Run:
         self._parent = parent
         self._pid_namespace = pid_namespace
         self._blocked = signal.pthread_sigmask(signal.SIG_BLOCK, ())
-        orders, self._orders = os.pipe()
+        control_pipe, self._control_pipe = os.pipe()
         self._failures, failures = os.pipe()
-        os.set_inheritable(orders, True)
+        os.set_inheritable(control_pipe, True)
         os.set_inheritable(failures, True)
-        words = [sys.executable, "-P", "-m", supervisor.__name__, str(orders), str(failures)]
+        words = [sys.executable, "-P", "-m", supervisor.__name__, str(control_pipe), str(failures)]
         self._pid = os.posix_spawn(sys.executable, words, os.environ, setsigmask=supervisor.BLOCKED)
-        os.close(orders)
+        os.close(control_pipe)
         os.close(failures)
 
-    def until_end(self, lease: Lease) -> int:
+    def run_command(self, lease: Lease) -> int:
         """Run the command and return its exit status. Raise LockLost if it was stopped because the lease ran out."""
         for number in TERMINALS:
             signal.signal(number, signal.SIG_IGN)
@@ -159,8 +159,8 @@ class _Run:
             _kill_leftovers()
         os.set_blocking(self._failures, False)
         with suppress(BlockingIOError):
-            if said := os.read(self._failures, 4096):
-                raise self._error(json.loads(said.splitlines()[0]), lease)
+            if report := os.read(self._failures, 4096):
+                raise self._error(json.loads(report.splitlines()[0]), lease)
         if status is None:
             raise self._error(Failure(step="lease", errno=0), lease)
         return status
@@ -171,7 +171,7 @@ class _Run:
         Return None if it is still running when the lease is about to expire.
         """
         until = lease.until
-        self._order(
+        self._send(
             Job(
                 command=self._command,
                 environment={TOKEN: str(lease.token)},
@@ -189,19 +189,19 @@ class _Run:
             if left_s <= 0:
                 return None
             if lease.until != until:
-                self._order(until := lease.until)
+                self._send(until := lease.until)
             if os.getppid() != self._parent and not is_stopping:
                 is_stopping = True
-                self._order(None)
-            told = signal.sigtimedwait(supervisor.WAITED, min(left_s, LOOK_SHARE * lease.lease_s, 1.0))
-            if told is not None and told.si_signo in PASSED_ON and os.getppid() == self._parent:
-                os.kill(self._pid, told.si_signo)
+                self._send(None)
+            received = signal.sigtimedwait(supervisor.WAITED, min(left_s, LOOK_SHARE * lease.lease_s, 1.0))
+            if received is not None and received.si_signo in PASSED_ON and os.getppid() == self._parent:
+                os.kill(self._pid, received.si_signo)
         return status
 
-    def _order(self, order: Job | float | None) -> None:
+    def _send(self, message: Job | float | None) -> None:
         # Ignore a closed pipe: the supervisor's exit is detected when it is reaped.
-        with suppress(BrokenPipeError), open(self._orders, "wb", closefd=False) as pipe:
-            pipe.write(json.dumps(order).encode() + b"\n")
+        with suppress(BrokenPipeError), open(self._control_pipe, "wb", closefd=False) as pipe:
+            pipe.write(json.dumps(message).encode() + b"\n")
 
     def _error(self, failure: Failure, lease: Lease) -> Exception:
         error = OSError(failure["errno"], os.strerror(failure["errno"]))

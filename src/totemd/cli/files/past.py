@@ -26,7 +26,7 @@ from totemd.record import record
 CONTENTS_MAX: Final = 500
 """The maximum number of file contents fetched in one request."""
 
-Image = FileEntry | PastEntry
+EntryState = FileEntry | PastEntry
 """The best known state of a file, link or directory at the time to restore.
 
 It is a PastEntry (the first undo record since that time) if the entry has changed, or else the current FileEntry, whose
@@ -56,7 +56,7 @@ class PastTree:
 
     def __init__(self, files: Files, path: str, time_ns: int) -> None:
         self.then: Final[dict[str, Past]] = {}
-        self.doubts: Final[dict[str, HistoryGap]] = {}
+        self.uncertain: Final[dict[str, HistoryGap]] = {}
         """The paths whose past state is uncertain, each with the gap in this node's history that causes the doubt.
 
         This includes directories that may have had further entries.
@@ -66,7 +66,7 @@ class PastTree:
         self._time_ns = time_ns
         self._recorded: list[PastEntry] = []
         """The files and links whose past content must be read from the undo log, in reverse order of their paths."""
-        self._places: dict[int, int] = {}
+        self._record_index: dict[int, int] = {}
         """A map from the number of an undo log record to its position in the list `_recorded`, used for prefetching."""
         self._contents: dict[int, bytes | None] = {}
         # Take the snapshot first, so that the log covers every change up to the snapshot.
@@ -79,10 +79,10 @@ class PastTree:
         for gap in self._gaps:
             if gap.reason != AWAY:
                 # Entries may have been created and removed during the gap without a record.
-                self.doubts.setdefault(path, gap)
-        if path != "/" and (self.then or len(self.doubts) > 1):
+                self.uncertain.setdefault(path, gap)
+        if path != "/" and (self.then or len(self.uncertain) > 1):
             # The root cannot have been renamed, so a doubt about it matters only if the path was not found.
-            self.doubts.pop("/", None)
+            self.uncertain.pop("/", None)
 
     def _current_entries(self) -> dict[str, FileEntry]:
         children: dict[int, dict[str, FileEntry]] = defaultdict(dict)
@@ -94,7 +94,9 @@ class PastTree:
     def _is_inside(self, path: str) -> bool:
         return path == self._path or path.startswith(below(self._path, ""))
 
-    def _walk(self, root: Image, children: Mapping[int, Mapping[str, Image]]) -> Iterator[tuple[str, Image]]:
+    def _walk(
+        self, root: EntryState, children: Mapping[int, Mapping[str, EntryState]]
+    ) -> Iterator[tuple[str, EntryState]]:
         """Yield the path and state of each entry at or below the path being restored, and of its ancestors."""
         waiting = [("/", root)]
         while waiting:
@@ -107,11 +109,11 @@ class PastTree:
 
     def _undo(self, changed: Mapping[int, PastEntry]) -> None:
         last_ident = max([self._version, *(gap.version for gap in self._gaps if gap.since_ns <= self._time_ns)])
-        images: dict[int, Image] = {ident: entry for ident, (entry, _) in self._current.items()}
+        images: dict[int, EntryState] = {ident: entry for ident, (entry, _) in self._current.items()}
         images.update(changed)
-        children: dict[int, dict[str, Image]] = defaultdict(dict)
+        children: dict[int, dict[str, EntryState]] = defaultdict(dict)
         # Around a gap two entries can claim the same name. Prefer one whose state is certain, then the older.
-        for image in sorted(images.values(), key=lambda one: (self._doubt(one) is not None, one.ident)):
+        for image in sorted(images.values(), key=lambda one: (self._gap_affecting(one) is not None, one.ident)):
             if image.ident <= last_ident and isinstance(image, PastEntry):
                 children[image.parent].setdefault(image.name, image)
             elif image.ident <= last_ident and isinstance(image, FileEntry):
@@ -120,12 +122,12 @@ class PastTree:
             if self._is_inside(path):
                 self.then[path] = self._past(image)
                 if isinstance(image, PastEntry) and image.kind != "directory":
-                    self._places[image.number] = len(self._recorded)
+                    self._record_index[image.number] = len(self._recorded)
                     self._recorded.append(image)
-            if gap := self._doubt(image):
-                self.doubts[path] = gap
+            if gap := self._gap_affecting(image):
+                self.uncertain[path] = gap
 
-    def _doubt(self, image: Image) -> HistoryGap | None:
+    def _gap_affecting(self, image: EntryState) -> HistoryGap | None:
         """Return the gap in this node's history that makes an entry's past state uncertain, or None."""
         for gap in self._gaps:
             if self._version < image.version <= gap.version:
@@ -134,7 +136,7 @@ class PastTree:
                 return gap
         return self._gaps[-1] if self._gaps and image.version > self._version else None
 
-    def _past(self, image: Image) -> Past:
+    def _past(self, image: EntryState) -> Past:
         if isinstance(image, FileEntry):
             read, content_in = partial(current_content, self._files, image), image.ident
         else:
@@ -146,7 +148,7 @@ class PastTree:
     def _old_content(self, entry: PastEntry) -> bytes:
         """Return a file's past content from the undo log, prefetching the contents that are likely to be read next."""
         if entry.number not in self._contents:
-            place = self._places[entry.number]
+            place = self._record_index[entry.number]
             wanted = self._recorded[place : place + CONTENTS_MAX]
             contents = self._files.call(requests.history_contents(wanted), timeout_s=requests.HISTORY_S)
             self._contents = {one.number: data for one, data in zip(wanted, contents, strict=False)}
@@ -163,11 +165,11 @@ class PastTree:
         gaps = [gap for gap in self._gaps if gap.reason == UNRECORDED]
         for old in self._files.old_at(self._path, self._time_ns) if gaps else ():
             gap = next((one for one in gaps if one.since_ns <= old.until_ns <= one.until_ns), None)
-            if gap is None or is_staged(old.path) or (old.path in self.then and old.path not in self.doubts):
+            if gap is None or is_staged(old.path) or (old.path in self.then and old.path not in self.uncertain):
                 continue
             read = partial(self._files.old_content, old.path, old.version)
             self.then[old.path] = Past(old.kind, old.mode, old.owner, old.group, old.mtime_ns, read)
-            self.doubts[old.path] = gap
+            self.uncertain[old.path] = gap
 
     def _repair(self) -> None:
         """Make the reconstructed past tree (`then`) consistent.
@@ -176,23 +178,23 @@ class PastTree:
         arise from old versions kept by an earlier release. The affected paths are marked as uncertain.
         """
         for path in sorted(self.then):
-            way = []
+            ancestors = []
             above = path
             while above != self._path:
                 above = parent(above)
-                way.append(above)
-            if any(one in self.then and self.then[one].kind != "directory" for one in way):
-                self.doubts.setdefault(path, self._gaps[0])
+                ancestors.append(above)
+            if any(one in self.then and self.then[one].kind != "directory" for one in ancestors):
+                self.uncertain.setdefault(path, self._gaps[0])
                 del self.then[path]
                 continue
-            for one in way:
+            for one in ancestors:
                 if one not in self.then:
                     now = self.now.get(one)
                     is_there = now is not None and now.kind == "directory"
                     self.then[one] = (
                         self._past(now) if now and is_there else Past("directory", 0o700, "root", "root", None)
                     )
-                    self.doubts[one] = self._gaps[0]
+                    self.uncertain[one] = self._gaps[0]
 
 
 def current_content(files: Files, entry: FileEntry) -> bytes:

@@ -41,7 +41,7 @@ def status(arguments: Namespace) -> int:
 
 def status_text(found: dict[str, Any]) -> str:
     """Format the store's status as text."""
-    here = sum(copy["here"] for copy in found["copies"])
+    here = sum(replica["here"] for replica in found["copies"])
     limits = found["limits"]
     state = "writable" if found["writable"] else f"read-only: {found['text'] or 'this replica is not up to date yet'}"
     lines = [
@@ -49,12 +49,12 @@ def status_text(found: dict[str, Any]) -> str:
         f"Version:  {found['version']}",
         f"Replicas: {here} of {len(found['copies'])} present",
         *(
-            f"            {copy['name']} ({copy['nodeid']}){'' if copy['here'] else ', absent'}"
-            + (", damaged" if copy.get("damaged") else "")
-            for copy in found["copies"]
+            f"            {replica['name']} ({replica['nodeid']}){'' if replica['here'] else ', absent'}"
+            + (", damaged" if replica.get("damaged") else "")
+            for replica in found["copies"]
         ),
-        f"Entries:  {_share(found['entries'], limits['entries'])}",
-        f"Bytes:    {_share(found['bytes'], limits['total_bytes'])}",
+        f"Entries:  {_format_usage(found['entries'], limits['entries'])}",
+        f"Bytes:    {_format_usage(found['bytes'], limits['total_bytes'])}",
         f"Locks:    {found['locks']}",
     ]
     if found.get("damaged"):
@@ -70,8 +70,8 @@ def status_text(found: dict[str, Any]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _share(used: int, most: int) -> str:
-    return f"{used} of {most}" + (f", {100 * used // most} %" if used * 10 > most else "")
+def _format_usage(used: int, limit: int) -> str:
+    return f"{used} of {limit}" + (f", {100 * used // limit} %" if used * 10 > limit else "")
 
 
 def ls(arguments: Namespace) -> int:
@@ -85,11 +85,11 @@ def ls(arguments: Namespace) -> int:
     for entry in entries:
         name = printable(entry.path.removeprefix(above))
         name += "/" if entry.kind == "directory" else f" -> {printable(entry.to or '')}" if entry.kind == "link" else ""
-        print(f"{_facts(entry)} {name}" if arguments.long else name)
+        print(f"{_long_listing(entry)} {name}" if arguments.long else name)
     return 0
 
 
-def _facts(entry: FileEntry | OldVersion) -> str:
+def _long_listing(entry: FileEntry | OldVersion) -> str:
     mode = "".join(letter if entry.mode >> 8 - place & 1 else "-" for place, letter in enumerate("rwx" * 3))
     owners = f"{printable(entry.owner):8} {printable(entry.group):8}"
     return f"{_LETTERS[entry.kind]}{mode} {owners} {entry.size:>8} {moment(entry.mtime_ns)} {entry.version}"
@@ -154,7 +154,7 @@ def old(arguments: Namespace) -> int:
         print_json({"versions": versions})
         return 0
     for one in versions:
-        print(f"until {moment(one.until_ns)}  {_facts(one)} {printable(one.path)}")
+        print(f"until {moment(one.until_ns)}  {_long_listing(one)} {printable(one.path)}")
     if not versions:
         print(f"This node has no older versions of {printable(arguments.path)}.", file=sys.stderr)
     return 0
@@ -184,7 +184,7 @@ def locks(arguments: Namespace) -> int:
     """Run `totemctl files locks`."""
     with connected(arguments) as files:
         held = files.locks()
-        names = {copy["nodeid"]: copy["name"] for copy in files.status()["copies"]}
+        names = {replica["nodeid"]: replica["name"] for replica in files.status()["copies"]}
     if arguments.json:
         print_json({"locks": held})
         return 0
@@ -200,30 +200,31 @@ def locks(arguments: Namespace) -> int:
 def verify(arguments: Namespace) -> int:
     """Run `totemctl files verify`."""
     with connected(arguments) as files:
-        copies = files.verify()
-        away = [copy["name"] for copy in files.status()["copies"] if not copy["here"]]
-    seen = Counter((copy.digest, copy.version) for copy in copies if copy.digest)
-    usual = seen.most_common(1)[0][0] if seen else ("", 0)
-    equal = len(seen) == 1 and not any(copy.problem for copy in copies)
+        replicas = files.verify()
+        absent = [replica["name"] for replica in files.status()["copies"] if not replica["here"]]
+    seen = Counter((replica.digest, replica.version) for replica in replicas if replica.digest)
+    majority = seen.most_common(1)[0][0] if seen else ("", 0)
+    equal = len(seen) == 1 and not any(replica.problem for replica in replicas)
     if arguments.json:
-        print_json({"equal": equal, "copies": copies, "away": away})
+        print_json({"equal": equal, "copies": replicas, "away": absent})
         return 0 if equal else 1
-    for copy in copies:
-        mended = f"; corrupt entries repaired: {copy.mended}" if copy.mended else ""
-        print(f"{copy.name} ({copy.nodeid}): {printable(copy.problem or _compared(copy, *usual))}{mended}")
-    if away:
-        print(f"Absent, so not checked: {', '.join(map(printable, away))}")
-    if any(copy.mended for copy in copies):
+    for replica in replicas:
+        repaired = f"; corrupt entries repaired: {replica.mended}" if replica.mended else ""
+        result = printable(replica.problem or _compared(replica, *majority))
+        print(f"{replica.name} ({replica.nodeid}): {result}{repaired}")
+    if absent:
+        print(f"Absent, so not checked: {', '.join(map(printable, absent))}")
+    if any(replica.mended for replica in replicas):
         print("Corruption tends to recur: test the memory and disks of the hosts where entries were repaired.")
     if not equal:
         print("To rebuild a bad replica, stop totemd-files on its node, move its database away and start it again.")
     return 0 if equal else 1
 
 
-def _compared(copy: VerifiedCopy, digest: str, version: int) -> str:
-    if copy.digest == digest:
+def _compared(replica: VerifiedCopy, digest: str, version: int) -> str:
+    if replica.digest == digest:
         return "equal"
-    return "differs from the majority" if copy.version == version else "not caught up yet: try again"
+    return "differs from the majority" if replica.version == version else "not caught up yet: try again"
 
 
 def log(arguments: Namespace) -> int:
@@ -233,7 +234,7 @@ def log(arguments: Namespace) -> int:
             files.say(arguments.text, severity=arguments.severity)
             return 0
         entries = files.log()
-        names = {copy["nodeid"]: copy["name"] for copy in files.status()["copies"]}
+        names = {replica["nodeid"]: replica["name"] for replica in files.status()["copies"]}
     if arguments.json:
         print_json({"entries": entries})
         return 0

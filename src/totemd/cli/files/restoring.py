@@ -67,7 +67,7 @@ def restore(arguments: Namespace) -> int:
             text = f"as far as this node knows, {printable(path)} is unchanged since {at} or did not exist then"
             raise CommandError(f"nothing to restore: {text}")
         if plan.wanted:
-            plan.carry_out(path)
+            plan.execute(path)
     restored = sorted(one for one, item in plan.wanted.items() if item.kind != DIRECTORY)
     directories = sorted(plan.wanted.keys() - set(restored))
     counts = f"{counted(len(restored), 'file')} and {counted(len(directories), 'directory', 'directories')}"
@@ -105,12 +105,12 @@ class _Plan:
 
     def __init__(self, files: Files, tree: PastTree, progress: Progress) -> None:
         self.wanted: Final[dict[str, Item]] = {}
-        self.problems: Final = {path: _problem_of(gap) for path, gap in tree.doubts.items()}
+        self.problems: Final = {path: _problem_of(gap) for path, gap in tree.uncertain.items()}
         self._files = files
         self._progress = progress
         self._now = tree.now
         self._same_content: set[str] = set()
-        self._filled = {parent(path) for path in tree.now if path != "/"}
+        self._non_empty = {parent(path) for path in tree.now if path != "/"}
         # A directory that has gained entries since then keeps its later modification time.
         self._differing = {parent(path) for path in tree.now.keys() - tree.then.keys()}
         self._touched: set[str] = set()
@@ -126,7 +126,7 @@ class _Plan:
 
     def _compare(self, path: str, past: Past) -> None:
         now = self._now.get(path)
-        if past.kind != "directory" and path in self._filled:
+        if past.kind != "directory" and path in self._non_empty:
             self.problems[path] = _IN_THE_WAY
             return
         is_same = (
@@ -155,7 +155,7 @@ class _Plan:
             return entry.size == len(data) and current_content(self._files, entry) == data
         return False
 
-    def carry_out(self, path: str) -> None:
+    def execute(self, path: str) -> None:
         """Write the planned entries to the shared files, restoring `path` to its past state.
 
         A tree that is missing entirely is restored atomically where possible.

@@ -68,12 +68,12 @@ def open_source(place: Path) -> Iterator[list[Item]]:
 
 
 @contextmanager
-def _open_seekable(place: Path) -> Iterator[BinaryIO]:
+def _open_seekable(path: Path) -> Iterator[BinaryIO]:
     """Open a file for reading with support for seeking, which is needed because an archive is read twice.
 
     A pipe is copied into memory rather than to disk, because it may hold secrets.
     """
-    with place.open("rb") as file:
+    with path.open("rb") as file:
         if file.seekable():
             yield file
             return
@@ -89,13 +89,13 @@ def read_directory(top: Path) -> Iterator[Item]:
     for directory, subdirectories, names in os.walk(top, onerror=_raise):
         subdirectories.sort()
         for name in [*subdirectories, *sorted(names)]:
-            place = Path(directory, name)
-            yield _item_of(place, place.relative_to(top).parts)
+            path = Path(directory, name)
+            yield _item_of(path, path.relative_to(top).parts)
 
 
-def _item_of(place: Path, names: tuple[str, ...]) -> Item:
-    """Describe the local file, link or directory at `place` as an entry to upload. May raise OSError."""
-    found = place.lstat()
+def _item_of(path: Path, names: tuple[str, ...]) -> Item:
+    """Describe the local file, link or directory at `path` as an entry to upload. May raise OSError."""
+    found = path.lstat()
     kind = {stat.S_IFREG: FILE, stat.S_IFDIR: DIRECTORY, stat.S_IFLNK: LINK}.get(stat.S_IFMT(found.st_mode), OTHER)
     return Item(
         names,
@@ -105,7 +105,7 @@ def _item_of(place: Path, names: tuple[str, ...]) -> Item:
         _group(found.st_gid),
         max(0, min(found.st_mtime_ns, NUMBER_MAX)),
         found.st_size if kind in (FILE, LINK) else 0,
-        (lambda: os.fsencode(os.readlink(place))) if kind == LINK else partial(_read_same_file, place, found),
+        (lambda: os.fsencode(os.readlink(path))) if kind == LINK else partial(_read_same_file, path, found),
         _unsupported(
             found.st_mode, found.st_mtime, (found.st_uid, _user(found.st_uid)), (found.st_gid, _group(found.st_gid))
         ),
@@ -126,14 +126,14 @@ def _unsupported(mode: int, mtime_s: float, *owners: tuple[int, str]) -> str:
     return ""
 
 
-def _read_same_file(place: Path, scanned: os.stat_result) -> bytes:
+def _read_same_file(path: Path, scanned: os.stat_result) -> bytes:
     """Return the content of a local file, after checking that it is still the one found by the directory scan.
 
     Raise OSError if it has been replaced since, perhaps by a link to a secret.
     """
-    with open(os.open(place, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+    with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
         if not os.path.samestat(os.fstat(file.fileno()), scanned):
-            raise OSError(errno.ESTALE, "the source file was replaced during the upload; try again", str(place))
+            raise OSError(errno.ESTALE, "the source file was replaced during the upload; try again", str(path))
         return file.read()
 
 
@@ -158,13 +158,13 @@ def _group(gid: int) -> str:
         return "root"
 
 
-def _open_archive(place: Path, opened: BinaryIO) -> tarfile.TarFile:
+def _open_archive(path: Path, opened: BinaryIO) -> tarfile.TarFile:
     """Open a tar archive and verify that it is complete. Raise CommandError if it is unreadable or damaged."""
-    damage = tarfile.TarError, EOFError, OSError, lzma.LZMAError, zlib.error
+    read_errors = tarfile.TarError, EOFError, OSError, lzma.LZMAError, zlib.error
     try:
         archive = tarfile.open(fileobj=opened)  # noqa: SIM115 - the caller closes it
-    except damage:
-        text = f"{place} is not a directory, a readable tar archive or a pmxcfs database"
+    except read_errors:
+        text = f"{path} is not a directory, a readable tar archive or a pmxcfs database"
         raise CommandError(text) from None
     try:
         archive.getmembers()
@@ -177,9 +177,9 @@ def _open_archive(place: Path, opened: BinaryIO) -> tarfile.TarFile:
         while file.read(2**20):
             # Read to the end, where a compressed stream has its checksum.
             pass
-    except damage as error:
+    except read_errors as error:
         archive.close()
-        raise CommandError(f"{place} is damaged: {error}") from None
+        raise CommandError(f"{path} is damaged: {error}") from None
     return archive
 
 
@@ -251,7 +251,7 @@ _PMXCFS_GROUP: Final = "www-data"
 _PMXCFS_KINDS: Final = {4: DIRECTORY, 8: FILE}
 
 
-def _read_pmxcfs(place: Path) -> Iterator[Item]:
+def _read_pmxcfs(path: Path) -> Iterator[Item]:
     """Yield the entries of a pmxcfs database, moving its secrets under `private/`.
 
     `priv/X` becomes `private/X`, and `nodes/N/priv/X` becomes `private/nodes/N/X`. Locks are skipped, because nobody
@@ -261,17 +261,17 @@ def _read_pmxcfs(place: Path) -> Iterator[Item]:
     numbers = ", ".join(f"CAST(coalesce({name}, 0) AS INTEGER)" for name in ("inode", "parent", "type", "mtime"))
     texts = ", ".join(f"CAST(coalesce({name}, '') AS BLOB)" for name in ("name", "data"))
     try:
-        with closing(_open_database(place)) as database:
+        with closing(_open_database(path)) as database:
             rows = database.execute(f"SELECT {numbers}, {texts} FROM tree WHERE inode != 0").fetchall()
     except sqlite3.Error as error:
-        raise CommandError(f"{place} is not a pmxcfs database: {error}") from None
+        raise CommandError(f"{path} is not a pmxcfs database: {error}") from None
     found = {inode: (parent, (name or b"").decode(errors="surrogateescape")) for inode, parent, _, _, name, _ in rows}
     directories = set()
     for inode, _, type_, mtime, _, data in rows:
-        names = _names_of(inode, found, place)
+        names = _names_of(inode, found, path)
         if not names or names[:2] == ("priv", "lock"):
             continue
-        names, is_private = _place_of(names)
+        names, is_private = _map_pmxcfs_path(names)
         kind, mtime_ns = _PMXCFS_KINDS.get(type_, OTHER), max(0, min(mtime * 10**9, NUMBER_MAX))
         if kind != DIRECTORY:
             mode, group = (0o600, "root") if is_private else (0o640, _PMXCFS_GROUP)
@@ -282,11 +282,11 @@ def _read_pmxcfs(place: Path) -> Iterator[Item]:
             yield Item(names, kind, 0o700 if is_private else 0o755, "root", "root", mtime_ns)
 
 
-def _open_database(place: Path) -> sqlite3.Connection:
-    address = place.absolute().as_uri()
+def _open_database(path: Path) -> sqlite3.Connection:
+    address = path.absolute().as_uri()
     # Recent writes may still be in the WAL file. Without one, the database can be opened as immutable.
-    alone = not place.with_name(place.name + "-wal").exists()
-    return sqlite3.connect(f"{address}?mode=ro{'&immutable=1' if alone else ''}", uri=True)
+    has_no_wal = not path.with_name(path.name + "-wal").exists()
+    return sqlite3.connect(f"{address}?mode=ro{'&immutable=1' if has_no_wal else ''}", uri=True)
 
 
 def constant(content: bytes) -> Callable[[], bytes]:
@@ -294,19 +294,17 @@ def constant(content: bytes) -> Callable[[], bytes]:
     return lambda: content
 
 
-def _names_of(inode: int, found: dict[int, tuple[int, str]], place: Path) -> tuple[str, ...]:
+def _names_of(inode: int, found: dict[int, tuple[int, str]], path: Path) -> tuple[str, ...]:
     names: list[str] = []
     while inode:
         if inode not in found or len(names) > len(found):
-            raise CommandError(
-                f"{place} is damaged: {'/'.join(reversed(names))} is not connected to the root directory"
-            )
+            raise CommandError(f"{path} is damaged: {'/'.join(reversed(names))} is not connected to the root directory")
         inode, name = found[inode]
         names.append(name)
     return tuple(reversed(names))
 
 
-def _place_of(names: tuple[str, ...]) -> tuple[tuple[str, ...], bool]:
+def _map_pmxcfs_path(names: tuple[str, ...]) -> tuple[tuple[str, ...], bool]:
     """Map a pmxcfs path to its path in the shared files, and return whether it is a secret."""
     if names[0] == "priv":
         return (PRIVATE, *names[1:]), True

@@ -27,7 +27,7 @@ KILL_SHARE: Final = 0.05
 GRACE_S: Final = 5.0
 """How long the command and its leftover processes get to exit after SIGTERM while the lock is still held."""
 
-LOOK_S: Final = 0.03
+POLL_S: Final = 0.03
 """The polling interval while waiting for processes to exit."""
 
 SLEEP_MAX_S: Final = 1.0
@@ -72,8 +72,8 @@ class Failure(TypedDict):
 class Supervisor:
     """The supervisor of one command under `totemctl lock`, which starts it and stops it before the lease expires."""
 
-    def __init__(self, orders: int, failures: int) -> None:
-        self._orders = orders
+    def __init__(self, control_pipe: int, failures: int) -> None:
+        self._control_pipe = control_pipe
         self._failures = failures
         self._unread = b""
         self._job: Job | None = None
@@ -90,8 +90,8 @@ class Supervisor:
         job = self._job
         if job is None:
             return 1
-        fcntl.fcntl(self._orders, fcntl.F_SETOWN, os.getpid())
-        fcntl.fcntl(self._orders, fcntl.F_SETFL, os.O_NONBLOCK | os.O_ASYNC)
+        fcntl.fcntl(self._control_pipe, fcntl.F_SETOWN, os.getpid())
+        fcntl.fcntl(self._control_pipe, fcntl.F_SETFL, os.O_NONBLOCK | os.O_ASYNC)
         cgroups.destroy_abandoned()
         cgroup = cgroups.create() if job["cgroup"] else None
         try:
@@ -105,19 +105,19 @@ class Supervisor:
 
     def _read(self) -> None:
         try:
-            data = os.read(self._orders, 1 << 16)
+            data = os.read(self._control_pipe, 1 << 16)
         except BlockingIOError:
             return
         if not data:
             self._stop_by = -inf
         *lines, self._unread = (self._unread + data).split(b"\n")
-        for order in map(json.loads, lines):
-            if order is None:
+        for message in map(json.loads, lines):
+            if message is None:
                 self._stop_by = min(self._stop_by, _now() + GRACE_S)
             elif self._job is None:
-                self._job, self._until = order, order["until"]
+                self._job, self._until = message, message["until"]
             else:
-                self._until = order
+                self._until = message
 
     def _left_s(self, job: Job, share: float) -> float:
         """Return the seconds until only the fraction `share` of the lock's lease is left, after reading any
@@ -140,10 +140,10 @@ class Supervisor:
             if self._stop_by != inf:
                 return 1
             command = command or self._start(job, cgroup)
-            told = signal.sigtimedwait(WAITED, min(left_s, SLEEP_MAX_S))
-            if told is not None and told.si_signo in PASSED_ON:
+            received = signal.sigtimedwait(WAITED, min(left_s, SLEEP_MAX_S))
+            if received is not None and received.si_signo in PASSED_ON:
                 with suppress(PermissionError):
-                    os.kill(command, told.si_signo)
+                    os.kill(command, received.si_signo)
             if (status := descendants.reap().get(command)) is not None:
                 return status
         return self._fail("lease", 0)
@@ -189,7 +189,7 @@ class Supervisor:
         # A stopped process handles SIGTERM only after it is continued.
         descendants.tell(signal.SIGCONT)
         while self._left_s(job, KILL_SHARE) > 0 and _now() < self._stop_by and set(descendants.find()) - {self._init}:
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
 
 
 def _now() -> float:
@@ -198,10 +198,10 @@ def _now() -> float:
 
 def main() -> int:
     """Run the supervisor. The command-line arguments are the file descriptors of the two pipes."""
-    orders, failures = map(int, sys.argv[1:])
-    os.set_inheritable(orders, False)
+    control_pipe, failures = map(int, sys.argv[1:])
+    os.set_inheritable(control_pipe, False)
     os.set_inheritable(failures, False)
-    return Supervisor(orders, failures).run()
+    return Supervisor(control_pipe, failures).run()
 
 
 if __name__ == "__main__":

@@ -28,12 +28,12 @@ def replacing(target: Path, mode: int) -> Iterator[int]:
         # A pipe or device cannot be replaced, so write to it directly.
         yield os.open(target, os.O_WRONLY)
         return
-    aside = target.with_name(f".{target.name[:100]}.{os.urandom(4).hex()}")
+    temporary = target.with_name(f".{target.name[:100]}.{os.urandom(4).hex()}")
     try:
-        yield os.open(aside, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-        aside.replace(target)
+        yield os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+        temporary.replace(target)
     except BaseException as error:
-        aside.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         if isinstance(error, OSError) and error.errno is not None:
             # Report the target's name, because the temporary name means nothing to the user.
             raise OSError(error.errno, error.strerror, str(target)) from None
@@ -49,17 +49,17 @@ def write_file(target: Path, data: bytes, mode: int) -> None:
 def write_tree(files: Files, path: str, target: Path) -> int:
     """Copy the shared directory `path` into the local directory `target`, and return the number of files."""
     entries = files.list(path, whole=True)
-    above = path.rstrip("/") + "/"
+    prefix = path.rstrip("/") + "/"
     target.mkdir(exist_ok=True, mode=local_mode(files.stat(path)) | stat.S_IRWXU)
     count = 0
     for entry in entries:
-        place = target / entry.path.removeprefix(above)
+        destination = target / entry.path.removeprefix(prefix)
         if entry.kind == "directory":
-            place.mkdir(exist_ok=True, mode=local_mode(entry) | stat.S_IRWXU)
+            destination.mkdir(exist_ok=True, mode=local_mode(entry) | stat.S_IRWXU)
         elif entry.kind == "link":
-            place.unlink(missing_ok=True)
-            place.symlink_to(entry.to or "")
+            destination.unlink(missing_ok=True)
+            destination.symlink_to(entry.to or "")
         else:
-            write_file(place, files.get(entry.path).data or b"", local_mode(entry))
+            write_file(destination, files.get(entry.path).data or b"", local_mode(entry))
             count += 1
     return count

@@ -44,21 +44,21 @@ _TYPES: Final = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "link": 
 def backup(arguments: Namespace) -> int:
     """Run `totemctl files backup`."""
     with connected(arguments) as files:
-        entries = Progress(arguments).count("saved", _everything(files), files.status()["entries"])
+        entries = Progress(arguments).count("saved", _all_entries(files), files.status()["entries"])
         if arguments.file == "-":
             if sys.stdout.isatty():
                 raise CommandError("refusing to write an archive to a terminal: name a file, or use a pipe")
-            count, left_out = _write_archive(entries, os.dup(sys.stdout.fileno()), "")
+            count, skipped = _write_archive(entries, os.dup(sys.stdout.fileno()), "")
         else:
             target = Path(arguments.file)
             # Only the owner may read the archive, because it contains the secrets.
             with replacing(target, 0o600) as descriptor:
-                count, left_out = _write_archive(entries, descriptor, target.suffix)
-    if left_out:
-        print(f"totemctl: skipped {counted(left_out, 'file')}: permission denied", file=sys.stderr)
+                count, skipped = _write_archive(entries, descriptor, target.suffix)
+    if skipped:
+        print(f"totemctl: skipped {counted(skipped, 'file')}: permission denied", file=sys.stderr)
     if arguments.file != "-":
         text = f"Wrote {counted(count, 'entry', 'entries')} to {arguments.file}."
-        say(arguments, text, file=arguments.file, entries=count, left_out=left_out)
+        say(arguments, text, file=arguments.file, entries=count, left_out=skipped)
     return 0
 
 
@@ -77,20 +77,20 @@ def _write_archive(entries: Iterable[FileEntry], descriptor: int, suffix: str) -
 
 
 def _write_members(entries: Iterable[FileEntry], out: IO[bytes]) -> tuple[int, int]:
-    count = left_out = 0
+    count = skipped = 0
     with tarfile.open(fileobj=out, mode="w|", format=tarfile.PAX_FORMAT) as archive:
         for entry in entries:
             if is_staged(entry.path):
                 continue
             if entry.kind == "file" and entry.data is None:
-                left_out += 1
+                skipped += 1
                 continue
             archive.addfile(_member(entry), io.BytesIO(entry.data or b""))
             count += entry.path != "/"
-    return count, left_out
+    return count, skipped
 
 
-def _everything(files: Files) -> Iterator[FileEntry]:
+def _all_entries(files: Files) -> Iterator[FileEntry]:
     """Yield all entries of the shared files with their contents, for a backup.
 
     Root gets a consistent snapshot. For other users the files are fetched one by one, and those that the user may not
@@ -119,20 +119,20 @@ def _member(entry: FileEntry) -> tarfile.TarInfo:
     # A float would lose the nanoseconds.
     member.pax_headers = {"mtime": f"{seconds}.{nanoseconds:09}"}
     member.uname, member.gname = entry.owner, entry.group
-    member.uid, member.gid = _numbers(entry.owner, entry.group)
+    member.uid, member.gid = _numeric_ids(entry.owner, entry.group)
     member.size = len(entry.data or b"")
     member.linkname = entry.to or ""
     return member
 
 
 @lru_cache
-def _numbers(owner: str, group: str) -> tuple[int, int]:
+def _numeric_ids(owner: str, group: str) -> tuple[int, int]:
     return _number(lambda: pwd.getpwnam(owner).pw_uid), _number(lambda: grp.getgrnam(group).gr_gid)
 
 
-def _number(look: Callable[[], int]) -> int:
+def _number(look_up: Callable[[], int]) -> int:
     try:
-        return look()
+        return look_up()
     except KeyError:
         return NOBODY
 

@@ -35,9 +35,9 @@ class Source:
         self._tree = state.tree
         self._round = round_
         self._send = send
-        self._whole = Whole(round_, state.version, state.digest(), state.items())
+        self._final_message = Whole(round_, state.version, state.digest(), state.items())
         self._wanted: set[int] = set()
-        self._waits = False
+        self._in_flight = False
         """Whether the last state transfer message is still in flight."""
         state.tree.freeze()
         send(Digests(round_, b"".join(digest.to_bytes(8, "big") for digest in state.tree.digests)))
@@ -46,12 +46,12 @@ class Source:
         """Queue the parts of the file tree that an outdated replica has requested, as a bitmap of hash buckets."""
         bits = int.from_bytes(buckets, "big")
         self._wanted.update(bucket for bucket in range(BUCKETS) if bits >> bucket & 1)
-        if not self._waits:
+        if not self._in_flight:
             self._send_next()
 
     def came_back(self) -> None:
         """Send the next state transfer message, if any, now that the previous one has been delivered."""
-        self._waits = False
+        self._in_flight = False
         if self._wanted:
             self._send_next()
 
@@ -66,10 +66,10 @@ class Source:
             size += sum(len(entry.data) + 100 for entry in entries) + 10
             pieces.append((bucket, entries))
         if pieces:
-            self._waits = True
+            self._in_flight = True
             self._send(Piece(self._round, tuple(pieces)))
         if not self._wanted:
-            self._send(self._whole)
+            self._send(self._final_message)
 
 
 @record
@@ -100,19 +100,19 @@ class Receiver:
         """The sending replica's digest of each hash bucket of the file tree; empty until they arrive."""
         self._missing: set[int] = set()
         self.buckets: Final = dict(buckets)
-        self._kept: list[Kept] = []
-        self._kept_bytes = 0
+        self._buffered: list[Kept] = []
+        self._buffered_bytes = 0
 
     def keep(self, kept: Kept) -> bool:
         """Buffer an operation until the transfer ends. Return False if the buffer is over its limit."""
-        self._kept.append(kept)
-        self._kept_bytes += len(kept.cause.operation) + 100
-        return self._kept_bytes <= KEPT_BYTES_MAX
+        self._buffered.append(kept)
+        self._buffered_bytes += len(kept.cause.operation) + 100
+        return self._buffered_bytes <= KEPT_BYTES_MAX
 
     def compare(self, digests: bytes) -> None:
         """Request the hash buckets of the file tree whose local digests differ from the sending replica's."""
         own = self._state.tree.digests
-        self._digests = [int.from_bytes(digests[place : place + 8], "big") for place in range(0, 8 * BUCKETS, 8)]
+        self._digests = [int.from_bytes(digests[offset : offset + 8], "big") for offset in range(0, 8 * BUCKETS, 8)]
         differ = {bucket for bucket, digest in enumerate(self._digests) if own[bucket] != digest}
         for bucket, (digest, _) in list(self.buckets.items()):
             if bucket not in differ or digest != self._digests[bucket]:
@@ -155,7 +155,7 @@ class Receiver:
         changes = state.load(whole.version, whole.items, {bucket: new for bucket, (_, new) in self.buckets.items()})
         common = state.common_with(before)
         alone = tuple((path, entry) for path, entry in own if entry.version > common and _is_lost(state, entry))
-        return Finished(changes, alone, tuple(self._kept))
+        return Finished(changes, alone, tuple(self._buffered))
 
 
 def _is_lost(state: State, entry: Entry) -> bool:

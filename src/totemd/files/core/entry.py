@@ -100,8 +100,10 @@ def entry_from(fields: object) -> Entry:
     if type(fields) is not list or list(map(type, fields)) != _TYPES:
         raise BadPacket("files entry", "the file entry has the wrong number or types of fields")
     ident, parent, name, kind, version, mtime_ns, mode, owner, group, data = fields
-    good = 0 < ident <= _I63_MAX and 0 <= parent <= _I63_MAX and 0 <= version <= _I63_MAX and 0 <= mtime_ns <= _I63_MAX
-    if not good or kind not in (FILE, DIRECTORY, LINK) or not 0 <= mode <= MODE_MAX:
+    is_valid = (
+        0 < ident <= _I63_MAX and 0 <= parent <= _I63_MAX and 0 <= version <= _I63_MAX and 0 <= mtime_ns <= _I63_MAX
+    )
+    if not is_valid or kind not in (FILE, DIRECTORY, LINK) or not 0 <= mode <= MODE_MAX:
         raise BadPacket("files entry", f"id, parent, kind, version, mtime or mode of entry {ident} is out of range")
     if ident != ROOT:
         try:
@@ -154,13 +156,13 @@ def is_safe_link(names: tuple[str, ...], target: str) -> bool:
     """
     if not target or target.startswith("/") or "\0" in target or len(target) > PATH_BYTES_MAX:
         return False
-    place, down = list(names[:-1]), False
+    resolved, has_descended = list(names[:-1]), False
     for part in target.split("/"):
         if part == "..":
-            if down or not place:
+            if has_descended or not resolved:
                 return False
-            place.pop()
+            resolved.pop()
         elif part not in ("", "."):
-            place.append(part)
-            down = True
-    return place[:1] != [PRIVATE] or names[:1] == (PRIVATE,)
+            resolved.append(part)
+            has_descended = True
+    return resolved[:1] != [PRIVATE] or names[:1] == (PRIVATE,)

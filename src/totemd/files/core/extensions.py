@@ -25,7 +25,7 @@ AGAIN_S: Final = 0.05
 
 
 @record
-class Hold:
+class HeldLock:
     """A lock held by a local client, which no other client can get before the time `until`.
 
     `term` is the daemon's quorum term when the lock was committed: a number that changes after any loss of quorum.
@@ -43,10 +43,10 @@ class Extensions:
     """
 
     def __init__(self, life: bytes, state: State, leases: Leases) -> None:
-        self._life = life
+        self._incarnation = life
         self._state = state
         self._leases = leases
-        self._holds: dict[str, Hold] = {}
+        self._held_locks: dict[str, HeldLock] = {}
         self.term = 0
         """The last quorum term that the daemon has reported: a number that changes whenever its quorum lease lapses."""
         self._is_confirmed = False
@@ -67,11 +67,11 @@ class Extensions:
 
         Call this POLLS times per `timeout_s`.
         """
-        self._holds = {name: hold for name, hold in self._holds.items() if now < hold.until}
+        self._held_locks = {name: hold for name, hold in self._held_locks.items() if now < hold.until}
         self._shortest_s, self._requested_s = self._requested_s, inf
         for lock in self._state.locks.all().values():
             for session, lease_ms in ((lock.holder, lock.lease_ms), *lock.waiters):
-                if session.life == self._life:
+                if session.life == self._incarnation:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
@@ -81,10 +81,10 @@ class Extensions:
         the daemon cannot confirm this process's presence now. `nodes` are the nodes that grant the lease.
         """
         self.term, self._is_confirmed = term or self.term, term != 0
-        copies = self._state.copies.values()
-        if term and 2 * sum(copy.nodeid in nodes for copy in copies) < len(copies):
+        replicas = self._state.copies.values()
+        if term and 2 * sum(replica.nodeid in nodes for replica in replicas) < len(replicas):
             # The other side could commit an expiry if an operator forced its quorum.
-            self.term, self._holds = 0, {}
+            self.term, self._held_locks = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
         """Record that a local client's lock acquisition or renewal was committed, so that the lock can be extended
@@ -94,12 +94,12 @@ class Extensions:
         """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:
-            self._holds[name] = Hold(token, term, submitted_at + lock.lease_ms / 1000)
+            self._held_locks[name] = HeldLock(token, term, submitted_at + lock.lease_ms / 1000)
 
     def drop(self, name: str, token: int) -> None:
         """Stop extending a lock that is being released."""
-        if name in self._holds and self._holds[name].token == token:
-            del self._holds[name]
+        if name in self._held_locks and self._held_locks[name].token == token:
+            del self._held_locks[name]
 
     def may_extend(self, name: str, now: float) -> bool:
         """Return whether a lock qualifies for local extension.
@@ -107,7 +107,7 @@ class Extensions:
         It does if, ever since the lock was committed, the daemon has kept its quorum lease and the lock's own lease has
         not run out.
         """
-        hold = self._holds.get(name)
+        hold = self._held_locks.get(name)
         return hold is not None and hold.term == self.term and now < hold.until
 
     def extend(self, name: str, token: int, asked_at: float, now: float) -> bool:
@@ -117,9 +117,9 @@ class Extensions:
         """
         if not self._is_confirmed or not self.may_extend(name, now):
             return False
-        hold, lock = self._holds[name], self._state.locks.get(name)
-        if lock is None or not (hold.token == lock.token == token and lock.holder.life == self._life):
+        hold, lock = self._held_locks[name], self._state.locks.get(name)
+        if lock is None or not (hold.token == lock.token == token and lock.holder.life == self._incarnation):
             return False
-        self._holds[name] = Hold(token, hold.term, max(hold.until, asked_at + lock.lease_ms / 1000))
+        self._held_locks[name] = HeldLock(token, hold.term, max(hold.until, asked_at + lock.lease_ms / 1000))
         self._leases.restart(name, lock, now)
         return True

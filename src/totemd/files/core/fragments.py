@@ -22,7 +22,7 @@ MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 
 PARTS_MAX: Final = MESSAGE_BYTES_MAX // PART_BYTES
 
-_HEAD: Final = Struct(">II")
+_HEADER: Final = Struct(">II")
 """The fragment header: fragment number and fragment count."""
 
 
@@ -35,20 +35,20 @@ def split(begin: bytes, rest: bytes = b"") -> Iterator[bytes]:
     for number in range(count):
         at, end = number * size, (number + 1) * size
         of_rest = second[max(0, at - len(begin)) : max(0, end - len(begin))]
-        yield b"".join((_HEAD.pack(number, count), first[at:end], of_rest))
+        yield b"".join((_HEADER.pack(number, count), first[at:end], of_rest))
 
 
 def is_followed(part: bytes) -> bool:
     """Return whether more fragments of the same message follow `part`."""
-    number, count = _HEAD.unpack_from(part)
+    number, count = _HEADER.unpack_from(part)
     return bool(number + 1 < count)
 
 
 def only_part(data: bytes) -> bytes:
     """Return the payload of a single-fragment message. Raise BadPacket if the message has more fragments."""
-    if data[: _HEAD.size] != _HEAD.pack(0, 1):
+    if data[: _HEADER.size] != _HEADER.pack(0, 1):
         raise BadPacket("files part", "expected an unfragmented message: the header must say fragment 0 of 1")
-    return data[_HEAD.size :]
+    return data[_HEADER.size :]
 
 
 class Joiner:
@@ -70,11 +70,11 @@ class Joiner:
         Return None if more fragments follow or the earlier ones were dropped. Raise BadPacket if the fragment is
         malformed.
         """
-        if not _HEAD.size <= len(data) <= _HEAD.size + PART_BYTES:
+        if not _HEADER.size <= len(data) <= _HEADER.size + PART_BYTES:
             raise BadPacket(
-                "files part", f"fragment of {len(data)} bytes, expected {_HEAD.size} to {_HEAD.size + PART_BYTES}"
+                "files part", f"fragment of {len(data)} bytes, expected {_HEADER.size} to {_HEADER.size + PART_BYTES}"
             )
-        number, count = _HEAD.unpack_from(data)
+        number, count = _HEADER.unpack_from(data)
         if not number < count <= PARTS_MAX:
             raise BadPacket(
                 "files part", f"invalid fragment {number} of {count}: expected index < count <= {PARTS_MAX}"
@@ -85,7 +85,7 @@ class Joiner:
         if parts is None or len(parts) != number:
             self._parts.pop(sender, None)
             return None
-        parts.append(memoryview(data)[_HEAD.size :])
+        parts.append(memoryview(data)[_HEADER.size :])
         if number + 1 < count:
             return None
         del self._parts[sender]

@@ -45,7 +45,7 @@ class Leases:
     """The lock expiry timers of one store (totemd-files process), whose incarnation id is `life`."""
 
     def __init__(self, life: bytes, emit: Callable[[Effect], None]) -> None:
-        self._life = life
+        self._incarnation = life
         self._emit = emit
         self._countdowns: dict[str, Countdown] = {}
         self._watched: frozenset[Member] = frozenset()
@@ -53,17 +53,17 @@ class Leases:
         hang.
         """
         self._members: frozenset[Member] = frozenset()
-        self._lives: dict[Member, bytes] = {}
+        self._incarnations: dict[Member, bytes] = {}
         """The incarnation id (new at each process start) of each group member that has announced one."""
-        self._seen_as: dict[bytes, Member] = {}
+        self._member_by_incarnation: dict[bytes, Member] = {}
         """The group member for each incarnation id, including members that have left while their clients hold locks."""
         self._round = b""
         """The id of the current replication round (the period between two membership changes); empty between rounds."""
-        self._later_s = 0.0
+        self._stagger_s = 0.0
         self._due: dict[str, float] = {}
         """When this node will propose to expire each lock, by name. Cleared whenever replication is suspended."""
         self._heap: list[tuple[float, str]] = []
-        self._early: list[tuple[bytes, Countdown]] = []
+        self._deferred: list[tuple[bytes, Countdown]] = []
         """Lock expiry times received while this replica was catching up, each with its replication period's id."""
 
     # Membership
@@ -73,24 +73,25 @@ class Leases:
         locally."""
         self._watched = frozenset(members)
 
-    def members_are(self, members: Collection[Member]) -> None:
+    def set_members(self, members: Collection[Member]) -> None:
         """Note the members of the group `totemd.files`."""
         self._members = frozenset(members)
-        self._lives = {member: life for member, life in self._lives.items() if member in self._members}
+        self._incarnations = {
+            member: incarnation for member, incarnation in self._incarnations.items() if member in self._members
+        }
 
-    def met(self, member: Member, life: bytes) -> None:
+    def note_incarnation(self, member: Member, life: bytes) -> None:
         """Record a group member's incarnation id, which it announced in its `Hello` message."""
-        self._lives[member], self._seen_as[life] = life, member
+        self._incarnations[member], self._member_by_incarnation[life] = life, member
 
-    def _may_extend(self, life: bytes) -> bool:
-        """Return whether the totemd-files process with incarnation id `life` might still be extending its clients'
-        locks.
+    def _may_extend(self, incarnation: bytes) -> bool:
+        """Return whether this incarnation of a totemd-files process might still be extending its clients' locks.
 
         That requires it to be in both process groups. A member that has not sent its `Hello` yet could be that process.
         """
-        seen_as = self._seen_as.get(life)
-        for member in self._watched if seen_as is None else self._watched & {seen_as}:
-            if member in self._members and self._lives.get(member, life) == life:
+        known_member = self._member_by_incarnation.get(incarnation)
+        for member in self._watched if known_member is None else self._watched & {known_member}:
+            if member in self._members and self._incarnations.get(member, incarnation) == incarnation:
                 return True
         return False
 
@@ -108,7 +109,7 @@ class Leases:
         """Drop all lease countdowns, because this replica has missed operations and its own latest ones may be
         discarded."""
         self._countdowns = {}
-        self._seen_as = {life: member for member, life in self._lives.items()}
+        self._member_by_incarnation = {incarnation: member for member, incarnation in self._incarnations.items()}
 
     def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
         """Resume expiring locks, now that replication has resumed and this replica is up to date.
@@ -116,17 +117,21 @@ class Leases:
         `round_` is the id of the new replication period. To avoid duplicates, this node waits an extra `later_s`
         seconds before it expires a lock that is held on another node.
         """
-        self._round, self._later_s = round_, later_s
+        self._round, self._stagger_s = round_, later_s
         self._countdowns = {name: one for name, one in self._countdowns.items() if name in locks}
-        relevant = {lock.holder.life for lock in locks.values()}.union(self._lives.values())
-        self._seen_as = {life: member for life, member in self._seen_as.items() if life in relevant}
+        relevant = {lock.holder.life for lock in locks.values()}.union(self._incarnations.values())
+        self._member_by_incarnation = {
+            incarnation: member
+            for incarnation, member in self._member_by_incarnation.items()
+            if incarnation in relevant
+        }
         self._share(now)
         for countdown in list(self._countdowns.values()):
             self._set(countdown)
         for name, lock in locks.items():
             self.follow(name, lock, now)
-        early, self._early = self._early, []
-        for sent_in, countdown in early:
+        deferred, self._deferred = self._deferred, []
+        for sent_in, countdown in deferred:
             if sent_in == round_:
                 self._adopt(countdown, locks)
 
@@ -142,18 +147,18 @@ class Leases:
             return
         self._countdowns.pop(name, None)
         self._due.pop(name, None)
-        if lock is not None and (lock.holder.life == self._life or not self._may_extend(lock.holder.life)):
+        if lock is not None and (lock.holder.life == self._incarnation or not self._may_extend(lock.holder.life)):
             self.restart(name, lock, now)
 
     def restart(self, name: str, lock: Lock, now: float) -> None:
         """Restart a lock's countdown with a full lease."""
-        self._set(Countdown(now + _wait_s(lock.lease_ms), _expiry(name, lock), lock.holder.life == self._life))
+        self._set(Countdown(now + _wait_s(lock.lease_ms), _expiry(name, lock), lock.holder.life == self._incarnation))
 
     def _set(self, countdown: Countdown) -> None:
         name = countdown.expire.name
         self._countdowns[name] = countdown
         if self._round:
-            due = self._due[name] = countdown.end + (0.0 if countdown.is_own else self._later_s)
+            due = self._due[name] = countdown.end + (0.0 if countdown.is_own else self._stagger_s)
             heappush(self._heap, (due, name))
             if len(self._heap) > 2 * len(self._due) + STALE_MAX:
                 self._heap = [(at, other) for other, at in self._due.items()]
@@ -199,13 +204,13 @@ class Leases:
             for countdown in countdowns:
                 self._adopt(countdown, locks)
         elif not self._round:
-            self._early = [one for one in self._early[-SHARED_MAX:] if one[0] == round_]
-            self._early += [(round_, countdown) for countdown in countdowns]
+            self._deferred = [one for one in self._deferred[-SHARED_MAX:] if one[0] == round_]
+            self._deferred += [(round_, countdown) for countdown in countdowns]
 
     def _adopt(self, countdown: Countdown, locks: Mapping[str, Lock]) -> None:
         name = countdown.expire.name
         lock, known = locks.get(name), self._countdowns.get(name)
-        if lock is None or lock.holder.life == self._life or countdown.expire != _expiry(name, lock):
+        if lock is None or lock.holder.life == self._incarnation or countdown.expire != _expiry(name, lock):
             return
         if known is None or countdown.end < known.end:
             self._set(countdown)

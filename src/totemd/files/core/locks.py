@@ -66,7 +66,7 @@ class Lock:
 def lock_from(data: bytes) -> Lock:
     """Decode a lock. Raise BadPacket if `data` is malformed."""
     match unpack(data):
-        case [bytes(life), int(number), int(token), int(lease_ms), int(renewals), list(waiting)]:
+        case [bytes(incarnation), int(number), int(token), int(lease_ms), int(renewals), list(waiting)]:
             waiters = []
             for one in waiting:
                 match one:
@@ -74,7 +74,7 @@ def lock_from(data: bytes) -> Lock:
                         waiters.append((Session(other, others), others_ms))
                     case _:
                         raise BadPacket("files lock", "malformed waiter: expected incarnation, session and lease")
-            return Lock(Session(life, number), token, lease_ms, renewals, tuple(waiters))
+            return Lock(Session(incarnation, number), token, lease_ms, renewals, tuple(waiters))
         case _:
             raise BadPacket("files lock", "the lock record has the wrong number or types of fields")
 
@@ -151,7 +151,7 @@ class Locks:
 
     def release(self, wanted: Release, version: int) -> None:
         """Pass a lock to the next waiter, or free it. Raise FileError if the token is not the current one."""
-        self._pass_on(wanted.name, self._held(wanted.name, wanted.token), version)
+        self._hand_over(wanted.name, self._held(wanted.name, wanted.token), version)
 
     def withdraw(self, life: bytes, wanted: Withdraw) -> Lock | None:
         """Remove a client from the wait queue of the named lock, or from all wait queues if no name is given.
@@ -183,7 +183,7 @@ class Locks:
         """
         lock = self._locks.get(wanted.name)
         if lock is not None and (lock.token, lock.renewals) == (wanted.token, wanted.renewals):
-            self._pass_on(wanted.name, lock, version)
+            self._hand_over(wanted.name, lock, version)
 
     def _held(self, name: str, token: int) -> Lock:
         lock = self._locks.get(name)
@@ -191,7 +191,7 @@ class Locks:
             raise FileError("conflict", f"lock {name!r} is not held with token {token}")
         return lock
 
-    def _pass_on(self, name: str, lock: Lock, version: int) -> None:
+    def _hand_over(self, name: str, lock: Lock, version: int) -> None:
         if lock.waiters:
             (session, lease_ms), *others = lock.waiters
             self._set(name, Lock(session, version, lease_ms, 0, tuple(others)))

@@ -272,36 +272,36 @@ def decode_message(data: bytes) -> Message:
     """Decode a message. Raise BadPacket if `data` is malformed."""
     match unpack(data):
         case [0, bytes(round_), list(without)]:
-            return Begin(_round(round_), tuple(map(_member, without[:MEMBERS_MAX])))
+            return Begin(_check_round_id(round_), tuple(map(_decode_member, without[:MEMBERS_MAX])))
         case [
             1,
             bytes(round_),
             int(protocol),
-            bytes(life),
-            bytes(copy),
+            bytes(incarnation),
+            bytes(replica_id),
             str(name),
             bool(quorate),
             bytes(store),
-            list(copies),
+            list(replica_ids),
             int(version),
             bytes(digest),
             int(promised),
             int(listed),
-            bool(founds),
-            bool(goes_on),
+            bool(initializes),
+            bool(accepts_loss),
         ] if (
-            len(copy) == COPY_BYTES
-            and len(life) == LIFE_BYTES
+            len(replica_id) == COPY_BYTES
+            and len(incarnation) == LIFE_BYTES
             and len(name) <= NODE_NAME_MAX
             and _are_numbers(protocol, version, listed)
             and 0 <= promised < EPOCH_MAX
         ):
-            known = tuple(one for one in copies if isinstance(one, bytes) and len(one) == COPY_BYTES)
+            known = tuple(one for one in replica_ids if isinstance(one, bytes) and len(one) == COPY_BYTES)
             return Hello(
-                _round(round_),
+                _check_round_id(round_),
                 protocol,
-                life,
-                copy,
+                incarnation,
+                replica_id,
                 name,
                 quorate,
                 store,
@@ -310,36 +310,36 @@ def decode_message(data: bytes) -> Message:
                 digest,
                 promised,
                 listed,
-                founds,
-                goes_on,
-                *_hello_extension(copies),
+                initializes,
+                accepts_loss,
+                *_hello_extension(replica_ids),
             )
         case [1, bytes(round_), int(protocol), *_] if protocol > PROTOCOL:
-            return Hello(_round(round_), protocol, b"", b"", "", False, b"", (), 0, b"", 0, 0, False, False)
+            return Hello(_check_round_id(round_), protocol, b"", b"", "", False, b"", (), 0, b"", 0, 0, False, False)
         case [2, bytes(round_)]:
-            return Promised(_round(round_))
+            return Promised(_check_round_id(round_))
         case [3, bytes(round_), int(time_ns), list(operations)] if _are_numbers(time_ns):
-            return Submitted(_round(round_), time_ns, tuple(map(_numbered, operations)))
+            return Submitted(_check_round_id(round_), time_ns, tuple(map(_decode_numbered_operation, operations)))
         case [4, bytes(round_), int(applied), int(stored)] if _are_numbers(applied, stored):
-            return Progress(_round(round_), applied, stored)
+            return Progress(_check_round_id(round_), applied, stored)
         case [5, bytes(round_), list(member)]:
-            return Slow(_round(round_), _member(member))
+            return Slow(_check_round_id(round_), _decode_member(member))
         case [6, bytes(round_), bytes(digests)] if len(digests) == 8 * BUCKETS:
-            return Digests(_round(round_), digests)
+            return Digests(_check_round_id(round_), digests)
         case [7, bytes(round_), bytes(buckets)] if len(buckets) == BUCKETS // 8:
-            return Need(_round(round_), buckets)
+            return Need(_check_round_id(round_), buckets)
         case [8, bytes(round_), list(buckets)]:
-            return Piece(_round(round_), tuple(map(_bucket, buckets)))
+            return Piece(_check_round_id(round_), tuple(map(_decode_bucket, buckets)))
         case [9, bytes(round_), int(version), bytes(digest), dict(items)] if _are_numbers(version) and all(
             isinstance(name, str) and isinstance(value, bytes) for name, value in items.items()
         ):
-            return Whole(_round(round_), version, digest, items)
+            return Whole(_check_round_id(round_), version, digest, items)
         case [10, bytes(round_)]:
-            return CaughtUp(_round(round_))
+            return CaughtUp(_check_round_id(round_))
         case [11]:
             return Ask()
         case [12, list(entries)] if len(entries) <= LOG_MAX:
-            return Said(tuple(map(_log_entry, entries)))
+            return Said(tuple(map(_decode_log_entry, entries)))
         case [13, bytes(digest)]:
             return LogIs(digest)
         case [14, dict(values), bool(whole)] if all(
@@ -350,14 +350,17 @@ def decode_message(data: bytes) -> Message:
             raise BadPacket("files message", f"unknown type or invalid fields in a message of {len(data)} bytes")
 
 
-def _hello_extension(copies: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
+def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
     """Return the feature bits and high-water marks that newer senders append to the replica list of a `Hello`
     message."""
-    match copies:
+    match replica_ids:
         case [*_, {"features": int(features), "marks": dict(marks)}]:
             if not _are_numbers(features) or not all(
-                isinstance(copy, bytes) and len(copy) == COPY_BYTES and type(version) is int and _are_numbers(version)
-                for copy, version in marks.items()
+                isinstance(replica_id, bytes)
+                and len(replica_id) == COPY_BYTES
+                and type(version) is int
+                and _are_numbers(version)
+                for replica_id, version in marks.items()
             ):
                 raise BadPacket("files message", "invalid feature bits or replica versions in a Hello message")
             return features, tuple(marks.items())
@@ -365,7 +368,7 @@ def _hello_extension(copies: list[object]) -> tuple[int, tuple[tuple[bytes, int]
             return 0, ()
 
 
-def _round(value: bytes) -> bytes:
+def _check_round_id(value: bytes) -> bytes:
     if len(value) != ROUND_BYTES:
         raise BadPacket("files message", f"invalid round id: {len(value)} bytes, expected {ROUND_BYTES}")
     return value
@@ -375,7 +378,7 @@ def _are_numbers(*values: int) -> bool:
     return all(0 <= value <= NUMBER_MAX for value in values)
 
 
-def _member(value: object) -> Member:
+def _decode_member(value: object) -> Member:
     match value:
         case [int(nodeid), int(pid)] if _are_numbers(nodeid, pid):
             return nodeid, pid
@@ -383,7 +386,7 @@ def _member(value: object) -> Member:
             raise BadPacket("files message", "malformed group member: expected a node id and a pid")
 
 
-def _numbered(value: object) -> tuple[int, bytes]:
+def _decode_numbered_operation(value: object) -> tuple[int, bytes]:
     match value:
         case [int(number), bytes(operation)] if _are_numbers(number):
             return number, operation
@@ -391,7 +394,7 @@ def _numbered(value: object) -> tuple[int, bytes]:
             raise BadPacket("files message", "malformed operation: expected a sequence number and bytes")
 
 
-def _log_entry(value: object) -> LogEntry:
+def _decode_log_entry(value: object) -> LogEntry:
     match value:
         case [int(turn), int(nodeid), int(time_ns), str(severity), str(text)] if (
             _are_numbers(turn, nodeid, time_ns)
@@ -404,7 +407,7 @@ def _log_entry(value: object) -> LogEntry:
             raise BadPacket("files message", "a cluster log entry has invalid fields, severity or text")
 
 
-def _bucket(value: object) -> tuple[int, tuple[Entry, ...]]:
+def _decode_bucket(value: object) -> tuple[int, tuple[Entry, ...]]:
     match value:
         case [int(bucket), list(entries)] if 0 <= bucket < BUCKETS:
             found = tuple(entry_from(unpack(one)) for one in entries if isinstance(one, bytes))

@@ -66,13 +66,13 @@ class Notes:
         """Publish a status value to all nodes; None deletes it. Raise FileError if it is invalid or over the limits."""
         if not 0 < len(name.encode(errors="replace")) <= NAME_BYTES_MAX or not name.isprintable():
             raise FileError("invalid", f"a status value's name must be printable and have 1 to {NAME_BYTES_MAX} bytes")
-        changed = _with(self._own, {name: value})
+        changed = _apply_changes(self._own, {name: value})
         if changed is None:
             text = f"a node can have at most {VALUES_MAX} status values, with {VALUES_BYTES_MAX} bytes in total"
             raise FileError("full", text)
         if changed != self._own:
             self._own = changed
-            self._tell(Values({name: value}, whole=False))
+            self._send_if_member(Values({name: value}, whole=False))
 
     def say(self, severity: str, text: str) -> None:
         """Append an entry to the cluster log. Raise FileError if the severity is unknown."""
@@ -80,12 +80,12 @@ class Notes:
             raise FileError(
                 "invalid", f"invalid severity {printable(severity)[:40]!r}: expected one of {', '.join(SEVERITIES)}"
             )
-        turn = min(self._log[-1].turn + 1 if self._log else 1, NUMBER_MAX)
-        entry = LogEntry(turn, self._nodeid, self._wall_ns(), severity, printable(text)[:LOG_TEXT_MAX])
+        logical_time = min(self._log[-1].turn + 1 if self._log else 1, NUMBER_MAX)
+        entry = LogEntry(logical_time, self._nodeid, self._wall_ns(), severity, printable(text)[:LOG_TEXT_MAX])
         self._merge([entry])
-        self._tell(Said((entry,)))
+        self._send_if_member(Said((entry,)))
 
-    def _tell(self, note: Note) -> None:
+    def _send_if_member(self, note: Note) -> None:
         if self._me is not None:
             self._send(note)
 
@@ -93,14 +93,14 @@ class Notes:
 
     def view(self, me: Member, members: Collection[Member]) -> None:
         """Handle a membership change, and bring new members up to date."""
-        came = frozenset(members) - self._members
+        joined = frozenset(members) - self._members
         self._members = frozenset(members)
         self._me = me if me in self._members else None
         self._others = {member: values for member, values in self._others.items() if member in self._members}
         self._digests = {}
         if self._me is not None:
             self._send(LogIs(self._digest()))
-            if came and self._own:
+            if joined and self._own:
                 self._send(Values(dict(self._own), whole=True))
 
     def received(self, sender: Member, note: Note) -> None:
@@ -110,7 +110,7 @@ class Notes:
         elif isinstance(note, LogIs):
             self._compare(sender, note.digest)
         elif sender != self._me:
-            known = _with({} if note.whole else self._others.get(sender, {}), note.values)
+            known = _apply_changes({} if note.whole else self._others.get(sender, {}), note.values)
             if known is not None:
                 self._others[sender] = known
 
@@ -132,12 +132,12 @@ class Notes:
         self._digests[sender] = digest
         if len(self._digests) < len(self._members) or len(set(self._digests.values())) == 1 or self._me is None:
             return
-        alike = [member for member, other in self._digests.items() if other == self._digests[self._me]]
-        if self._me == min(alike) and self._log:
+        same_digest = [member for member, other in self._digests.items() if other == self._digests[self._me]]
+        if self._me == min(same_digest) and self._log:
             self._send(Said(self._log))
 
 
-def _with(values: Mapping[str, bytes], changes: Mapping[str, bytes | None]) -> dict[str, bytes] | None:
+def _apply_changes(values: Mapping[str, bytes], changes: Mapping[str, bytes | None]) -> dict[str, bytes] | None:
     """Return `values` with `changes` applied, or None if the result exceeds the limits."""
     changed = {name: value for name, value in {**values, **changes}.items() if value is not None}
     size = sum(len(name.encode(errors="replace")) + len(value) for name, value in changed.items())

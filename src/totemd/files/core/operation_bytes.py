@@ -87,7 +87,7 @@ def decode_operation(data: bytes) -> Operation:
         ):
             return Change(tuple(map(_step, steps)), Caller(user, tuple(groups)))
         case [int(kind), *fields] if 0 < kind < len(_OPERATIONS):
-            return _checked(_OPERATIONS[kind], fields)  # type: ignore[no-any-return]
+            return _build_record(_OPERATIONS[kind], fields)  # type: ignore[no-any-return]
         case _:
             raise BadPacket("files operation", "unknown operation type, or invalid user, groups or number of steps")
 
@@ -105,15 +105,15 @@ def _step(fields: object) -> Step:
         case [int(kind), *rest] if 0 <= kind < len(_STEPS):
             if _STEPS[kind] is SetRights and len(rest) == len(_FIELDS[SetRights]) - 1:
                 rest.append(False)
-            return _checked(_STEPS[kind], rest)  # type: ignore[no-any-return]
+            return _build_record(_STEPS[kind], rest)  # type: ignore[no-any-return]
         case _:
             raise BadPacket("files operation", "a step of the change has an unknown type")
 
 
-def _types(made: type[Any]) -> tuple[tuple[str, frozenset[type], int], ...]:
+def _types(record_type: type[Any]) -> tuple[tuple[str, frozenset[type], int], ...]:
     """Return each field's name, its allowed msgpack types, and its maximum length if it is a string."""
     found = []
-    for name, hint in get_type_hints(made).items():
+    for name, hint in get_type_hints(record_type).items():
         kinds = frozenset(list if one is Rights else one for one in get_args(hint) or (hint,))
         found.append((name, kinds, NAME_MAX if name in ("owner", "group") else TEXT_MAX))
     return tuple(found)
@@ -122,25 +122,25 @@ def _types(made: type[Any]) -> tuple[tuple[str, frozenset[type], int], ...]:
 _FIELDS: Final = {made: _types(made) for made in (*_STEPS, *_OPERATIONS[1:])}
 
 
-def _checked(made: Any, values: list[Any]) -> Any:
-    """Build a record of class `made` from `values`, checking each against its annotated type and its bounds."""
-    fields = _FIELDS[made]
+def _build_record(record_type: Any, values: list[Any]) -> Any:
+    """Build a record of class `record_type` from `values`, checking each against its annotated type and its bounds."""
+    fields = _FIELDS[record_type]
     if len(values) != len(fields):
-        raise BadPacket("files operation", f"{made.__name__} has {len(values)} fields, expected {len(fields)}")
-    for place, (name, kinds, longest) in enumerate(fields):
-        value = values[place]
+        raise BadPacket("files operation", f"{record_type.__name__} has {len(values)} fields, expected {len(fields)}")
+    for index, (name, kinds, max_length) in enumerate(fields):
+        value = values[index]
         kind = type(value)
         if kind is str:
-            good = len(value) <= longest and "\0" not in value
+            is_valid = len(value) <= max_length and "\0" not in value
         elif kind is int:
-            good = 0 <= value <= NUMBER_MAX
+            is_valid = 0 <= value <= NUMBER_MAX
         else:
-            good = name != "copy" or (kind is bytes and len(value) == COPY_BYTES)
-        if kind not in kinds or not good:
-            raise BadPacket("files operation", f"{made.__name__}.{name} has an invalid type or value")
+            is_valid = name != "copy" or (kind is bytes and len(value) == COPY_BYTES)
+        if kind not in kinds or not is_valid:
+            raise BadPacket("files operation", f"{record_type.__name__}.{name} has an invalid type or value")
         if kind is list:
-            values[place] = _rights(value)
-    return made(*values)
+            values[index] = _rights(value)
+    return record_type(*values)
 
 
 def _rights(value: list[object]) -> Rights:

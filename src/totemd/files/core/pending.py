@@ -47,8 +47,8 @@ class PendingOperations:
         self._pending: dict[int, Pending] = {}
         self._unsent: deque[int] = deque()
         self._bytes = 0
-        self._last = 0
-        self._own = 0
+        self._last_number = 0
+        self._internal_count = 0
         self.deadline = inf
         """The time of the next check for timed-out operations and slow replicas."""
 
@@ -58,19 +58,19 @@ class PendingOperations:
     @property
     def has_own(self) -> bool:
         """Whether an operation is pending that the replica itself submitted, rather than a client."""
-        return self._own > 0
+        return self._internal_count > 0
 
     def add(self, encoded: bytes, operation: Operation, deadline: float, *, is_own: bool = False) -> int:
         """Queue an operation and return its number. Raise FileError if the queue is full."""
         if not is_own and (len(self._pending) >= PENDING_MAX or self._bytes + len(encoded) > PENDING_BYTES_MAX):
             raise FileError("busy", "too many changes are pending on this node: try again later")
-        self._last += 1
-        self._pending[self._last] = Pending(encoded, operation, deadline, is_own=is_own)
-        self._unsent.append(self._last)
+        self._last_number += 1
+        self._pending[self._last_number] = Pending(encoded, operation, deadline, is_own=is_own)
+        self._unsent.append(self._last_number)
         self._bytes += len(encoded)
-        self._own += is_own
+        self._internal_count += is_own
         self.deadline = min(self.deadline, deadline)
-        return self._last
+        return self._last_number
 
     def send(self, now: float, count: int) -> tuple[tuple[int, bytes], ...]:
         """Return the next batch of operations to multicast, with their sequence numbers, and mark them as sent.
@@ -120,7 +120,7 @@ class PendingOperations:
         """Remove an operation and answer its client."""
         pending = self._pending.pop(number)
         self._bytes -= len(pending.encoded)
-        self._own -= pending.is_own
+        self._internal_count -= pending.is_own
         if not pending.is_own:
             self._answer(number, outcome)
 
@@ -148,7 +148,7 @@ class PendingOperations:
         late = 0
         for number, pending in self:
             if pending.deadline <= now:
-                self.end(number, _given_up(pending))
+                self.end(number, _timeout_outcome(pending))
             elif pending.outcome is not None and pending.sent_at + SLOW_S <= now:
                 pending.sent_at = now
                 late = pending.outcome.version
@@ -161,7 +161,7 @@ def _late_at(pending: Pending, now: float) -> float:
     return late_at if late_at > now else now + SLOW_S
 
 
-def _given_up(pending: Pending) -> Outcome:
+def _timeout_outcome(pending: Pending) -> Outcome:
     if pending.was_sent:
         return Outcome(0, "open", "timed out: the outcome of the change is not known yet")
     return Outcome(0, "busy", "timed out before the change was sent: it was not applied")

@@ -125,7 +125,7 @@ class Replica:
         """Why writes are blocked, as a key of REASONS; empty if they are possible."""
         self.founds = False
         """Whether to create the file system here if no member has one."""
-        self._goes_on = False
+        self._accepts_loss = False
         """Whether the operator has asked to continue without the absent replicas, which the next `Hello` announces."""
         self.quorate = False
         self.present: frozenset[bytes] = frozenset()
@@ -146,45 +146,45 @@ class Replica:
         self._promised = promised
         self._listed: frozenset[int] = frozenset()
         self._stored = state.version
-        self._joiner = Joiner()
+        self._reassembler = Joiner()
         self._members: tuple[Member, ...] = ()
         self._me: Member = (identity.nodeid, 0)
-        self._left_out: frozenset[Member] = frozenset()
+        self._excluded: frozenset[Member] = frozenset()
         """The members that were excluded as unresponsive from the last state comparison."""
         self._round = b""
         self._awaited: frozenset[Member] = frozenset()
         self._peers: dict[Member, Peer] = {}
         """The group members that currently take part in replication, each with its reported state."""
         self._decision: Decision | None = None
-        self._open = False
+        self._is_replicating = False
         self._source: Source | None = None
         self._receiver: Receiver | None = None
-        self._had: Buckets = {}
+        self._partial_transfer: Buckets = {}
         """The parts of the tree received before the last state transfer was interrupted, for reuse in the next
         transfer."""
         self._pending = PendingOperations(lambda number, outcome: emit(Answer(number, outcome)))
         self.leases = Leases(identity.life, emit)
         self._round_deadline = inf
-        self._soon_deadline = self._later_deadline = inf
+        self._unicast_ack_deadline = self._multicast_ack_deadline = inf
         """When to acknowledge applied writes: early to their senders if the disk is slow, and later to all members."""
-        self._behind_deadline = inf
-        self._hears_until = -inf
-        self._told = (0, 0)
+        self._transfer_deadline = inf
+        self._stall_grace_until = -inf
+        self._reported = (0, 0)
         """The applied and stored versions that this member last multicast."""
-        self._all_wait = False
+        self._must_multicast_ack = False
         """Whether the next acknowledgement of writes must be multicast, because all members are waiting for it."""
-        self._waiting: set[Member] = set()
+        self._awaiting_ack: set[Member] = set()
         """The members that wait for this member to confirm that their operations are on its disk."""
-        self._patient: set[Member] = set()
+        self._deferred_ack: set[Member] = set()
         """The members whose writes usually reach a majority without this disk, and so are acknowledged later."""
-        self._copies_fit = -1
+        self._replica_set_checked = -1
         """The version of the replica set at which no replica needed adding or removing, cached to skip that check.
 
         Reset to -1 when the members or the node list change.
         """
-        self._has_begun = False
+        self._begin_in_flight = False
         """Whether this member's `Begin` message, which makes all replicas compare their state, is still in flight."""
-        self._has_sent = False
+        self._batch_in_flight = False
         """Whether this member has sent operations that have not been delivered yet."""
 
     # Queries
@@ -197,7 +197,7 @@ class Replica:
     @property
     def behind(self) -> bool:
         """Whether this replica is catching up."""
-        return self._open and not self._peers[self._me].synced
+        return self._is_replicating and not self._peers[self._me].synced
 
     @property
     def is_damaged(self) -> bool:
@@ -205,14 +205,14 @@ class Replica:
         return self.state.version < self.marks.of(self.identity.copy)
 
     @property
-    def _takes_part(self) -> bool:
-        return self._open and self._peers[self._me].synced
+    def _is_up_to_date(self) -> bool:
+        return self._is_replicating and self._peers[self._me].synced
 
     @property
-    def _leads(self) -> bool:
+    def _is_leader(self) -> bool:
         """Whether this member is the leader: the lowest one that is up to date and not slow."""
-        able = (member for member, peer in self._peers.items() if peer.synced and not peer.slow)
-        return self._takes_part and self._me == min(able, default=None)
+        eligible = (member for member, peer in self._peers.items() if peer.synced and not peer.slow)
+        return self._is_up_to_date and self._me == min(eligible, default=None)
 
     def awaits(self, member: Member) -> bool:
         """Return whether replies to clients wait until `member` has applied the operation."""
@@ -232,18 +232,18 @@ class Replica:
     def view(self, me: Member, members: Collection[Member], now: float) -> None:
         """Handle a membership change of the process group."""
         self.now = now
-        self._joiner.keep(self._members, members)
+        self._reassembler.keep(self._members, members)
         self._me, self._members = me, tuple(sorted(members))
-        self.leases.members_are(members)
-        self._left_out = frozenset()
-        self._has_begun = self._goes_on = False
-        self._close("comparing")
+        self.leases.set_members(members)
+        self._excluded = frozenset()
+        self._begin_in_flight = self._accepts_loss = False
+        self._end_round("comparing")
         if me not in members:
             self.reason = "apart"
         elif me == self._members[0]:
-            self._begin(frozenset())
+            self._start_round(frozenset())
         else:
-            self._watch_round()
+            self._arm_round_timer()
         self.notes.view(me, members)
 
     def ring_ends(self, left: Collection[int], now: float) -> None:
@@ -256,7 +256,7 @@ class Replica:
         """
         self.now = now
         if any(nodeid in left for nodeid, _ in self._members):
-            self._close("comparing")
+            self._end_round("comparing")
 
     def apart(self, now: float) -> None:
         """Handle the loss of the connection to the daemon."""
@@ -269,45 +269,45 @@ class Replica:
         self.now = now
         if quorate == self.quorate:
             return
-        self.quorate, self._goes_on = quorate, False
+        self.quorate, self._accepts_loss = quorate, False
         if self._me in self._members:
-            self._close("comparing")
-            self._ask()
+            self._end_round("comparing")
+            self._request_round()
         if not quorate:
             self._pending.fail("no_quorum", "the cluster has no quorum")
 
     def set_listed(self, nodeids: Collection[int], now: float) -> None:
         """Set the configured node list. The replicas of unlisted nodes are removed from the voting set."""
         self.now = now
-        self._listed, self._copies_fit = frozenset(nodeids), -1
+        self._listed, self._replica_set_checked = frozenset(nodeids), -1
         if self.reason == "no_store":
-            self._ask()
-        self._look_after_copies()
+            self._request_round()
+        self._update_replica_set()
 
     def received(self, sender: Member, data: bytes, now: float) -> None:
         """Handle a member's multicast, delivered in total order. Raise BadPacket if it is malformed."""
         self.now = now
-        whole = self._joiner.take(sender, data) if sender in self._members else None
-        if whole is None:
+        reassembled = self._reassembler.take(sender, data) if sender in self._members else None
+        if reassembled is None:
             return
-        message = decode_message(whole)
+        message = decode_message(reassembled)
         if isinstance(message, Said | LogIs | Values):
             self.notes.received(sender, message)
         elif isinstance(message, Begin):
-            self._begun(message)
+            self._on_begin(message)
         elif isinstance(message, Ask):
-            if self._me == self._first():
-                self._begin(self._left_out - {sender})
+            if self._me == self._coordinator():
+                self._start_round(self._excluded - {sender})
         elif message.round == self._round and sender in self._awaited:
-            self._in_round(sender, message)
+            self._on_round_message(sender, message)
 
     def whispered(self, sender: Member, data: bytes, now: float) -> None:
         """Handle a member's unordered unicast, which may be stale. Raise BadPacket if it is malformed."""
         self.now = now
         message = decode_message(only_part(data))
         peer = self._peers.get(sender)
-        if isinstance(message, Progress) and message.round == self._round and peer is not None and self._open:
-            self._progress(sender, peer, message)
+        if isinstance(message, Progress) and message.round == self._round and peer is not None and self._is_replicating:
+            self._on_progress(sender, peer, message)
 
     def submit(self, operation: Operation, now: float, timeout_s: float, *, is_good: bool = False) -> int:
         """Submit an operation for replication, and return the number that its `Answer` will carry.
@@ -318,7 +318,7 @@ class Replica:
         self.now = now
         if self.reason not in ("", "comparing"):
             raise FileError("no_quorum" if self.reason != "no_store" else "not_found", REASONS[self.reason])
-        if self._open and self._lacks_feature(operation):
+        if self._is_replicating and self._lacks_feature(operation):
             raise FileError("not_supported", REASONS["upgrade"])
         if isinstance(operation, Dismiss):
             if self.committed < self.state.copies_since:
@@ -338,17 +338,17 @@ class Replica:
         if self.reason not in ("no_majority", "damaged"):
             why = REASONS.get(self.reason, "a majority of the replicas is present")
             raise FileError("invalid", f"writes are not blocked by missing replicas: {why}")
-        self._close("comparing")
-        self._goes_on = True
-        self._ask()
+        self._end_round("comparing")
+        self._accepts_loss = True
+        self._request_round()
 
     def stored(self, version: int, now: float) -> None:
         """Record that all changes up to `version` are on disk."""
         self.now = now
         self._stored = max(self._stored, version)
-        if self._takes_part:
+        if self._is_up_to_date:
             self._peers[self._me].stored = self._stored
-            self._tell_who_waits()
+            self._report_progress()
             self._commit()
 
     def promised(self, epoch: int, now: float) -> None:
@@ -361,15 +361,15 @@ class Replica:
 
     def next_deadline(self) -> float:
         """Return when `handle_timer` must next be called."""
-        return max(self._hears_until, self._first_deadline())
+        return max(self._stall_grace_until, self._first_deadline())
 
     def _first_deadline(self) -> float:
         return min(
             self._pending.deadline,
             self._round_deadline,
-            self._soon_deadline,
-            self._later_deadline,
-            self._behind_deadline,
+            self._unicast_ack_deadline,
+            self._multicast_ack_deadline,
+            self._transfer_deadline,
             self.leases.next_deadline(),
         )
 
@@ -377,23 +377,23 @@ class Replica:
         """Handle the deadlines that have passed."""
         self.now = now
         deadline = self._first_deadline()
-        if deadline + STOOD_S < now and self._hears_until < deadline:
-            self._hears_until = now + HEARS_S
+        if deadline + STOOD_S < now and self._stall_grace_until < deadline:
+            self._stall_grace_until = now + HEARS_S
             return
-        if self._later_deadline <= now:
-            self._tell_progress()
-        elif self._soon_deadline <= now:
-            self._soon_deadline = inf
-            self._waiting |= self._patient
-            self._patient.clear()
-            self._tell_who_waits()
+        if self._multicast_ack_deadline <= now:
+            self._multicast_progress()
+        elif self._unicast_ack_deadline <= now:
+            self._unicast_ack_deadline = inf
+            self._awaiting_ack |= self._deferred_ack
+            self._deferred_ack.clear()
+            self._report_progress()
         if self._round_deadline <= now:
-            self._begin_without_silent()
-        if self._behind_deadline <= now:
-            self._behind_deadline = now + BEHIND_S
-            self._ask()
+            self._on_round_timeout()
+        if self._transfer_deadline <= now:
+            self._transfer_deadline = now + BEHIND_S
+            self._request_round()
         for expired in self.leases.take_expired(now):
-            self._do(expired)
+            self._submit_internal(expired)
         if self._pending.deadline <= now:
             late = self._pending.look(now)
             for member, peer in self._peers.items():
@@ -402,62 +402,62 @@ class Replica:
 
     # Rounds
 
-    def _close(self, reason: str) -> None:
+    def _end_round(self, reason: str) -> None:
         """Suspend replication: ignore delivered operations until the replicas have compared their state again."""
-        self._open = False
+        self._is_replicating = False
         self.reason = "no_quorum" if reason == "comparing" and not self.quorate else reason
         self._round = b""
         self._awaited = frozenset()
         self._peers = {}
         self._decision = None
         if self._receiver is not None:
-            self._had = self._receiver.buckets
+            self._partial_transfer = self._receiver.buckets
         self._source = self._receiver = None
         self.state.tree.thaw()
-        self._round_deadline = self._soon_deadline = self._later_deadline = self._behind_deadline = inf
+        self._round_deadline = self._unicast_ack_deadline = self._multicast_ack_deadline = self._transfer_deadline = inf
         self.leases.round_ended()
-        self._has_sent = False
+        self._batch_in_flight = False
         self._pending.round_ended()
 
-    def _first(self) -> Member:
+    def _coordinator(self) -> Member:
         """Return the member that starts the replicas' state comparison: the lowest that is not unresponsive."""
-        return next((member for member in self._members if member not in self._left_out), self._me)
+        return next((member for member in self._members if member not in self._excluded), self._me)
 
-    def _ask(self) -> None:
+    def _request_round(self) -> None:
         """Ask all replicas to compare their state again."""
         self._send(Ask())
-        self._watch_round()
+        self._arm_round_timer()
 
-    def _begin(self, without: frozenset[Member]) -> None:
-        if not self._has_begun:
-            self._has_begun = True
+    def _start_round(self, without: frozenset[Member]) -> None:
+        if not self._begin_in_flight:
+            self._begin_in_flight = True
             self._send(Begin(self._randbytes(ROUND_BYTES), tuple(sorted(without))))
-        self._watch_round()
+        self._arm_round_timer()
 
-    def _watch_round(self) -> None:
+    def _arm_round_timer(self) -> None:
         """Set the timeout after which this member restarts the replicas' state comparison without silent members."""
-        turn = sum(member <= self._me and member not in self._left_out for member in self._members)
-        self._round_deadline = self.now + SILENT_S * max(1, turn)
+        rank = sum(member <= self._me and member not in self._excluded for member in self._members)
+        self._round_deadline = self.now + SILENT_S * max(1, rank)
 
-    def _begin_without_silent(self) -> None:
-        silent = {self._first()}
+    def _on_round_timeout(self) -> None:
+        silent = {self._coordinator()}
         if self._round:
-            heard = (member for member, peer in self._peers.items() if peer.hello.quorate)
-            silent = set(self._awaited.difference(heard))
-        self._begin(self._left_out.union(silent) - {self._me})
+            responsive = (member for member, peer in self._peers.items() if peer.hello.quorate)
+            silent = set(self._awaited.difference(responsive))
+        self._start_round(self._excluded.union(silent) - {self._me})
 
-    def _begun(self, message: Begin) -> None:
-        self._close("comparing")
-        self._has_begun = False
-        self._left_out = frozenset(message.without).intersection(self._members)
-        if self._me in self._left_out:
+    def _on_begin(self, message: Begin) -> None:
+        self._end_round("comparing")
+        self._begin_in_flight = False
+        self._excluded = frozenset(message.without).intersection(self._members)
+        if self._me in self._excluded:
             # The others consider this member unresponsive or without quorum.
             if self.quorate:
-                self._ask()
+                self._request_round()
             return
         self._round = message.round
-        self._awaited = frozenset(self._members) - self._left_out
-        self._watch_round()
+        self._awaited = frozenset(self._members) - self._excluded
+        self._arm_round_timer()
         state, identity = self.state, self.identity
         self._send(
             Hello(
@@ -474,19 +474,19 @@ class Replica:
                 self._promised,
                 len(self._listed),
                 self.founds,
-                self._goes_on,
+                self._accepts_loss,
                 FEATURES,
                 self.marks.items(),
             )
         )
         # The operator's request applied only to the replicas that are absent now.
-        self._goes_on = False
+        self._accepts_loss = False
 
-    def _in_round(self, sender: Member, message: Message) -> None:
+    def _on_round_message(self, sender: Member, message: Message) -> None:
         if isinstance(message, Hello):
             if self._decision is None:
                 self._peers[sender] = Peer(message)
-                self.leases.met(sender, message.life)
+                self.leases.note_incarnation(sender, message.life)
                 if len(self._peers) == len(self._awaited):
                     self._decide()
             return
@@ -495,28 +495,28 @@ class Replica:
             return
         if isinstance(message, Promised):
             peer.promised = True
-            if not self._open and self._decision is not None and self._decision.is_promised(self._peers):
-                self._go_on(self._decision)
-        elif not self._open:
+            if not self._is_replicating and self._decision is not None and self._decision.is_promised(self._peers):
+                self._resume_replication(self._decision)
+        elif not self._is_replicating:
             return
         elif isinstance(message, Submitted):
-            self._operations(sender, peer, message)
+            self._on_operations(sender, peer, message)
         elif isinstance(message, Progress):
             peer.slow = False
             peer.lags = message.stored < message.applied and message.stored <= peer.stored
-            self._progress(sender, peer, message)
+            self._on_progress(sender, peer, message)
         elif isinstance(message, Slow):
             if message.member in self._peers:
                 self._peers[message.member].slow = True
                 self._acknowledge()
             if message.member == self._me:
-                self._tell_progress()
+                self._multicast_progress()
         elif isinstance(message, CaughtUp):
-            self._caught_up(sender, peer)
+            self._on_caught_up(sender, peer)
         else:
-            self._transfer(sender, message)
+            self._on_transfer_message(sender, message)
 
-    def _progress(self, sender: Member, peer: Peer, message: Progress) -> None:
+    def _on_progress(self, sender: Member, peer: Peer, message: Progress) -> None:
         if sender != self._me:
             # A member's own report is older than what it already knows about itself.
             peer.applied, peer.stored = max(peer.applied, message.applied), max(peer.stored, message.stored)
@@ -531,15 +531,15 @@ class Replica:
         if decision == "no_quorum" and self.quorate:
             # A member has not learned of the quorum yet. Either it asks for a new round when it does, or the next round
             # excludes it.
-            self._watch_round()
+            self._arm_round_timer()
             return
         self._round_deadline = inf
         if isinstance(decision, str):
-            self._close(decision)
+            self._end_round(decision)
             self._pending.fail("no_quorum", REASONS[decision])
             return
         if self._me not in decision.members:
-            self._close("other_store")
+            self._end_round("other_store")
             self._pending.fail("no_quorum", REASONS["other_store"])
             return
         self._peers = {member: peer for member, peer in self._peers.items() if member in decision.members}
@@ -569,14 +569,14 @@ class Replica:
         self._emit(Tell("error", text))
         self.notes.say("error", text)
 
-    def _go_on(self, decision: Decision) -> None:
+    def _resume_replication(self, decision: Decision) -> None:
         """Resume replication once a majority has accepted the new epoch: send pending operations, or start to catch
         up."""
-        self._open, self.reason, self.founds = True, "", False
-        self._copies_fit = -1
-        self._told, self._all_wait = (0, 0), True
-        self._waiting.clear()
-        self._patient.clear()
+        self._is_replicating, self.reason, self.founds = True, "", False
+        self._replica_set_checked = -1
+        self._reported, self._must_multicast_ack = (0, 0), True
+        self._awaiting_ack.clear()
+        self._deferred_ack.clear()
         self.features = FEATURES
         for member, peer in self._peers.items():
             self.features &= peer.hello.features
@@ -590,17 +590,17 @@ class Replica:
             text = f"an operator declared the other replicas lost: continuing with {len(decision.left)} remaining"
             self._emit(Tell("warning", text))
         if self._me in decision.synced:
-            self._had = {}
-            lives = {peer.hello.life for peer in self._peers.values()}
-            self._emit(Store(self.state.begin_epoch(decision.epoch, lives, decision.left)))
+            self._partial_transfer = {}
+            incarnations = {peer.hello.life for peer in self._peers.values()}
+            self._emit(Store(self.state.begin_epoch(decision.epoch, incarnations, decision.left)))
             if self._me == decision.source and len(decision.synced) < len(self._peers):
                 self._source = Source(self.state, self._round, self._send)
             self._begin_leases()
             self._send_pending()
         else:
             self.leases.fell_behind()
-            self._receiver = Receiver(self.state, self._round, self._send, self._had)
-            self._behind_deadline = self.now + BEHIND_S
+            self._receiver = Receiver(self.state, self._round, self._send, self._partial_transfer)
+            self._transfer_deadline = self.now + BEHIND_S
 
     def _begin_leases(self) -> None:
         later_s = SILENT_S * sorted(self._peers).index(self._me)
@@ -611,10 +611,10 @@ class Replica:
     def _send_operations(self) -> None:
         """Multicast the next batch of pending operations, unless a batch is in flight. Batching saves multicasts under
         load."""
-        if self._takes_part and not self._has_sent:
+        if self._is_up_to_date and not self._batch_in_flight:
             operations = self._pending.send(self.now, self.state.count)
             if operations:
-                self._has_sent = True
+                self._batch_in_flight = True
                 message = Submitted(self._round, self._wall_ns(), operations)
                 for part in split(*encode_submitted(message)):
                     self._emit(Send(part, message.round))
@@ -644,10 +644,10 @@ class Replica:
                 unsent.append(number)
         self._pending.send_again(unsent)
         if self.wants_private and self.state.tree.find(PRIVATE) is None:
-            self._do(Change((MakeDirectory(PRIVATE, may_exist=True),)))
+            self._submit_internal(Change((MakeDirectory(PRIVATE, may_exist=True),)))
         self._send_operations()
 
-    def _operations(self, sender: Member, peer: Peer, message: Submitted) -> None:
+    def _on_operations(self, sender: Member, peer: Peer, message: Submitted) -> None:
         found = [
             Kept(
                 Cause(peer.hello.life, number, message.time_ns, encoded),
@@ -658,8 +658,8 @@ class Replica:
         if self._receiver is not None:
             if not all(map(self._receiver.keep, found)):
                 self._emit(Tell("warning", "too many changes during catch-up: restarting the state transfer"))
-                self._close("comparing")
-                self._ask()
+                self._end_round("comparing")
+                self._request_round()
             return
         self._emit(Announce(tuple([one.cause for one in found])))
         for one in found:
@@ -668,34 +668,34 @@ class Replica:
                 self._pending.done(one.cause.number, outcome)
         self._peers[self._me].applied = self.state.version
         if sender == self._me:
-            self._has_sent = False
+            self._batch_in_flight = False
             self._send_operations()
-        elif self._is_counted_on(sender):
-            self._waiting.add(sender)
-            self._soon_deadline = min(self._soon_deadline, self.now + SOON_S)
+        elif self._is_in_write_majority_of(sender):
+            self._awaiting_ack.add(sender)
+            self._unicast_ack_deadline = min(self._unicast_ack_deadline, self.now + SOON_S)
         else:
             # While the disks are busy, the sender can already learn that this member has applied the operations.
-            self._patient.add(sender)
-            self._whisper((sender,))
-            if not self._waiting:
-                self._soon_deadline = self.now + SOON_S
+            self._deferred_ack.add(sender)
+            self._unicast_progress((sender,))
+            if not self._awaiting_ack:
+                self._unicast_ack_deadline = self.now + SOON_S
         self._acknowledge()
 
-    def _is_counted_on(self, sender: Member) -> bool:
+    def _is_in_write_majority_of(self, sender: Member) -> bool:
         """Return whether `sender` relies on this member's disk to reach a majority for its operations.
 
         A sender forms its majority from itself and the members that follow it in cyclic order, skipping those whose
         disk lags.
         """
-        copies, those = self.state.copies, (sender, self._me)
-        able = [
+        replicas, those = self.state.copies, (sender, self._me)
+        eligible = [
             member
             for member, peer in sorted(self._peers.items())
-            if peer.synced and peer.hello.copy in copies and (member in those or not peer.lags)
+            if peer.synced and peer.hello.copy in replicas and (member in those or not peer.lags)
         ]
-        if sender not in able or self._me not in able:
+        if sender not in eligible or self._me not in eligible:
             return True
-        return (able.index(self._me) - able.index(sender)) % len(able) <= len(copies) // 2
+        return (eligible.index(self._me) - eligible.index(sender)) % len(eligible) <= len(replicas) // 2
 
     def _apply(self, wanted: Kept) -> Outcome:
         cause = wanted.cause
@@ -707,7 +707,7 @@ class Replica:
         self._emit(Store(changes, cause))
         return outcome
 
-    def _transfer(self, sender: Member, message: Message) -> None:
+    def _on_transfer_message(self, sender: Member, message: Message) -> None:
         """Handle a message of a state transfer."""
         source = self._decision.source if self._decision is not None else None
         if isinstance(message, Need):
@@ -723,7 +723,7 @@ class Replica:
             except BadPacket as error:
                 self._emit(Tell("error", f"node {sender[0]} sent damaged file data: {error}"))
                 raise
-            self._behind_deadline = self.now + BEHIND_S
+            self._transfer_deadline = self.now + BEHIND_S
 
     def _receive(self, receiver: Receiver, message: Message) -> None:
         if isinstance(message, Digests):
@@ -737,61 +737,61 @@ class Replica:
             if finished.alone:
                 self._emit(PutAside(finished.alone))
             self._emit(Store(finished.changes))
-            self._receiver, self._had = None, {}
+            self._receiver, self._partial_transfer = None, {}
             self._begin_leases()
             for kept in finished.kept:
                 self._apply(kept)
             self._send(CaughtUp(self._round))
 
-    def _caught_up(self, sender: Member, peer: Peer) -> None:
-        peer.synced, self._copies_fit = True, -1
+    def _on_caught_up(self, sender: Member, peer: Peer) -> None:
+        peer.synced, self._replica_set_checked = True, -1
         if peer.hello.copy in self.damaged:
             self.damaged -= {peer.hello.copy}
             self._emit(Tell("notice", f"the damaged replica of node {sender[0]} has caught up, and counts again"))
         if sender == self._me:
-            self._behind_deadline = inf
+            self._transfer_deadline = inf
             peer.applied, peer.stored = self.state.version, self._stored
-            self._tell_progress()
+            self._multicast_progress()
             self._send_pending()
         if self._source is not None and all(one.synced for one in self._peers.values()):
             self._source = None
             self.state.tree.thaw()
 
-    def _tell_progress(self) -> None:
-        self._soon_deadline = self._later_deadline = inf
-        if self._takes_part:
-            self._told = self.state.version, self._stored
+    def _multicast_progress(self) -> None:
+        self._unicast_ack_deadline = self._multicast_ack_deadline = inf
+        if self._is_up_to_date:
+            self._reported = self.state.version, self._stored
             if self._stored == self.state.version:
-                self._all_wait = False
-                self._waiting.clear()
-                self._patient.clear()
-            self._send(Progress(self._round, *self._told))
+                self._must_multicast_ack = False
+                self._awaiting_ack.clear()
+                self._deferred_ack.clear()
+            self._send(Progress(self._round, *self._reported))
 
-    def _tell_who_waits(self) -> None:
-        if self._all_wait or len(self._waiting) > WHISPERS_MAX or not self._takes_part:
-            self._tell_progress()
+    def _report_progress(self) -> None:
+        if self._must_multicast_ack or len(self._awaiting_ack) > WHISPERS_MAX or not self._is_up_to_date:
+            self._multicast_progress()
         else:
-            self._whisper_progress()
+            self._unicast_to_waiting()
 
-    def _whisper_progress(self) -> None:
+    def _unicast_to_waiting(self) -> None:
         """Unicast this member's applied and stored versions to the members that wait for them.
 
         Multicast reports would outnumber the changes themselves.
         """
-        self._whisper(sorted(self._waiting))
+        self._unicast_progress(sorted(self._awaiting_ack))
         if self._stored == self.state.version:
-            self._waiting.clear()
-            if not self._patient:
-                self._soon_deadline = inf
+            self._awaiting_ack.clear()
+            if not self._deferred_ack:
+                self._unicast_ack_deadline = inf
 
-    def _whisper(self, members: Sequence[Member]) -> None:
+    def _unicast_progress(self, members: Sequence[Member]) -> None:
         progress = self.state.version, self._stored
         if members:
             (part,) = split(encode_message(Progress(self._round, *progress)))
             for member in members:
                 self._emit(Whisper(member, part, self._round))
-        if self._told != progress:
-            self._later_deadline = min(self._later_deadline, self.now + LATER_S)
+        if self._reported != progress:
+            self._multicast_ack_deadline = min(self._multicast_ack_deadline, self.now + LATER_S)
 
     def _commit(self) -> None:
         """Advance `committed` to the highest version that a majority of the replicas has on disk.
@@ -799,51 +799,51 @@ class Replica:
         Versions from earlier epochs are committed only once the majority has stored the start of the current epoch.
         Otherwise an absent replica with a later version could still override them.
         """
-        if not self._takes_part or self._decision is None:
+        if not self._is_up_to_date or self._decision is None:
             return
-        copies = self.state.copies
+        replicas = self.state.copies
         stored: dict[bytes, int] = {}
         for peer in self._peers.values():
-            if peer.synced and peer.hello.copy in copies:
+            if peer.synced and peer.hello.copy in replicas:
                 stored[peer.hello.copy] = min(peer.stored, stored.get(peer.hello.copy, peer.stored))
-        enough = len(copies) // 2
+        enough = len(replicas) // 2
         if len(stored) > enough:
             upto = sorted(stored.values(), reverse=True)[enough]
             if upto >= first_version(self._decision.epoch):
                 self.committed = max(self.committed, min(upto, self.state.version))
         self._acknowledge()
-        self._look_after_copies()
+        self._update_replica_set()
 
     def _acknowledge(self) -> None:
-        if self._takes_part:
+        if self._is_up_to_date:
             applied = min((peer.applied for member, peer in self._peers.items() if self.awaits(member)), default=0)
             self._pending.answer_up_to(min(applied, self.committed))
 
-    def _look_after_copies(self) -> None:
+    def _update_replica_set(self) -> None:
         """Update the voting set, one replica at a time.
 
         Admit new replicas once they have caught up. Dismiss those whose node is no longer listed or has a new replica.
         """
-        copies, since = self.state.copies, self.state.copies_since
-        if since == self._copies_fit or self._pending.has_own or self.committed < self.state.version:
+        replicas, since = self.state.copies, self.state.copies_since
+        if since == self._replica_set_checked or self._pending.has_own or self.committed < self.state.version:
             return
-        if not self._leads:
+        if not self._is_leader:
             return
-        here = {peer.hello.copy: member for member, peer in sorted(self._peers.items()) if peer.synced}
-        new = next((copy for copy in here if copy not in copies), None)
-        if new is not None and len(copies) < COPIES_MAX:
-            member = here[new]
-            self._do(Admit(new, member[0], self._peers[member].hello.name, since))
+        present = {peer.hello.copy: member for member, peer in sorted(self._peers.items()) if peer.synced}
+        new = next((replica_id for replica_id in present if replica_id not in replicas), None)
+        if new is not None and len(replicas) < COPIES_MAX:
+            member = present[new]
+            self._submit_internal(Admit(new, member[0], self._peers[member].hello.name, since))
             return
-        replaced = {copies[copy].nodeid for copy in here if copy in copies}
-        for copy, one in sorted(copies.items()):
+        replaced = {replicas[replica_id].nodeid for replica_id in present if replica_id in replicas}
+        for replica_id, one in sorted(replicas.items()):
             is_listed = one.nodeid in self._listed or not self._listed
-            if copy not in here and (one.nodeid in replaced or not is_listed):
-                self._do(Dismiss(copy, since))
+            if replica_id not in present and (one.nodeid in replaced or not is_listed):
+                self._submit_internal(Dismiss(replica_id, since))
                 return
-        self._copies_fit = since
+        self._replica_set_checked = since
 
-    def _do(self, operation: Operation) -> None:
+    def _submit_internal(self, operation: Operation) -> None:
         self._pending.add(*checked_operation(operation), inf, is_own=True)
         self._send_operations()
 

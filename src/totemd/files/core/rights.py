@@ -67,18 +67,18 @@ def check_way_to(caller: Caller, tree: Tree, target: str | int) -> None:
         if found is not None:
             check_way(caller, tree, found, READ | SEARCH)
         return
-    for above in tree.way(split(target)):
-        check(caller, tree, above, SEARCH)
+    for parent in tree.way(split(target)):
+        check(caller, tree, parent, SEARCH)
 
 
 def check_way(caller: Caller, tree: Tree, entry: Entry, wanted: int = SEARCH) -> None:
     """Raise FileError for the topmost directory above `entry` on which the caller lacks the `wanted` permissions."""
-    way = []
-    above = tree.get(entry.parent)
-    while above is not None:
-        way.append(above)
-        above = tree.get(above.parent) if above.ident != ROOT else None
-    for directory in reversed(way):
+    ancestors = []
+    parent = tree.get(entry.parent)
+    while parent is not None:
+        ancestors.append(parent)
+        parent = tree.get(parent.parent) if parent.ident != ROOT else None
+    for directory in reversed(ancestors):
         check(caller, tree, directory, wanted)
 
 
@@ -103,18 +103,18 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
         case Put(target, data, if_version, rights):
             found = tree.get(target) if isinstance(target, int) else tree.find(target)
             if found is None:
-                _check_place(caller, tree, target)
-                return Put(target, data, if_version, _own(caller, rights))
+                _check_creation(caller, tree, target)
+                return Put(target, data, if_version, _owned_by(caller, rights))
             check_way(caller, tree, found)
             check(caller, tree, found, WRITE)
             return step
         case MakeDirectory(path, may_exist, rights):
             if not (may_exist and tree.find(path) is not None):
-                _check_place(caller, tree, path)
-            return MakeDirectory(path, may_exist, _own(caller, rights))
+                _check_creation(caller, tree, path)
+            return MakeDirectory(path, may_exist, _owned_by(caller, rights))
         case MakeLink(path, to, rights):
-            _check_place(caller, tree, path)
-            return MakeLink(path, to, _own(caller, rights))
+            _check_creation(caller, tree, path)
+            return MakeLink(path, to, _owned_by(caller, rights))
         case Remove(target, whole):
             found = tree.at(target)
             _check_removal(caller, tree, found)
@@ -124,11 +124,11 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
             return step
         case Rename(target, to):
             _check_removal(caller, tree, tree.at(target))
-            there = tree.find(to)
-            if there is None:
-                _check_place(caller, tree, to)
+            existing = tree.find(to)
+            if existing is None:
+                _check_creation(caller, tree, to)
             else:
-                _check_removal(caller, tree, there)
+                _check_removal(caller, tree, existing)
             return step
         case SetRights(target):
             found = tree.at(target)
@@ -156,24 +156,24 @@ def places_of(step: Step) -> tuple[str | int, ...]:
             return target, to
 
 
-def _own(caller: Caller, rights: Rights) -> Rights:
+def _owned_by(caller: Caller, rights: Rights) -> Rights:
     return Rights(rights.mode, caller.user, caller.groups[0])
 
 
-def _check_place(caller: Caller, tree: Tree, target: str | int) -> None:
+def _check_creation(caller: Caller, tree: Tree, target: str | int) -> None:
     """Raise FileError unless the caller may create an entry at `target`."""
     names = split(target) if isinstance(target, str) else ()
-    above = tree.find("/".join(names[:-1]))
-    if above is not None and above.kind == DIRECTORY:
-        check_way(caller, tree, above)
-        check(caller, tree, above, WRITE | SEARCH)
+    parent = tree.find("/".join(names[:-1]))
+    if parent is not None and parent.kind == DIRECTORY:
+        check_way(caller, tree, parent)
+        check(caller, tree, parent, WRITE | SEARCH)
     elif names[:1] == (PRIVATE,):
         # The error must not reveal which private directories exist.
         raise FileError("access", f"{caller.user} may not enter /{PRIVATE}")
 
 
 def _check_removal(caller: Caller, tree: Tree, entry: Entry) -> None:
-    above = tree.get(entry.parent)
-    if above is not None and entry.ident != ROOT:
+    parent = tree.get(entry.parent)
+    if parent is not None and entry.ident != ROOT:
         check_way(caller, tree, entry)
-        check(caller, tree, above, WRITE | SEARCH)
+        check(caller, tree, parent, WRITE | SEARCH)

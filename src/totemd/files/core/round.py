@@ -75,11 +75,11 @@ class Decision:
 
     def is_promised(self, peers: Mapping[Member, Peer]) -> bool:
         """Return whether more than half of the replicas have promised not to return to an epoch before the new one."""
-        return _are_most({peer.hello.copy for peer in peers.values() if peer.promised}, self.copies)
+        return _is_majority({peer.hello.copy for peer in peers.values() if peer.promised}, self.copies)
 
 
-def _are_most(here: set[bytes], copies: frozenset[bytes]) -> bool:
-    return 2 * len(here & copies) > len(copies)
+def _is_majority(present: set[bytes], replicas: frozenset[bytes]) -> bool:
+    return 2 * len(present & replicas) > len(replicas)
 
 
 def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
@@ -97,7 +97,7 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
         if hello.version:
             versions.setdefault(hello.store, []).append(hello.version)
     if not versions:
-        return _found(hellos, round_, epoch)
+        return _decide_initialization(hellos, round_, epoch)
     store = max(versions, key=lambda one: (len(versions[one]), max(versions[one]), one))
     known = {member: hello for member, hello in hellos.items() if hello.store == store}
     newest = max(hello.version for hello in known.values())
@@ -105,37 +105,37 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
     digests = Counter(hello.digest for hello in known.values() if hello.version == newest)
     digest = min(digests, key=lambda one: (-digests[one], one))
     synced = frozenset(m for m, hello in known.items() if (hello.version, hello.digest) == (newest, digest))
-    copies = frozenset(hellos[min(synced)].copies)
-    left = None
-    obstacle = _obstacle(hellos, {hello.copy for hello in known.values()}, copies)
+    replicas = frozenset(hellos[min(synced)].copies)
+    survivors = None
+    obstacle = _blocking_reason(hellos, {hello.copy for hello in known.values()}, replicas)
     if obstacle:
         if not any(hello.goes_on for hello in known.values()):
             return obstacle
         if obstacle == "damaged" and not all(hello.features & FEATURE_MARKS for hello in hellos.values()):
             # An older store sees no obstacle, and would begin another epoch than this one.
             return "upgrade"
-        left = _copies_of(hellos, sorted(synced))
-        copies, epoch = frozenset(left), epoch + LOST_EPOCHS
+        survivors = _replicas_of(hellos, sorted(synced))
+        replicas, epoch = frozenset(survivors), epoch + LOST_EPOCHS
     members = frozenset(member for member, hello in hellos.items() if hello.store == store or not hello.version)
-    return Decision(store, members, epoch, min(synced), synced, copies, left=left)
+    return Decision(store, members, epoch, min(synced), synced, replicas, left=survivors)
 
 
-def _obstacle(hellos: Mapping[Member, Hello], here: set[bytes], copies: frozenset[bytes]) -> str:
-    """Return the key of REASONS for why the replicas `here` may lack an acknowledged write; empty if they have them
+def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replicas: frozenset[bytes]) -> str:
+    """Return the key of REASONS for why the replicas `present` may lack an acknowledged write; empty if they have them
     all."""
-    if not _are_most(here, copies):
+    if not _is_majority(present, replicas):
         return "no_majority"
     # A write is on a majority of the disks, so it is safe unless the absent and damaged replicas together form a
     # majority.
-    return "damaged" if _are_most(set(copies - here | damaged_among(hellos)), copies) else ""
+    return "damaged" if _is_majority(set(replicas - present | damaged_among(hellos)), replicas) else ""
 
 
-def _copies_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, Copy]:
+def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, Copy]:
     """Return the replicas of `members`, at most COPIES_MAX."""
     return {hellos[one].copy: Copy(one[0], hellos[one].name) for one in islice(members, COPIES_MAX)}
 
 
-def _found(hellos: Mapping[Member, Hello], round_: bytes, epoch: int) -> Decision | str:
+def _decide_initialization(hellos: Mapping[Member, Hello], round_: bytes, epoch: int) -> Decision | str:
     """Decide whether to create the file system when no member has one yet, and with which replicas.
 
     It is created on the operator's request, or automatically if all nodes are present, since no absent node can then
@@ -147,7 +147,7 @@ def _found(hellos: Mapping[Member, Hello], round_: bytes, epoch: int) -> Decisio
         founders = list(hellos)
     if not founders:
         return "no_store"
-    copies = _copies_of(hellos, founders)
+    replicas = _replicas_of(hellos, founders)
     store = blake2b(round_, digest_size=16).digest()
     members = frozenset(hellos)
-    return Decision(store, members, epoch, min(hellos), members, frozenset(copies), copies)
+    return Decision(store, members, epoch, min(hellos), members, frozenset(replicas), replicas)

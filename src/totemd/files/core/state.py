@@ -173,9 +173,9 @@ class State:
             if isinstance(operation, Change):
                 self.tree.may_look_at = inf if operation.caller.is_root else LOOKS_MAX
                 for version, step in enumerate(steps, before + 1):
-                    self._step(allowed(operation.caller, self.tree, step), version, time_ns)
+                    self._apply_step(allowed(operation.caller, self.tree, step), version, time_ns)
             else:
-                token = self._do(operation, life)
+                token = self._apply_control_operation(operation, life)
             outcome = Outcome(self.version, token=token)
         except MemoryError:
             # The other replicas may have succeeded, so this one restarts and catches up from them.
@@ -188,21 +188,23 @@ class State:
             outcome = Outcome(
                 self.version, code, str(error) if code != "fault" else f"internal error in totemd: {error!r}"
             )
-        return outcome, self._settle(life, number, outcome, common=isinstance(operation, Admit | Dismiss | SetLimits))
+        return outcome, self._collect_changes(
+            life, number, outcome, common=isinstance(operation, Admit | Dismiss | SetLimits)
+        )
 
-    def _step(self, step: Step, version: int, time_ns: int) -> None:
+    def _apply_step(self, step: Step, version: int, time_ns: int) -> None:
         tree = self.tree
         what, path, to = "", "", ""
         match step:
             case Put():
-                made = tree.put(step.target, step.data, version, time_ns, step.rights, if_version=step.if_version)
-                what, path = "put", tree.path_of(made)
+                entry = tree.put(step.target, step.data, version, time_ns, step.rights, if_version=step.if_version)
+                what, path = "put", tree.path_of(entry)
             case MakeDirectory():
-                made = tree.make_directory(step.path, version, time_ns, step.rights, may_exist=step.may_exist)
-                what, path = "directory" if made.version == version else "", tree.path_of(made)
+                entry = tree.make_directory(step.path, version, time_ns, step.rights, may_exist=step.may_exist)
+                what, path = "directory" if entry.version == version else "", tree.path_of(entry)
             case MakeLink():
-                made = tree.make_link(step.path, step.to, version, time_ns, step.rights)
-                what, path = "link", tree.path_of(made)
+                entry = tree.make_link(step.path, step.to, version, time_ns, step.rights)
+                what, path = "link", tree.path_of(entry)
             case Remove():
                 what, path = "removed", tree.path_of(tree.at(step.target))
                 tree.remove(step.target, version, time_ns, whole=step.whole, if_version=step.if_version)
@@ -210,7 +212,7 @@ class State:
                 what, path = "renamed", tree.path_of(tree.at(step.target))
                 to = tree.path_of(tree.rename(step.target, step.to, version, time_ns, replaces=step.replaces))
             case SetRights():
-                made = tree.set_rights(
+                entry = tree.set_rights(
                     step.target,
                     version,
                     mode=step.mode,
@@ -219,52 +221,52 @@ class State:
                     mtime_ns=step.mtime_ns,
                     in_private=step.in_private,
                 )
-                what, path = "rights", tree.path_of(made)
+                what, path = "rights", tree.path_of(entry)
         if what:
             self._events.append(Event(version, what, path, to))
 
-    def _do(self, operation: Operation, life: bytes) -> int:
+    def _apply_control_operation(self, operation: Operation, incarnation: bytes) -> int:
         """Apply an operation that does not change the tree. Return the caller's resulting lock token, or 0."""
         locks, version = self.locks, self.version
         match operation:
             case Acquire():
-                lock = locks.acquire(life, operation, version)
+                lock = locks.acquire(incarnation, operation, version)
                 return lock.token if lock.token == version else 0
             case Renew():
-                return locks.renew(life, operation).token
+                return locks.renew(incarnation, operation).token
             case Release():
                 locks.release(operation, version)
             case Withdraw():
-                held = locks.withdraw(life, operation)
+                held = locks.withdraw(incarnation, operation)
                 return 0 if held is None else held.token
             case Expire():
                 locks.expire(operation, version)
             case Admit():
                 if operation.copy not in self.copies and len(self.copies) >= COPIES_MAX:
                     raise FileError("full", f"too many replicas: the limit is {COPIES_MAX}")
-                self._change_copies(operation.since)
+                self._advance_replica_set(operation.since)
                 self.copies[operation.copy] = Copy(operation.nodeid, operation.name)
             case Dismiss():
                 if len(self.copies) == 1 and operation.copy in self.copies:
                     raise FileError("invalid", "cannot remove the last replica")
-                self._change_copies(operation.since)
+                self._advance_replica_set(operation.since)
                 self.copies.pop(operation.copy, None)
             case SetLimits():
                 wanted = Limits(operation.file_bytes, operation.total_bytes, operation.entries)
-                most = (LIMITS_MAX.file_bytes, LIMITS_MAX.total_bytes, LIMITS_MAX.entries)
+                maxima = (LIMITS_MAX.file_bytes, LIMITS_MAX.total_bytes, LIMITS_MAX.entries)
                 if any(
                     not 0 < one <= limit
-                    for one, limit in zip((wanted.file_bytes, wanted.total_bytes, wanted.entries), most, strict=True)
+                    for one, limit in zip((wanted.file_bytes, wanted.total_bytes, wanted.entries), maxima, strict=True)
                 ):
                     raise FileError(
                         "invalid",
-                        f"invalid limits: expected 1 to {most[0]} bytes per file, {most[1]} bytes in total and "
-                        f"{most[2]} entries",
+                        f"invalid limits: expected 1 to {maxima[0]} bytes per file, {maxima[1]} bytes in total and "
+                        f"{maxima[2]} entries",
                     )
                 self.tree.limits = wanted
         return 0
 
-    def _change_copies(self, since: int) -> None:
+    def _advance_replica_set(self, since: int) -> None:
         if since != self.copies_since:
             raise FileError("busy", "another replica has just been added or removed: try again")
         self.copies_since = self.version
@@ -284,7 +286,7 @@ class State:
             del self._epochs[min(self._epochs)]
         self.version = self.copies_since = first_version(epoch)
         self.locks.forget(lives)
-        return self._settle(b"", 0, None, common=True)
+        return self._collect_changes(b"", 0, None, common=True)
 
     def common_with(self, version: int) -> int:
         """Return the last version before another replica, now at `version`, diverged from this one; 0 if unknown."""
@@ -295,11 +297,11 @@ class State:
     def found(self, copies: Mapping[bytes, Copy]) -> Stored:
         """Create the file system, with `copies` as its initial replicas."""
         self.copies, self.copies_since = dict(copies), 0
-        return self._settle(b"", 0, None, common=True)
+        return self._collect_changes(b"", 0, None, common=True)
 
     # Stored form and digests
 
-    def _common(self) -> dict[str, bytes]:
+    def _global_items(self) -> dict[str, bytes]:
         limits = self.tree.limits
         return {
             "copies": _packed(
@@ -309,34 +311,34 @@ class State:
             "limits": _packed([limits.file_bytes, limits.total_bytes, limits.entries]),
         }
 
-    def _settle(self, life: bytes, number: int, outcome: Outcome | None, *, common: bool) -> Stored:
+    def _collect_changes(self, incarnation: bytes, number: int, outcome: Outcome | None, *, common: bool) -> Stored:
         items: dict[str, bytes | None] = {}
         for name in sorted(self.locks.changed):
             lock = self.locks.get(name)
             items[STORED + name] = None if lock is None else lock.encode()
         self.locks.changed.clear()
         if outcome is not None:
-            slot = self._remember(life, number, outcome)
-            items[slot] = _encode_outcome(life, number, self.count, outcome)
+            slot = self._record_outcome(incarnation, number, outcome)
+            items[slot] = _encode_outcome(incarnation, number, self.count, outcome)
         if common:
-            items |= {name: value for name, value in self._common().items() if self._items.get(name) != value}
+            items |= {name: value for name, value in self._global_items().items() if self._items.get(name) != value}
         for name, value in items.items():
             self._set_item(name, value)
         events, self._events = tuple(self._events), []
         replaced, previous = self.tree.replaced(), self.tree.previous()
         return Stored(self.version, self.tree.settle(), items, events, replaced, previous)
 
-    def _remember(self, life: bytes, number: int, outcome: Outcome) -> str:
+    def _record_outcome(self, incarnation: bytes, number: int, outcome: Outcome) -> str:
         slot = self.count % OUTCOMES_MAX
         self.count += 1
-        self._place(slot, life, number, outcome)
+        self._set_outcome_slot(slot, incarnation, number, outcome)
         return f"outcome/{slot}"
 
-    def _place(self, slot: int, life: bytes, number: int, outcome: Outcome) -> None:
+    def _set_outcome_slot(self, slot: int, incarnation: bytes, number: int, outcome: Outcome) -> None:
         if slot in self._slots:
             self._outcomes.pop(self._slots[slot], None)
-        self._slots[slot] = life, number
-        self._outcomes[life, number] = outcome
+        self._slots[slot] = incarnation, number
+        self._outcomes[incarnation, number] = outcome
 
     def _set_item(self, name: str, value: bytes | None) -> None:
         before = self._items.pop(name, None)
@@ -363,7 +365,7 @@ class State:
             elif name.startswith(STORED):
                 locks[name.removeprefix(STORED)] = lock_from(value)
             elif name == "copies":
-                copies_since, copies = _copies_from(value)
+                copies_since, copies = _replicas_from(value)
             elif name == "epochs":
                 epochs = _epochs_from(value)
             elif name == "limits":
@@ -381,8 +383,8 @@ class State:
         self.copies, self.copies_since = copies, copies_since
         self.locks.load(locks)
         self._outcomes, self._slots, self.count = {}, {}, 0
-        for slot, (life, number, count, outcome) in sorted(outcomes.items()):
-            self._place(slot, life, number, outcome)
+        for slot, (incarnation, number, count, outcome) in sorted(outcomes.items()):
+            self._set_outcome_slot(slot, incarnation, number, outcome)
             self.count = max(self.count, count)
         for name, after in changed.items():
             self._set_item(name, after)
@@ -399,20 +401,20 @@ def _item_digest(name: str, value: bytes) -> int:
     return int.from_bytes(blake2b(name.encode() + b"\0" + value, digest_size=8).digest(), "big")
 
 
-def _encode_outcome(life: bytes, number: int, count: int, outcome: Outcome) -> bytes:
+def _encode_outcome(incarnation: bytes, number: int, count: int, outcome: Outcome) -> bytes:
     # The text is omitted because it may differ between Python versions.
-    return _packed([life, number, count, outcome.version, outcome.code, outcome.token])
+    return _packed([incarnation, number, count, outcome.version, outcome.code, outcome.token])
 
 
 def _outcome_from(data: bytes) -> tuple[bytes, int, int, Outcome]:
     match unpack(data):
-        case [bytes(life), int(number), int(count), int(version), str(code), int(token)]:
-            return life, number, count, Outcome(version, code, token=token)
+        case [bytes(incarnation), int(number), int(count), int(version), str(code), int(token)]:
+            return incarnation, number, count, Outcome(version, code, token=token)
         case _:
             raise BadPacket("files item", "the stored result of an operation is malformed")
 
 
-def _copies_from(data: bytes) -> tuple[int, dict[bytes, Copy]]:
+def _replicas_from(data: bytes) -> tuple[int, dict[bytes, Copy]]:
     found = {}
     match unpack(data):
         case [int(since), dict(copies)] if len(copies) <= COPIES_MAX:

@@ -29,7 +29,7 @@ BUCKETS: Final = 4096
 LARGE_BYTES: Final = 4096
 """The size from which an entry's digest is cached, because it is slow to compute."""
 
-_SPREAD: Final = 0x9E3779B97F4A7C15
+_HASH_MULTIPLIER: Final = 0x9E3779B97F4A7C15
 """An odd 64-bit multiplier for hashing entry ids into buckets."""
 
 
@@ -39,7 +39,7 @@ def bucket_of(ident: int) -> int:
     An entry's id is the version that created it, so changes with a fixed number of steps create evenly spaced ids.
     Hashing keeps those from piling up in one bucket, which could become too large for a message.
     """
-    return (ident * _SPREAD >> 52) % BUCKETS
+    return (ident * _HASH_MULTIPLIER >> 52) % BUCKETS
 
 
 def digest_of(entries: Iterable[Entry]) -> int:
@@ -87,7 +87,7 @@ class Tree:
         self.may_look_at = inf
         """How many more entries the current change may move or remove recursively."""
         self._links = 0
-        self._large: dict[int, int] = {}
+        self._cached_digests: dict[int, int] = {}
         """Cached digests of large entries, by entry id."""
         self._children: dict[int, dict[str, int]] = {}
         self._touched: dict[int, Entry | None] = {}
@@ -110,10 +110,10 @@ class Tree:
         """Return the entry for a path or an entry id. Raise FileError if there is none."""
         found = self.get(target) if isinstance(target, int) else self.find(target)
         if found is None:
-            raise FileError("not_found", f"{self._words(target)} does not exist")
+            raise FileError("not_found", f"{self._describe(target)} does not exist")
         return found
 
-    def _words(self, target: str | int) -> str:
+    def _describe(self, target: str | int) -> str:
         return f"entry {target}" if isinstance(target, int) else f"/{'/'.join(split(target))}"
 
     def _walk(self, names: tuple[str, ...]) -> Entry | None:
@@ -127,12 +127,12 @@ class Tree:
 
     def way(self, names: Iterable[str]) -> Iterator[Entry]:
         """Yield the existing directories along a path, starting at the root."""
-        above = self.get(ROOT)
+        directory = self.get(ROOT)
         for name in names:
-            if above is None or above.kind != DIRECTORY:
+            if directory is None or directory.kind != DIRECTORY:
                 return
-            yield above
-            above = self.get(self._children.get(above.ident, {}).get(name, 0))
+            yield directory
+            directory = self.get(self._children.get(directory.ident, {}).get(name, 0))
 
     def children(self, directory: Entry) -> list[Entry]:
         """Return a directory's entries, sorted by name."""
@@ -145,8 +145,8 @@ class Tree:
 
     def some_children(self, directory: Entry, after: str, count: int) -> list[Entry]:
         """Return up to `count` of a directory's entries, sorted by name and starting after the name `after`."""
-        there = self._children.get(directory.ident, {})
-        found = (self.get(there[name]) for name in nsmallest(count, (name for name in there if name > after)))
+        existing = self._children.get(directory.ident, {})
+        found = (self.get(existing[name]) for name in nsmallest(count, (name for name in existing if name > after)))
         return [entry for entry in found if entry is not None]
 
     def names_of(self, entry: Entry) -> tuple[str, ...]:
@@ -154,10 +154,10 @@ class Tree:
         names: list[str] = []
         while entry.ident != ROOT:
             names.append(entry.name)
-            above = self.get(entry.parent)
-            if above is None:
+            directory = self.get(entry.parent)
+            if directory is None:
                 break
-            entry = above
+            entry = directory
         return tuple(reversed(names))
 
     def path_of(self, entry: Entry) -> str:
@@ -186,12 +186,12 @@ class Tree:
 
     def _put(self, entry: Entry) -> None:
         """Insert an entry, replacing any with the same id."""
-        self._take(entry.ident)
+        self._delete(entry.ident)
         bucket = bucket_of(entry.ident)
         self.buckets[bucket][entry.ident] = entry
         digest = entry.digest()
         if len(entry.data) >= LARGE_BYTES:
-            self._large[entry.ident] = digest
+            self._cached_digests[entry.ident] = digest
         self.digests[bucket] ^= digest
         self.digest ^= digest
         self.count += 1
@@ -200,7 +200,7 @@ class Tree:
         if entry.ident != ROOT:
             self._children.setdefault(entry.parent, {})[entry.name] = entry.ident
 
-    def _take(self, ident: int) -> None:
+    def _delete(self, ident: int) -> None:
         """Remove the entry whose permanent id is `ident`, if there is one."""
         bucket = bucket_of(ident)
         before = self.buckets[bucket].pop(ident, None)
@@ -209,7 +209,7 @@ class Tree:
             self._frozen.setdefault(bucket, {}).setdefault(ident, before)
         if before is None:
             return
-        digest = self._large.pop(ident, None) or before.digest()
+        digest = self._cached_digests.pop(ident, None) or before.digest()
         self.digests[bucket] ^= digest
         self.digest ^= digest
         self.count -= 1
@@ -254,17 +254,17 @@ class Tree:
         names: list[str] = []
         while entry.ident != ROOT:
             names.append(entry.name)
-            above = self._touched.get(entry.parent) or self.get(entry.parent)
-            if above is None:
+            directory = self._touched.get(entry.parent) or self.get(entry.parent)
+            if directory is None:
                 break
-            entry = above
+            entry = directory
         return "/" + "/".join(reversed(names))
 
     def undo(self) -> None:
         """Roll back the current change: everything done to the tree since the last call of `settle`."""
         before, self._touched = self._touched, {}
         for ident in before:
-            self._take(ident)
+            self._delete(ident)
         for entry in before.values():
             if entry is not None:
                 self._put(entry)
@@ -292,7 +292,7 @@ class Tree:
         """
         gone = {ident for bucket in buckets for ident in self.buckets[bucket]}
         for ident in gone:
-            self._take(ident)
+            self._delete(ident)
         for bucket in buckets:
             # If the bucket was corrupt, removing its entries has not brought its digest back to zero.
             self.digest ^= self.digests[bucket]
@@ -312,36 +312,36 @@ class Tree:
                 raise BadPacket(
                     "files tree", f"entry {ident} must be a directory, because it is the root or has children"
                 )
-        lies_well = {ROOT}
+        reachable = {ROOT}
         for entry in new:
-            if entry.kind != DIRECTORY and entry.parent in lies_well:
+            if entry.kind != DIRECTORY and entry.parent in reachable:
                 # This is the common case, and such entries need not be remembered.
                 continue
-            way: set[int] = set()
-            while entry.ident not in lies_well:
-                above = self.get(entry.parent)
-                if above is None or above.kind != DIRECTORY or entry.ident in way:
+            visited: set[int] = set()
+            while entry.ident not in reachable:
+                directory = self.get(entry.parent)
+                if directory is None or directory.kind != DIRECTORY or entry.ident in visited:
                     raise BadPacket("files tree", f"entry {entry.ident} is not reachable from the root directory")
-                way.add(entry.ident)
-                entry = above
-            lies_well |= way
+                visited.add(entry.ident)
+                entry = directory
+            reachable |= visited
 
     def mend(self, bucket: int, stored: Mapping[int, Entry]) -> int:
         """Repair a bucket that does not match its digest, for example after a memory error, with entries from disk.
 
         Return the number of entries repaired. Return 0 and change nothing if the digest would still not match.
         """
-        there = self.buckets[bucket]
-        others = {
+        existing = self.buckets[bucket]
+        repaired = {
             ident: stored[ident]
-            for ident, entry in there.items()
+            for ident, entry in existing.items()
             if ident in stored and stored[ident].version == entry.version and stored[ident] != entry
         }
-        if digest_of({**there, **others}.values()) != self.digests[bucket]:
+        if digest_of({**existing, **repaired}.values()) != self.digests[bucket]:
             return 0
-        self.bytes += sum(len(entry.data) - len(there[ident].data) for ident, entry in others.items())
-        there.update(others)
-        return len(others)
+        self.bytes += sum(len(entry.data) - len(existing[ident].data) for ident, entry in repaired.items())
+        existing.update(repaired)
+        return len(repaired)
 
     # Changes. Each raises FileError if it is rejected; the caller must then call `undo`.
 
@@ -354,7 +354,7 @@ class Tree:
             raise FileError("too_big", text)
         found = self.get(target) if isinstance(target, int) else self.find(target)
         if found is None and isinstance(target, int):
-            raise FileError("not_found", f"{self._words(target)} does not exist")
+            raise FileError("not_found", f"{self._describe(target)} does not exist")
         if found is not None and found.kind != FILE:
             raise FileError(
                 "is_a_directory" if found.kind == DIRECTORY else "exists", f"{self.path_of(found)} is not a file"
@@ -391,8 +391,8 @@ class Tree:
         self._check_version(found, target, if_version)
         if self.has_children(found) and not whole:
             raise FileError("not_empty", f"{self.path_of(found)} is not empty")
-        for entry in list(self._look_below(found)):
-            self._take(entry.ident)
+        for entry in list(self._walk_within_budget(found)):
+            self._delete(entry.ident)
         self._touch(found.parent, version, time_ns)
         return found
 
@@ -401,39 +401,39 @@ class Tree:
         found, names = self.at(target), split(to)
         if found.ident == ROOT or not names:
             raise FileError("access", "cannot move the root directory")
-        there = self._walk(names)
-        if there is not None and there.ident == found.ident:
+        existing = self._walk(names)
+        if existing is not None and existing.ident == found.ident:
             return found
-        above = self._directory(names[:-1])
-        if found.kind == DIRECTORY and found.ident in self._idents_above(above):
+        directory = self._directory(names[:-1])
+        if found.kind == DIRECTORY and found.ident in self._ancestor_ids(directory):
             raise FileError("invalid", f"{self.path_of(found)} cannot be moved into itself")
-        if there is not None:
+        if existing is not None:
             if not replaces:
-                raise FileError("exists", f"{self.path_of(there)} exists")
-            if (there.kind == DIRECTORY) != (found.kind == DIRECTORY):
-                code = "is_a_directory" if there.kind == DIRECTORY else "not_a_directory"
+                raise FileError("exists", f"{self.path_of(existing)} exists")
+            if (existing.kind == DIRECTORY) != (found.kind == DIRECTORY):
+                code = "is_a_directory" if existing.kind == DIRECTORY else "not_a_directory"
                 raise FileError(
-                    code, f"{self.path_of(there)} is {'a' if there.kind == DIRECTORY else 'not a'} directory"
+                    code, f"{self.path_of(existing)} is {'a' if existing.kind == DIRECTORY else 'not a'} directory"
                 )
-            self.remove(there.ident, version, time_ns)
+            self.remove(existing.ident, version, time_ns)
         if (self.names_of(found)[0] == PRIVATE) != (names[0] == PRIVATE):
             raise FileError("not_supported", f"cannot move entries into or out of /{PRIVATE}: copy them instead")
         before = self.names_of(found)
-        moved = self._change(found, version, parent=above.ident, name=names[-1])
+        moved = self._change(found, version, parent=directory.ident, name=names[-1])
         if self._links or len(names) > len(before) or size_of(names) > size_of(before):
             self._check_moved(moved, names)
-        self._touch(above.ident, version, time_ns)
+        self._touch(directory.ident, version, time_ns)
         self._touch(found.parent, version, time_ns)
         return moved
 
-    def _idents_above(self, entry: Entry) -> set[int]:
+    def _ancestor_ids(self, entry: Entry) -> set[int]:
         found = set()
         while entry.ident not in found:
             found.add(entry.ident)
             entry = self.get(entry.parent) or entry
         return found
 
-    def _look_below(self, entry: Entry) -> Iterator[Entry]:
+    def _walk_within_budget(self, entry: Entry) -> Iterator[Entry]:
         """Yield an entry and its descendants. Raise FileError if the current change exceeds its entry budget,
         `may_look_at`."""
         for found in self.below(entry, self.may_look_at):
@@ -443,7 +443,7 @@ class Tree:
     def _check_moved(self, moved: Entry, names: tuple[str, ...]) -> None:
         """Raise FileError if a move has made a path too long, or a link point outside the shared files."""
         lengths = {moved.parent: (len(names) - 1, size_of(names[:-1]))}
-        for entry in self._look_below(moved):
+        for entry in self._walk_within_budget(moved):
             depth, size = lengths[entry.parent]
             length = depth + 1, size + size_of((entry.name,))
             check_length(*length)
@@ -496,8 +496,8 @@ class Tree:
         group: str | None = None,
         data: bytes | None = None,
     ) -> Entry:
-        grows = 0 if data is None else len(data) - len(entry.data)
-        self._check_room(grows, 0)
+        growth = 0 if data is None else len(data) - len(entry.data)
+        self._check_limits(growth, 0)
         changed = Entry(
             entry.ident,
             entry.parent if parent is None else parent,
@@ -517,15 +517,15 @@ class Tree:
         names = split(path)
         if self._walk(names) is not None:
             raise FileError("exists", f"/{'/'.join(names)} exists")
-        above = self._directory(names[:-1])
+        directory = self._directory(names[:-1])
         check_name(names[-1])
-        self._check_room(len(data), 1)
+        self._check_limits(len(data), 1)
         if self._is_private(names):
             rights = PRIVATE_RIGHTS[kind]
         mode, owner, group = rights.mode & MODE_MAX, rights.owner, rights.group
-        entry = Entry(version, above.ident, names[-1], kind, version, time_ns, mode, owner, group, data)
+        entry = Entry(version, directory.ident, names[-1], kind, version, time_ns, mode, owner, group, data)
         self._put(entry)
-        self._touch(above.ident, version, time_ns)
+        self._touch(directory.ident, version, time_ns)
         return entry
 
     def _directory(self, names: tuple[str, ...]) -> Entry:
@@ -545,7 +545,7 @@ class Tree:
     def _is_private(names: tuple[str, ...]) -> bool:
         return names[:1] == (PRIVATE,)
 
-    def _check_room(self, more_bytes: int, more_entries: int) -> None:
+    def _check_limits(self, more_bytes: int, more_entries: int) -> None:
         if more_entries > 0 and self.count + more_entries > self.limits.entries:
             raise FileError(
                 "full", f"the entry limit is reached: there are {self.count} entries (see totemctl files limits)"
@@ -560,6 +560,6 @@ class Tree:
         if if_version is None or if_version == (0 if found is None else found.version):
             return
         if if_version == 0:
-            raise FileError("exists", f"{self._words(target)} exists")
-        there = "no longer exists" if found is None else f"has changed: its version is {found.version}"
-        raise FileError("conflict", f"{self._words(target)} {there}, expected version {if_version}")
+            raise FileError("exists", f"{self._describe(target)} exists")
+        existing = "no longer exists" if found is None else f"has changed: its version is {found.version}"
+        raise FileError("conflict", f"{self._describe(target)} {existing}, expected version {if_version}")

@@ -18,7 +18,7 @@ from totemd.files.mount.entries import Stat
 from totemd.files.mount.owners import ROOT, attributes
 from totemd.record import record
 
-_STRONG: Final = 0b1111
+_OVERRIDE_CAPABILITIES: Final = 0b1111
 """The mask of CAP_CHOWN, CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH and CAP_FOWNER; see capabilities(7)."""
 
 
@@ -37,19 +37,19 @@ class Process:
         seen = attributes(entry)
         rights = Rights(seen.mode, str(seen.uid), str(seen.gid))
         caller = Caller(str(self.uid), tuple(map(str, self._groups())))
-        if not may(caller, rights, wanted) and not self._is_strong():
+        if not may(caller, rights, wanted) and not self._has_override_capability():
             raise OSError(errno.EACCES, f"permission denied on {entry.path} for user {self.uid}")
 
     def names(self) -> tuple[str, ...]:
         """Return the process's user name and group names for the store, or an empty tuple if it is privileged."""
-        if self.uid == ROOT or self._is_strong():
+        if self.uid == ROOT or self._has_override_capability():
             return ()
         groups = [self.gid, *sorted(self._groups() - {self.gid})]
         return _user(self.uid), *map(_group, groups)
 
     def check_owner(self, entry: Stat) -> None:
         """Raise OSError unless the process owns the entry or is privileged."""
-        if self.uid not in (ROOT, attributes(entry).uid) and not self._is_strong():
+        if self.uid not in (ROOT, attributes(entry).uid) and not self._has_override_capability():
             raise OSError(errno.EPERM, f"{entry.path} is not owned by user {self.uid}")
 
     def _groups(self) -> set[int]:
@@ -61,7 +61,7 @@ class Process:
         except KeyError:
             return {self.gid}
 
-    def _is_strong(self) -> bool:
+    def _has_override_capability(self) -> bool:
         """Return whether the process has a capability that overrides permissions, as backup tools do.
 
         Capabilities in another user namespace do not count.
@@ -70,7 +70,7 @@ class Process:
             is_same = Path(f"/proc/{self.pid}/uid_map").read_text() == Path("/proc/self/uid_map").read_text()
         except OSError:
             return False
-        return is_same and bool(int(_status(self.pid, "CapEff") or "0", 16) & _STRONG)
+        return is_same and bool(int(_status(self.pid, "CapEff") or "0", 16) & _OVERRIDE_CAPABILITIES)
 
 
 def process_of(thread: int) -> int:

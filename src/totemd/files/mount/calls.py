@@ -51,10 +51,10 @@ class StoreCalls:
         self.socket = socket
         # A connection is used by one thread at a time.
         self._idle: list[Files] = []
-        self._away_since: float | None = None
+        self._unreachable_since: float | None = None
         self._changes = 0
         """The number of pending changes."""
-        self._counting = Lock()
+        self._count_lock = Lock()
         self._confirmed_at = -inf
         self._confirmed_s = 0.0
         """When this mount's last commit was acknowledged, and for how long afterwards the cluster is assumed to be
@@ -63,20 +63,20 @@ class StoreCalls:
     def ask(self, request: Request[T]) -> T:
         """Send a request that is safe to repeat to the store, and return the reply. Retry while the store is
         restarting."""
-        return self._repeat(request, READ_S)
+        return self._call_with_retries(request, READ_S)
 
-    def _repeat(self, request: Request[T], timeout_s: float) -> T:
+    def _call_with_retries(self, request: Request[T], timeout_s: float) -> T:
         while True:
             began = time.monotonic()
             try:
                 answer = self._call(request, timeout_s)
             except TotemdClientError as error:
-                self._away_since = since = self._away_since or began
+                self._unreachable_since = since = self._unreachable_since or began
                 if time.monotonic() - since > AWAY_S:
                     raise OSError(errno.ECONNREFUSED, str(error)) from None
                 time.sleep(AGAIN_S)
             else:
-                self._away_since = None
+                self._unreachable_since = None
                 return answer
 
     def confirm_writable(self, within_s: float = 0.0) -> None:
@@ -93,7 +93,7 @@ class StoreCalls:
         """Check that the cluster is writable by committing an empty change. Raise OSError (EROFS) if it is not."""
         began = self._count_change()
         try:
-            self._repeat(files.barrier(timeout_s=CHANGE_S), CHANGE_S + ANSWER_S)
+            self._call_with_retries(files.barrier(timeout_s=CHANGE_S), CHANGE_S + ANSWER_S)
         except OSError as error:
             if error.errno == errno.ECONNREFUSED:
                 raise
@@ -137,14 +137,14 @@ class StoreCalls:
     def _count_change(self) -> float:
         """Increment the number of pending changes, and return the current time. Raise OSError if the limit is
         reached."""
-        with self._counting:
+        with self._count_lock:
             if self._changes >= CHANGES_MAX:
                 raise OSError(errno.EAGAIN, f"too many changes are pending: the limit is {CHANGES_MAX}")
             self._changes += 1
         return time.monotonic()
 
     def _uncount_change(self) -> None:
-        with self._counting:
+        with self._count_lock:
             self._changes -= 1
 
     def _call(self, request: Request[T], timeout_s: float) -> T:
@@ -157,7 +157,7 @@ class StoreCalls:
                 raise CannotConnect(self.socket, "totemd-files has exited")
             answer = store.call(request, timeout_s=timeout_s)
         except Refused as error:
-            self._keep(store)
+            self._return_to_pool(store)
             raise OSError(ERRNOS.get(error.code, errno.EIO), error.message) from None
         except BaseException:
             store.close()
@@ -166,10 +166,10 @@ class StoreCalls:
             for other in idle:
                 other.close()
             raise
-        self._keep(store)
+        self._return_to_pool(store)
         return answer
 
-    def _keep(self, store: Files) -> None:
+    def _return_to_pool(self, store: Files) -> None:
         if len(self._idle) < IDLE_MAX:
             self._idle.append(store)
         else:

@@ -66,7 +66,7 @@ class Draft:
         self.refusal: OSError | None = None
         """The error of the last write, if it failed and left a new content incomplete. Such content is not
         committed."""
-        self.doubtful: list[Mark] = []
+        self.unconfirmed_commits: list[Mark] = []
         """Size and digest of each content whose commit may or may not have succeeded, so that no append is repeated."""
         self.held_bytes = 0
         self.reserved_bytes = 0
@@ -92,7 +92,7 @@ class Handle:
         True if the handle created the file with O_TRUNC, until the next commit of the file on this node.
         """
         self.has_written = False
-        self.has_emptied = False
+        self.has_truncated = False
         """Whether the handle has written to, or truncated, the file since the last commit.
 
         A shell closes a descriptor before it writes the first byte, so a truncation by open(2) alone is committed only
@@ -116,7 +116,7 @@ class Handle:
         """Make this handle read the file version `snapshot` from now on. The caller holds the backend's lock."""
         if snapshot is not self.snapshot:
             self.unpin()
-            _exchange(self.snapshot, snapshot)
+            _swap_references(self.snapshot, snapshot)
             self.snapshot = snapshot
 
     def pin(self) -> None:
@@ -139,7 +139,7 @@ class Handle:
                 self.inode.pinned = None
 
 
-def _exchange(old: Snapshot | None, new: Snapshot | None) -> None:
+def _swap_references(old: Snapshot | None, new: Snapshot | None) -> None:
     if old is not None:
         old.release()
     if new is not None:
@@ -158,7 +158,7 @@ class SharedFile:
         removed."""
         self.draft: Draft | None = None
         self.commits = 0
-        self._writing = Lock()
+        self._write_lock = Lock()
         """The lock held while the file's uncommitted content is changed or committed. Readers do not wait for it."""
 
     # Reading
@@ -181,11 +181,11 @@ class SharedFile:
                 latest.entry = entry
                 return latest
             snapshot = Snapshot(self._backend.budget, entry, data)
-            _exchange(latest, snapshot)
+            _swap_references(latest, snapshot)
             self.latest = snapshot
             return snapshot
 
-    def _present_or_last(self) -> Snapshot:
+    def _current_or_last(self) -> Snapshot:
         try:
             return self.present()
         except FileNotFoundError:
@@ -212,7 +212,7 @@ class SharedFile:
         commits, before = self.commits, handle.snapshot
         if before is not None and handle.is_mapped:
             return before
-        present = self._present_or_last()
+        present = self._current_or_last()
         if only_appended and before is not None and before is not present and not before.begins(self._content(present)):
             return before
         with self._backend.lock:
@@ -246,20 +246,20 @@ class SharedFile:
 
     def empty(self, handle: Handle) -> None:
         """Truncate the file for open(2) with O_TRUNC."""
-        with self._writing:
+        with self._write_lock:
             self._set_draft(Draft(None, 0))
-            handle.has_emptied = True
+            handle.has_truncated = True
 
     def write(self, handle: Handle, data: bytes, offset: int | None) -> None:
         """Write `data` to the file's uncommitted content at `offset`, or append it if `offset` is None."""
-        with self._writing:
+        with self._write_lock:
             handle.check()
             draft = self.draft
             try:
                 self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
                 draft = draft or (Draft(None, 0) if handle.replaces else self._new_draft())
                 begin = len(draft.data) if offset is None else offset
-                self._make_room(draft, max(len(draft.data), begin + len(data)))
+                self._reserve(draft, max(len(draft.data), begin + len(data)))
             except OSError as error:
                 if draft is not None and not draft.base and (draft.base is None or offset is not None):
                     draft.refusal = error
@@ -270,12 +270,12 @@ class SharedFile:
 
     def truncate(self, handle: Handle, size: int) -> None:
         """Shorten the file, or extend it with zeros."""
-        with self._writing:
+        with self._write_lock:
             self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
             if size:
                 handle.check()
                 draft = self.draft or self._new_draft()
-                self._make_room(draft, size)
+                self._reserve(draft, size)
                 draft.data[size:] = bytes(max(0, size - len(draft.data)))
                 draft.only_appends = False
             else:
@@ -284,7 +284,7 @@ class SharedFile:
 
     def set_mtime(self, mtime_ns: int) -> bool:
         """Set the mtime to commit together with the file's uncommitted writes. Return False if there are none."""
-        with self._writing:
+        with self._write_lock:
             if self.draft is None:
                 return False
             self._backend.calls.confirm_writable(WRITE_CONFIRMED_S)
@@ -292,7 +292,7 @@ class SharedFile:
             return True
 
     def _new_draft(self) -> Draft:
-        present = self._present_or_last()
+        present = self._current_or_last()
         return Draft(self._content(present), present.entry.version)
 
     def _changed(self, handle: Handle, draft: Draft) -> None:
@@ -300,7 +300,7 @@ class SharedFile:
         handle.has_written = True
         self._set_draft(draft)
 
-    def _make_room(self, draft: Draft, size: int) -> None:
+    def _reserve(self, draft: Draft, size: int) -> None:
         """Reserve file system space and memory for uncommitted content of `size` bytes. Raise OSError if a limit is
         reached."""
         backend = self._backend
@@ -335,7 +335,7 @@ class SharedFile:
 
     def sync(self, handle: Handle | None = None) -> None:
         """Commit the file's uncommitted writes. If that fails, raise OSError and keep them for another attempt."""
-        with self._writing:
+        with self._write_lock:
             if handle is not None:
                 handle.check()
             self._commit()
@@ -345,21 +345,21 @@ class SharedFile:
 
         If that fails, save the content to the rescue directory on the local disk, drop the writes, and raise OSError.
         """
-        if not (handle.has_written or handle.has_emptied or handle.lost):
+        if not (handle.has_written or handle.has_truncated or handle.lost):
             return
-        with self._writing:
+        with self._write_lock:
             draft = self.draft
-            if draft is not None and (handle.has_written or (handle.has_emptied and draft.refusal is not None)):
+            if draft is not None and (handle.has_written or (handle.has_truncated and draft.refusal is not None)):
                 self._commit_or_rescue(draft)
             handle.check()
 
     def finish(self, handle: Handle) -> None:
         """Commit any remaining writes when a handle's last descriptor is closed. Errors cannot be reported to the
         process."""
-        if not (handle.has_written or handle.has_emptied):
+        if not (handle.has_written or handle.has_truncated):
             return
-        with self._writing:
-            handle.has_emptied = False
+        with self._write_lock:
+            handle.has_truncated = False
             draft = self.draft
             if draft is not None and (handle.has_written or not self._writers()):
                 self._commit_or_rescue(draft)
@@ -367,8 +367,8 @@ class SharedFile:
     def discard(self, handle: Handle) -> None:
         """Drop a handle's uncommitted writes after its process was told of the failure, unless other handles have
         written too."""
-        with self._writing:
-            handle.has_written = handle.has_emptied = False
+        with self._write_lock:
+            handle.has_written = handle.has_truncated = False
             if not self._writers():
                 self._set_draft(None)
 
@@ -381,7 +381,7 @@ class SharedFile:
 
     def _writers(self) -> list[Handle]:
         with self._backend.lock:
-            return [handle for handle in self.handles if handle.has_written or handle.has_emptied]
+            return [handle for handle in self.handles if handle.has_written or handle.has_truncated]
 
     def _commit_or_rescue(self, draft: Draft) -> None:
         try:
@@ -393,7 +393,7 @@ class SharedFile:
             if refusal is None or (draft.data and refusal.errno not in (errno.EFBIG, errno.ENOSPC)):
                 self._backend.rescue.save(self._entry.path, bytes(draft.data), str(error.strerror))
             for writer in self._writers():
-                writer.lost, writer.has_written, writer.has_emptied = error, False, False
+                writer.lost, writer.has_written, writer.has_truncated = error, False, False
             self._set_draft(None)
 
     def _commit(self) -> None:
@@ -429,7 +429,7 @@ class SharedFile:
             version = max(draft.version, self._entry.version)
         except OSError as error:
             if error.errno == ERRNOS["open"]:
-                draft.doubtful.append(mark_of(data))
+                draft.unconfirmed_commits.append(mark_of(data))
             if error.errno != ERRNOS["conflict"]:
                 raise
             self._rebase(draft)
@@ -441,7 +441,7 @@ class SharedFile:
             for handle in self.handles:
                 handle.move_to(snapshot)
                 handle.inode.size = len(data)
-                handle.has_written = handle.has_emptied = handle.replaces = False
+                handle.has_written = handle.has_truncated = handle.replaces = False
         self._set_draft(None)
         return True
 
@@ -455,20 +455,20 @@ class SharedFile:
         except FileNotFoundError:
             return
         # A commit with an unknown outcome may have succeeded: its bytes must not be appended twice.
-        if draft.doubtful:
-            known = [mark.size for mark in (mark_of(base), *draft.doubtful) if mark.begins(data)]
+        if draft.unconfirmed_commits:
+            known = [mark.size for mark in (mark_of(base), *draft.unconfirmed_commits) if mark.begins(data)]
             base = data[: max(known)] if known else base
         if draft.only_appends and draft.data.startswith(base):
             draft.data[: len(base)] = data
         elif data != base:
             raise OSError(errno.ESTALE, "write conflict: another node has changed the file")
         draft.base, draft.version = data, entry.version
-        draft.doubtful.clear()
+        draft.unconfirmed_commits.clear()
 
     def detach(self, handle: Handle) -> None:
         """Forget a handle. The caller holds the backend's lock."""
         handle.move_to(None)
         self.handles.remove(handle)
         if not self.handles:
-            _exchange(self.latest, None)
+            _swap_references(self.latest, None)
             self.latest = None

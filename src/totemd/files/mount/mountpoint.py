@@ -26,7 +26,7 @@ from totemd.host.portability import system_call
 FILES: Final = "totemd-files"
 """The source name under which a mount of the shared files appears in the mount table."""
 
-COVER: Final = "totemd-guard"
+GUARD_TMPFS: Final = "totemd-guard"
 """The source name, in the mount table, of the read-only tmpfs that keeps writes out of the unmounted directory."""
 
 ATTEMPTS: Final = 5
@@ -35,7 +35,7 @@ ATTEMPTS: Final = 5
 LOCK_FILE: Final = "/run/totemd-mountpoints.lock"
 
 _LINKS_MAX: Final = 40
-_ASIDE: Final = ".local-"
+_LOCAL_FILES_INFIX: Final = ".local-"
 
 # From mount(2), umount2(2) and ioctl_iflags(2).
 _MS_RDONLY: Final = 1
@@ -52,8 +52,8 @@ def mounted_source(directory: Path) -> str | None:
     wanted = os.fsencode(_resolved(directory))
     source = None
     for line in Path("/proc/self/mounts").read_bytes().split(b"\n")[:-1]:
-        name, place = line.split(b" ")[:2]
-        if re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), place) == wanted:
+        name, mount_point = line.split(b" ")[:2]
+        if re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), mount_point) == wanted:
             source = os.fsdecode(name)
     return source
 
@@ -128,7 +128,9 @@ def remove_guard(directory: Path) -> None:
 def about_local_files(directory: Path) -> str:
     """Return a warning that names the directories to which local files were moved; empty if none exist."""
     try:
-        found = sorted(name for name in os.listdir(directory.parent) if name.startswith(directory.name + _ASIDE))
+        found = sorted(
+            name for name in os.listdir(directory.parent) if name.startswith(directory.name + _LOCAL_FILES_INFIX)
+        )
     except OSError:
         return ""
     places = ", ".join(printable(str(directory.parent / name)) for name in found)
@@ -139,7 +141,7 @@ def about_local_files(directory: Path) -> str:
 
 
 def _live_source(directory: Path) -> str | None:
-    """Return what is mounted at the directory: the shared files (FILES), the protective tmpfs (COVER) or nothing
+    """Return what is mounted at the directory: the shared files (FILES), the protective tmpfs (GUARD_TMPFS) or nothing
     (None).
 
     Mounts of the shared files whose process has died are detached first. Raise OperatorError if any other file system
@@ -149,7 +151,7 @@ def _live_source(directory: Path) -> str | None:
         raise OperatorError(f"only root can change the write guard of {directory}")
     while (source := mounted_source(directory)) == FILES and _is_dead(directory):
         unmount(directory)
-    if source not in (FILES, COVER, None):
+    if source not in (FILES, GUARD_TMPFS, None):
         raise OperatorError(f"another file system is mounted at {directory}: unmount it, or name another directory")
     return source
 
@@ -185,7 +187,7 @@ def _guard_bare(directory: Path, *, move_aside: bool) -> None:
 
 
 def _move_aside(directory: Path) -> None:
-    prefix = f"{directory.name}{_ASIDE}{time.strftime('%Y%m%d-%H%M%S')}-"
+    prefix = f"{directory.name}{_LOCAL_FILES_INFIX}{time.strftime('%Y%m%d-%H%M%S')}-"
     # Only root may enter it.
     aside = Path(tempfile.mkdtemp(prefix=prefix, dir=directory.parent))
     for name in os.listdir(directory):
@@ -198,11 +200,11 @@ def _protect(directory: Path) -> None:
         _set_immutable(directory, immutable=True)
     except OSError:
         flags = ctypes.c_ulong(_MS_RDONLY)
-        system_call("mount", COVER.encode(), os.fsencode(directory), b"tmpfs", flags, b"mode=755,size=4k")
+        system_call("mount", GUARD_TMPFS.encode(), os.fsencode(directory), b"tmpfs", flags, b"mode=755,size=4k")
 
 
 def _release(directory: Path) -> None:
-    if mounted_source(directory) == COVER:
+    if mounted_source(directory) == GUARD_TMPFS:
         unmount(directory)
     try:
         _set_immutable(directory, immutable=False)

@@ -58,7 +58,7 @@ class Operations:
         self, calls: StoreCalls, who: Callable[[], tuple[int, int, int]], log: Callable[[str, str], None]
     ) -> None:
         self._calls = calls
-        self._who = who
+        self._requester = who
         self.backend = Backend(calls, Rescue(calls, log))
         self.inodes = Inodes()
         self._entries = self.backend.entries
@@ -86,11 +86,11 @@ class Operations:
 
     def look_up(self, directory: Inode, name: str) -> Inode:
         """Return the inode for a name, and count one more kernel reference to it."""
-        entry = self._entries.stat(directory.ident, _text(name))
+        entry = self._entries.stat(directory.ident, _check_utf8(name))
         if not (self._retrying and entry.kind == "file" and self._is_retrying()):
-            return self._found(entry)
+            return self._inode_for(entry)
         prefetched = self._entries.content(directory.ident, name)
-        inode = self._found(prefetched[0], frozen_s=LOOKUP_S)
+        inode = self._inode_for(prefetched[0], frozen_s=LOOKUP_S)
         with self._lock:
             self._prefetched.pop(inode.number, None)
             self._prefetched[inode.number] = prefetched
@@ -99,9 +99,9 @@ class Operations:
         return inode
 
     def _is_retrying(self) -> bool:
-        return time.monotonic() < self._retrying.get(self._who()[2], -LOOKUP_S) + LOOKUP_S
+        return time.monotonic() < self._retrying.get(self._requester()[2], -LOOKUP_S) + LOOKUP_S
 
-    def _found(self, entry: Stat, frozen_s: float = 0.0) -> Inode:
+    def _inode_for(self, entry: Stat, frozen_s: float = 0.0) -> Inode:
         """Return the inode to report for a looked-up entry: the existing one, or a new one if that is tied to other
         content."""
         inode = self.inodes.current(entry.ident)
@@ -192,7 +192,7 @@ class Operations:
             self.backend.rescue.prepare()
             self._calls.confirm_writable()
         exists = self._update(inode)
-        self._process().check(inode.entry, _wanted(flags))
+        self._process().check(inode.entry, _required_permissions(flags))
         number, handle = self._attach(inode, flags, changes=changes)
         try:
             if changes and any(other.executes for other in list(handle.file.handles)):
@@ -205,11 +205,11 @@ class Operations:
             self.release(number)
             raise
         if self._retrying:
-            self._retrying.pop(self._who()[2], None)
+            self._retrying.pop(self._requester()[2], None)
         return number
 
     def _attach(self, inode: Inode, flags: int, *, changes: bool) -> tuple[int, Handle]:
-        process = process_of(self._who()[2]) if changes else -1
+        process = process_of(self._requester()[2]) if changes else -1
         with self._lock:
             file = self._files.get(inode.ident)
             if file is None:
@@ -237,25 +237,25 @@ class Operations:
                 if snapshot is not None and (snapshot.entry.version >= inode.newest or not left):
                     fits = self._has_draft(inode) or (snapshot.entry.size == inode.size and not inode.is_resized)
                     if reads_by_name and not fits:
-                        snapshot = self._look_again(inode) or snapshot
+                        snapshot = self._retry_lookup(inode) or snapshot
                     self._bind(handle, snapshot, access)
                     return
             try:
                 snapshot = handle.file.present()
             except FileNotFoundError:
-                self._take_removed(handle, access)
+                self._open_removed(handle, access)
                 return
 
-    def _take_removed(self, handle: Handle, access: int) -> None:
+    def _open_removed(self, handle: Handle, access: int) -> None:
         with self._lock:
-            snapshot = self._look_again(handle.inode) or handle.file.latest
+            snapshot = self._retry_lookup(handle.inode) or handle.file.latest
             if snapshot is None:
                 raise OSError(errno.ESTALE, "the file was removed")
             self._bind(handle, (handle.inode.pinned if access == os.O_RDONLY else None) or snapshot, access)
         if handle.file.latest is None and snapshot.data is not None:
             handle.file.adopt(snapshot.entry, snapshot.data)
 
-    def _look_again(self, inode: Inode) -> Snapshot | None:
+    def _retry_lookup(self, inode: Inode) -> Snapshot | None:
         """Handle a file that has changed between lookup and open: raise ESTALE, which makes the kernel repeat both.
 
         If this is already the repeated open, return instead the content that its lookup has fetched, if any.
@@ -265,7 +265,7 @@ class Operations:
             return None if prefetched is None else Snapshot(self.backend.budget, *prefetched)
         if len(self._retrying) >= RETRYING_MAX:
             self._retrying.clear()
-        self._retrying[self._who()[2]] = time.monotonic()
+        self._retrying[self._requester()[2]] = time.monotonic()
         raise OSError(errno.ESTALE, "the file changed between the kernel's lookup and open")
 
     def _bind(self, handle: Handle, snapshot: Snapshot, access: int) -> None:
@@ -345,7 +345,7 @@ class Operations:
     def flush(self, file: int) -> None:
         """Implement close(2): commit the file's writes if the caller opened the file, but not if it inherited the
         descriptor."""
-        handle, thread = self._handles[file], self._who()[2]
+        handle, thread = self._handles[file], self._requester()[2]
         if handle.process >= 0 and (thread == handle.process or process_of(thread) == handle.process):
             handle.file.flush(handle)
 
@@ -368,7 +368,7 @@ class Operations:
     # Names
 
     def _process(self) -> Process:
-        return Process(*self._who())
+        return Process(*self._requester())
 
     def _change(self, *steps: Mapping[str, object]) -> int:
         """Commit steps that create, remove or rename entries. The store checks the calling process's permissions."""
@@ -378,10 +378,10 @@ class Operations:
         """Return the current absolute path of `name` in `directory`. The store needs it to create or rename an
         entry.
         """
-        return f"{self._entries.fetch(directory.ident).path.rstrip('/')}/{_text(name)}"
+        return f"{self._entries.fetch(directory.ident).path.rstrip('/')}/{_check_utf8(name)}"
 
     def _make(self, directory: Inode, name: str, kind: str, mode: int, step: Mapping[str, object]) -> Inode:
-        uid, gid, _ = self._who()
+        uid, gid, _ = self._requester()
         owner, group = user_name(uid), group_name(gid)
         rights = {"mode": _mode(mode), "owner": owner, "group": group}
         path = self._path(directory, name)
@@ -398,11 +398,11 @@ class Operations:
                 if path == before:
                     raise
         try:
-            return self._found(self._entries.stat(ident))
+            return self._inode_for(self._entries.stat(ident))
         except FileNotFoundError:
             # Another node has removed it already.
             now_ns = time.time_ns()
-            return self._found(Stat(ident, path, kind, ident, 0, mode & MODE_MAX, owner, group, now_ns, now_ns))
+            return self._inode_for(Stat(ident, path, kind, ident, 0, mode & MODE_MAX, owner, group, now_ns, now_ns))
 
     def mkdir(self, directory: Inode, name: str, mode: int) -> Inode:
         """Create a directory."""
@@ -410,7 +410,7 @@ class Operations:
 
     def symlink(self, directory: Inode, name: str, to: str) -> Inode:
         """Create a symbolic link."""
-        if not is_safe_link(split(self._path(directory, name)), _text(to)):
+        if not is_safe_link(split(self._path(directory, name)), _check_utf8(to)):
             raise OSError(errno.EPERM, "only relative links that stay inside the shared files are supported")
         return self._make(directory, name, "link", MODE_MAX, {"do": "link", "to": to})
 
@@ -515,7 +515,7 @@ def _mode(mode: int) -> int:
     return mode & MODE_MAX
 
 
-def _wanted(flags: int) -> int:
+def _required_permissions(flags: int) -> int:
     """Return the permissions that an open with these flags needs."""
     access = flags & os.O_ACCMODE
     if access == os.O_RDONLY:
@@ -525,7 +525,7 @@ def _wanted(flags: int) -> int:
     return wanted | (WRITE if flags & os.O_TRUNC else 0)
 
 
-def _text(name: str) -> str:
+def _check_utf8(name: str) -> str:
     """Return `name`, or raise OSError if it is not valid UTF-8."""
     try:
         name.encode()

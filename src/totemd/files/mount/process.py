@@ -17,7 +17,7 @@ from typing import Final
 
 from totemd.errors import MachineError, OperatorError
 from totemd.files.mount.calls import StoreCalls
-from totemd.files.mount.mountpoint import COVER, FILES, Log, locked, mounted_source, unmount
+from totemd.files.mount.mountpoint import FILES, GUARD_TMPFS, Log, locked, mounted_source, unmount
 from totemd.files.mount.operations import Operations
 from totemd.files.mount.requests import Requests
 from totemd.files.mount.threads import Threads, who
@@ -40,7 +40,7 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
 
     Raise MachineError or OperatorError if mounting fails or the server process exits unexpectedly.
     """
-    uid, gid = _keeper(socket)
+    uid, gid = _store_owner(socket)
     with locked(directory):
         _prepare(directory, log)
         signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
@@ -48,14 +48,14 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
         _mount(directory, device)
     server = 0
     try:
-        told, telling = os.pipe()
+        ready_reader, ready_writer = os.pipe()
         server = os.fork()
         if not server:
-            os.close(told)
-            _be_server(device, socket, uid, gid, telling, log)
+            os.close(ready_reader)
+            _run_server(device, socket, uid, gid, ready_writer, log)
         os.close(device)
-        os.close(telling)
-        if not os.read(told, 1):
+        os.close(ready_writer)
+        if not os.read(ready_reader, 1):
             raise MachineError(f"the FUSE server for {directory} failed to start: see the error above")
         log("notice", f"the shared files are mounted at {directory}")
         ready()
@@ -73,10 +73,10 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
         if mounted_source(directory) == FILES:
             unmount(directory)
         if server:
-            _end(server)
+            _stop_server(server)
 
 
-def _keeper(socket: str) -> tuple[int, int]:
+def _store_owner(socket: str) -> tuple[int, int]:
     """Return the uid and gid that the store runs as."""
     if os.geteuid() != 0:
         raise OperatorError("only root can mount the shared files; totemctl files works without a mount")
@@ -92,7 +92,7 @@ def _keeper(socket: str) -> tuple[int, int]:
 
 def _prepare(directory: Path, log: Log) -> None:
     """Create the mount point if needed, and remove any stale mount from it."""
-    taken = OperatorError(
+    already_mounted = OperatorError(
         f"a file system is already mounted at {directory}: umount {directory}, or name another directory"
     )
     try:
@@ -105,13 +105,13 @@ def _prepare(directory: Path, log: Log) -> None:
             except OSError as error:
                 if error.errno == errno.ECONNREFUSED:
                     # The shared files are already mounted here, but their store is down.
-                    raise taken from None
+                    raise already_mounted from None
                 if error.errno != errno.ENOTCONN:
                     raise
                 unmount(directory)
                 log("notice", f"removed a stale mount at {directory}")
-        if directory.is_mount() and mounted_source(directory) != COVER:
-            raise taken
+        if directory.is_mount() and mounted_source(directory) != GUARD_TMPFS:
+            raise already_mounted
         hidden = sorted(os.listdir(directory))
     except OSError as error:
         raise MachineError(f"cannot mount at {directory}: {error.strerror}") from error
@@ -137,7 +137,7 @@ def _mount(directory: Path, device: int) -> None:
         raise MachineError(f"cannot mount at {directory}: {error.strerror}") from error
 
 
-def _be_server(device: int, socket: str, uid: int, gid: int, telling: int, log: Log) -> None:
+def _run_server(device: int, socket: str, uid: int, gid: int, ready_writer: int, log: Log) -> None:
     """Run the server process. This function does not return."""
     status = 1
     try:
@@ -153,7 +153,7 @@ def _be_server(device: int, socket: str, uid: int, gid: int, telling: int, log: 
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
 
         def began() -> None:
-            os.write(telling, b"1")
+            os.write(ready_writer, b"1")
 
         Threads(device, Requests(Operations(StoreCalls(socket), who, log), began), log).run()
         status = 0
@@ -165,7 +165,7 @@ def _be_server(device: int, socket: str, uid: int, gid: int, telling: int, log: 
         os._exit(status)
 
 
-def _end(server: int) -> None:
+def _stop_server(server: int) -> None:
     """Stop the server process."""
     os.kill(server, signal.SIGTERM)
     if signal.sigtimedwait({signal.SIGCHLD}, STOP_S) is None:

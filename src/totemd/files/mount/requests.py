@@ -47,11 +47,11 @@ class Requests:
         self.notify: Callable[[bytes], None] = lambda message: None
         """Sends an unsolicited notification to the kernel."""
         self._operations = operations
-        self._began = began
+        self._on_init = began
         self._numbers = count(1)
         self._listings: dict[int, list[bytes]] = {}
         """The entries of each open directory, as of its last read from the start."""
-        self._answers: dict[int, Callable[[Inode, bytes], bytes]] = {
+        self._handlers: dict[int, Callable[[Inode, bytes], bytes]] = {
             wire.LOOKUP: self._look_up,
             wire.GETATTR: self._getattr,
             wire.SETATTR: self._setattr,
@@ -82,11 +82,11 @@ class Requests:
 
     def answer(self, kind: int, inode: int, request: bytes) -> bytes | None:
         """Return the reply to a request, or None if it needs none. An OSError is passed on to the calling process."""
-        answer = self._answers.get(kind)
+        answer = self._handlers.get(kind)
         if answer is not None:
             return answer(self._operations.inodes.get(inode), request)
         if kind == wire.INIT:
-            return self._greet(request)
+            return self._init(request)
         if kind == wire.FORGET:
             self._operations.forget(inode, wire.FORGET_IN.unpack_from(request, _BODY)[0])
         elif kind == wire.BATCH_FORGET:
@@ -101,13 +101,13 @@ class Requests:
         """Save uncommitted writes to the rescue directory on the local disk. Call this when the mount stops."""
         self._operations.end()
 
-    def _greet(self, request: bytes) -> bytes:
+    def _init(self, request: bytes) -> bytes:
         major, minor, ahead_bytes, offered = wire.INIT_IN.unpack_from(request, _BODY)
         if major < wire.OLDEST[0] or (major == wire.OLDEST[0] and minor < wire.OLDEST[1]):
             raise OSError(
                 errno.EPROTO, f"the kernel's FUSE protocol {major}.{minor} is too old: Linux 3.15 is required"
             )
-        self._began()
+        self._on_init()
         return wire.INIT_OUT.pack(*wire.VERSION, ahead_bytes, offered & WANTED, wire.WRITE_BYTES, 1)
 
     # Names
@@ -115,44 +115,44 @@ class Requests:
     def _entry(self, inode: Inode) -> bytes:
         return wire.encode_entry(inode.number, self._operations.attributes(inode), VALID_NS)
 
-    def _look_up(self, above: Inode, request: bytes) -> bytes:
-        return self._entry(self._operations.look_up(above, wire.names_in(request, _BODY)[0]))
+    def _look_up(self, parent: Inode, request: bytes) -> bytes:
+        return self._entry(self._operations.look_up(parent, wire.names_in(request, _BODY)[0]))
 
-    def _mkdir(self, above: Inode, request: bytes) -> bytes:
+    def _mkdir(self, parent: Inode, request: bytes) -> bytes:
         name = wire.names_in(request, _BODY + wire.MKDIR_IN.size)[0]
-        return self._entry(self._operations.mkdir(above, name, wire.MKDIR_IN.unpack_from(request, _BODY)[0]))
+        return self._entry(self._operations.mkdir(parent, name, wire.MKDIR_IN.unpack_from(request, _BODY)[0]))
 
-    def _symlink(self, above: Inode, request: bytes) -> bytes:
+    def _symlink(self, parent: Inode, request: bytes) -> bytes:
         name, to = wire.names_in(request, _BODY)
-        return self._entry(self._operations.symlink(above, name, to))
+        return self._entry(self._operations.symlink(parent, name, to))
 
-    def _mknod(self, above: Inode, request: bytes) -> bytes:
+    def _mknod(self, parent: Inode, request: bytes) -> bytes:
         (mode,) = wire.MKNOD_IN.unpack_from(request, _BODY)
         if not stat.S_ISREG(mode):
             raise OSError(errno.EPERM, "only files, directories and symbolic links are supported")
         name = wire.names_in(request, _BODY + wire.MKNOD_IN.size)[0]
-        inode, file = self._operations.create(above, name, mode, os.O_WRONLY | os.O_EXCL)
+        inode, file = self._operations.create(parent, name, mode, os.O_WRONLY | os.O_EXCL)
         self._operations.release(file)
         return self._entry(inode)
 
-    def _unlink(self, above: Inode, request: bytes) -> bytes:
-        self._operations.remove(above, wire.names_in(request, _BODY)[0], is_directory=False)
+    def _unlink(self, parent: Inode, request: bytes) -> bytes:
+        self._operations.remove(parent, wire.names_in(request, _BODY)[0], is_directory=False)
         return b""
 
-    def _rmdir(self, above: Inode, request: bytes) -> bytes:
-        self._operations.remove(above, wire.names_in(request, _BODY)[0], is_directory=True)
+    def _rmdir(self, parent: Inode, request: bytes) -> bytes:
+        self._operations.remove(parent, wire.names_in(request, _BODY)[0], is_directory=True)
         return b""
 
-    def _rename(self, above: Inode, request: bytes) -> bytes:
-        (new_above,) = wire.RENAME_IN.unpack_from(request, _BODY)
-        return self._move(above, new_above, wire.names_in(request, _BODY + wire.RENAME_IN.size), 0)
+    def _rename(self, parent: Inode, request: bytes) -> bytes:
+        (new_parent,) = wire.RENAME_IN.unpack_from(request, _BODY)
+        return self._move(parent, new_parent, wire.names_in(request, _BODY + wire.RENAME_IN.size), 0)
 
-    def _rename_with_flags(self, above: Inode, request: bytes) -> bytes:
-        new_above, flags = wire.RENAME2_IN.unpack_from(request, _BODY)
-        return self._move(above, new_above, wire.names_in(request, _BODY + wire.RENAME2_IN.size), flags)
+    def _rename_with_flags(self, parent: Inode, request: bytes) -> bytes:
+        new_parent, flags = wire.RENAME2_IN.unpack_from(request, _BODY)
+        return self._move(parent, new_parent, wire.names_in(request, _BODY + wire.RENAME2_IN.size), flags)
 
-    def _move(self, above: Inode, to: int, names: list[str], flags: int) -> bytes:
-        self._operations.rename(above, names[0], self._operations.inodes.get(to), names[1], flags)
+    def _move(self, parent: Inode, to: int, names: list[str], flags: int) -> bytes:
+        self._operations.rename(parent, names[0], self._operations.inodes.get(to), names[1], flags)
         return b""
 
     # Attributes
@@ -195,10 +195,10 @@ class Requests:
             self.notify(wire.encode_invalidation(inode.number))
         return wire.OPEN_OUT.pack(file, wire.DIRECT_IO)
 
-    def _create(self, above: Inode, request: bytes) -> bytes:
+    def _create(self, parent: Inode, request: bytes) -> bytes:
         flags, mode = wire.CREATE_IN.unpack_from(request, _BODY)
         name = wire.names_in(request, _BODY + wire.CREATE_IN.size)[0]
-        inode, file = self._operations.create(above, name, mode, flags)
+        inode, file = self._operations.create(parent, name, mode, flags)
         return self._entry(inode) + wire.OPEN_OUT.pack(file, wire.DIRECT_IO)
 
     def _read(self, inode: Inode, request: bytes) -> bytes:
@@ -236,23 +236,23 @@ class Requests:
         return wire.OPEN_OUT.pack(next(self._numbers), 0)
 
     def _readdir(self, inode: Inode, request: bytes) -> bytes:
-        number, place, size, _, _ = wire.TRANSFER_IN.unpack_from(request, _BODY)
+        number, offset, size, _, _ = wire.TRANSFER_IN.unpack_from(request, _BODY)
         listing = self._listings.get(number)
-        if listing is None or not place:
+        if listing is None or not offset:
             found = enumerate(self._operations.readdir(inode), 1)
             listing = [wire.encode_listed(name, kind, ident, following) for following, (name, kind, ident) in found]
-            self._keep(number, listing)
-        end = place
+            self._cache_listing(number, listing)
+        end = offset
         while end < len(listing) and len(listing[end]) <= size:
             size -= len(listing[end])
             end += 1
-        return b"".join(listing[place:end])
+        return b"".join(listing[offset:end])
 
-    def _keep(self, number: int, listing: list[bytes]) -> None:
-        room = LISTED_MAX - len(listing)
+    def _cache_listing(self, number: int, listing: list[bytes]) -> None:
+        capacity = LISTED_MAX - len(listing)
         for other, theirs in reversed(list(self._listings.items())):
-            room -= len(theirs)
-            if room < 0:
+            capacity -= len(theirs)
+            if capacity < 0:
                 self._listings.pop(other, None)
         self._listings[number] = listing
 

@@ -59,14 +59,14 @@ class Rescue:
         is_private = path.startswith(f"/{PRIVATE}/")
         with self._lock:
             try:
-                place = self._write(PRIVATE if is_private else path.rpartition("/")[2], data)
-                fate = f"its content is saved in {printable(str(place))}"
+                target = self._write(PRIVATE if is_private else path.rpartition("/")[2], data)
+                outcome = f"its content is saved in {printable(str(target))}"
             except OSError as error:
-                fate = f"its content is lost: cannot write to {self._directory}: {error.strerror}"
-            self._log("error", f"cannot commit {printable(path)} ({printable(reason)}); {fate}")
+                outcome = f"its content is lost: cannot write to {self._directory}: {error.strerror}"
+            self._log("error", f"cannot commit {printable(path)} ({printable(reason)}); {outcome}")
             if not self._unreported:
                 what = f"{printable(path)[-_SHOWN_MAX:]} ({printable(reason)[:_SHOWN_MAX]})"
-                self._first = f"could not commit {f'a file in /{PRIVATE}' if is_private else what}; {fate}"
+                self._first = f"could not commit {f'a file in /{PRIVATE}' if is_private else what}; {outcome}"
             self._unreported += 1
             if not self._is_reporting:
                 self._is_reporting = True
@@ -79,8 +79,8 @@ class Rescue:
         for removed in _prune(directory, len(data)):
             self._log("warning", f"removed the rescued file {printable(str(removed))} to make room")
         stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-        place = directory / f"{stamp}-{os.getpid()}-{next(_numbers):06}-{name[-50:]}"
-        with open(os.open(place, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        target = directory / f"{stamp}-{os.getpid()}-{next(_numbers):06}-{name[-50:]}"
+        with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
@@ -90,7 +90,7 @@ class Rescue:
                 os.fsync(descriptor)
             finally:
                 os.close(descriptor)
-        return place
+        return target
 
     def _keep_reporting(self) -> None:
         for _ in range(REPORT_TRIES):
@@ -127,10 +127,10 @@ def _prune(directory: Path, new_bytes: int) -> list[Path]:
     """Delete the oldest rescued files to make room for one more of `new_bytes`, and return their paths. Names sort by
     age."""
     total_bytes, removed = new_bytes, []
-    for number, place in enumerate(sorted(directory.iterdir(), reverse=True), 2):
-        if place.is_file():
-            total_bytes += place.stat().st_size
+    for number, target in enumerate(sorted(directory.iterdir(), reverse=True), 2):
+        if target.is_file():
+            total_bytes += target.stat().st_size
             if number > FILES_MAX or total_bytes > BYTES_MAX:
-                place.unlink()
-                removed.append(place)
+                target.unlink()
+                removed.append(target)
     return removed

@@ -54,13 +54,13 @@ def _names(value: object) -> Caller:
     return Caller(user, tuple(groups))
 
 
-def _seconds(most: float) -> Kind:
+def _seconds(maximum: float) -> Kind:
     def convert(value: object) -> float:
-        if (type(value) is not int and type(value) is not float) or not 0 <= value <= most:
+        if (type(value) is not int and type(value) is not float) or not 0 <= value <= maximum:
             raise ValueError
         return float(value)
 
-    return Kind(f"seconds from 0 to {most:g}", convert)
+    return Kind(f"seconds from 0 to {maximum:g}", convert)
 
 
 def _list(value: object) -> list[object]:
@@ -120,10 +120,10 @@ def step_from(given: object, number: int) -> Step:
         raise BadRequest(
             f'step {number}: "do" is {shown(what)}{suggestion(what, STEP_ARGUMENTS)}; it must be one of {words}'
         )
-    return _made(what, check_arguments(f"step {number} ({what})", specification, named))
+    return _build_step(what, check_arguments(f"step {number} ({what})", specification, named))
 
 
-def _made(what: str, given: Arguments) -> Step:
+def _build_step(what: str, given: Arguments) -> Step:
     match what:
         case "put":
             return Put(given["path"], given["data"], given["if_version"], _rights(given, 0o644))
@@ -139,6 +139,6 @@ def _made(what: str, given: Arguments) -> Step:
             return SetRights(given["path"], given["mode"], given["owner"], given["group"], given["mtime_ns"])
 
 
-def _rights(given: Mapping[str, Any], usual: int) -> Rights:
-    mode = usual if given["mode"] is None else given["mode"]
+def _rights(given: Mapping[str, Any], default_mode: int) -> Rights:
+    mode = default_mode if given["mode"] is None else given["mode"]
     return Rights(mode, given["owner"] or "root", given["group"] or "root")

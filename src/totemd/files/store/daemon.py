@@ -92,10 +92,10 @@ class Daemon:
         self.failure: TotemdClientError | None = None
         """Why the connection has ended; None while it is open."""
         self._readiness = readiness
-        self._hear = hear
-        self._room = room
+        self._on_event = hear
+        self._on_writable = room
         self._protocol = ClientProtocol("files", _DAEMON)
-        self._asked: dict[int, Callable[[Reply | None], None]] = {}
+        self._pending_requests: dict[int, Callable[[Reply | None], None]] = {}
         """The callback of each pending request, by id. It is called with None if no reply will come."""
         self._ready = trio.Event()
         """Set when a daemon that has rejected requests as busy signals that they can be retried."""
@@ -103,13 +103,13 @@ class Daemon:
         """Set when the daemon's hello arrives or the connection ends."""
         self._unsent: deque[memoryview] = deque()
         """Data that the socket has not accepted yet."""
-        self._held: list[bytes] = []
+        self._corked: list[bytes] = []
         """Outgoing group messages that are buffered, to be written to the socket together with the next one.
 
         A daemon that was woken for each message would preempt the store on its CPU.
         """
-        self._held_bytes = 0
-        self._heads = {0: _head()}
+        self._corked_bytes = 0
+        self._prefixes = {0: _request_prefix()}
         """Cached request prefixes: key 0 for multicasts, a node id for unicasts."""
         where = socket_path(path)
         self._socket = new_socket(FILES_BUFFER_BYTES)
@@ -124,7 +124,7 @@ class Daemon:
     async def __aenter__(self) -> Self:
         """Exchange hellos. Raise TotemdClientError if the daemon does not accept the connection."""
         try:
-            await self._greet()
+            await self._handshake()
         except BaseException:
             self.close()
             raise
@@ -144,7 +144,7 @@ class Daemon:
         """Whether the daemon has the watchdog requests that are needed to extend locks locally. Older ones do not."""
         return "presence" in self.welcome.features
 
-    async def _greet(self) -> None:
+    async def _handshake(self) -> None:
         self._send(self._protocol.hello())
         with trio.move_on_after(HELLO_S):
             await self._changed.wait()
@@ -180,7 +180,7 @@ class Daemon:
                 with trio.move_on_after(READY_S):
                     await ready.wait()
 
-    async def _ask(self, request: Request[T], heed: Callable[[T], object] | None) -> T:
+    async def _ask(self, request: Request[T], on_result: Callable[[T], object] | None) -> T:
         answered, found = trio.Event(), list[T | TotemdClientError]()
 
         def take(reply: Reply | None) -> None:
@@ -192,12 +192,12 @@ class Daemon:
                 return
             value = request.decode(reply.value)
             found.append(value)
-            if heed is not None:
-                heed(value)
+            if on_result is not None:
+                on_result(value)
 
         self._check()
         ident, frame = self._protocol.request(request)
-        self._asked[ident] = take
+        self._pending_requests[ident] = take
         self._send(frame)
         await answered.wait()
         if not found:
@@ -217,14 +217,14 @@ class Daemon:
         if self._unsent or self.failure is not None:
             return False
         only = only if self._protocol.may_whisper else 0
-        head = self._heads.get(only)
+        head = self._prefixes.get(only)
         if head is None:
-            head = self._heads[only] = _head(only)
+            head = self._prefixes[only] = _request_prefix(only)
         kind = bytes_head(len(data))
-        self._held += (frame_head(len(head) + len(kind) + len(data)) + head + kind, data)
-        self._held_bytes += len(data)
-        if not more or self._held_bytes > FILES_BUFFER_BYTES:
-            pieces, self._held, self._held_bytes = self._held, [], 0
+        self._corked += (frame_head(len(head) + len(kind) + len(data)) + head + kind, data)
+        self._corked_bytes += len(data)
+        if not more or self._corked_bytes > FILES_BUFFER_BYTES:
+            pieces, self._corked, self._corked_bytes = self._corked, [], 0
             self._send(*pieces)
         return True
 
@@ -235,15 +235,15 @@ class Daemon:
             self._send(encode_frame({"id": POST, "do": request.do, "with": request.arguments}))
 
     def _send(self, *pieces: bytes) -> None:
-        taken = 0 if self._unsent else self._take(pieces)
+        sent = 0 if self._unsent else self._send_nonblocking(pieces)
         for piece in pieces:
-            if taken < len(piece):
-                self._unsent.append(memoryview(piece)[taken:])
-            taken = max(0, taken - len(piece))
+            if sent < len(piece):
+                self._unsent.append(memoryview(piece)[sent:])
+            sent = max(0, sent - len(piece))
         if self._unsent:
             self._readiness.expect(self._socket.fileno(), room=True)
 
-    def _take(self, pieces: Sequence[bytes | memoryview]) -> int:
+    def _send_nonblocking(self, pieces: Sequence[bytes | memoryview]) -> int:
         try:
             return self._socket.sendmsg(pieces)
         except OSError:
@@ -253,13 +253,13 @@ class Daemon:
     def _send_rest(self) -> None:
         while self._unsent:
             first = self._unsent[0]
-            taken = self._take([first])
-            if taken < len(first):
-                self._unsent[0] = first[taken:]
+            sent = self._send_nonblocking([first])
+            if sent < len(first):
+                self._unsent[0] = first[sent:]
                 return
             self._unsent.popleft()
         self._readiness.expect(self._socket.fileno(), room=False)
-        self._room()
+        self._on_writable()
 
     # Receiving
 
@@ -279,15 +279,15 @@ class Daemon:
                 raise self._protocol.ended()
             self._protocol.append(data)
             while self.failure is None and (incoming := self._protocol.take()) is not None:
-                self._sort(incoming)
+                self._dispatch(incoming)
         except TotemdClientError as error:
             self.end(error)
 
-    def _sort(self, incoming: Incoming) -> None:
+    def _dispatch(self, incoming: Incoming) -> None:
         if isinstance(incoming, Pushed):
-            self._hear(incoming.event)
+            self._on_event(incoming.event)
         elif isinstance(incoming, Reply):
-            take = self._asked.pop(incoming.id, None)
+            take = self._pending_requests.pop(incoming.id, None)
             if take is not None:
                 take(incoming)
             elif incoming.id == POST and incoming.error is not None:
@@ -304,7 +304,7 @@ class Daemon:
         if self.failure is None:
             self.failure = failure
             self._readiness.unregister(self._socket.fileno())
-            for take in self._asked.values():
+            for take in self._pending_requests.values():
                 take(None)
             self._changed.set()
 
@@ -314,7 +314,7 @@ class Daemon:
         self._socket.close()
 
 
-def _head(only: int = 0) -> bytes:
+def _request_prefix(only: int = 0) -> bytes:
     """Return the encoded prefix of a multicast or unicast request, up to its data."""
     request = requests.cpg_whisper(FILES, b"", only) if only else requests.cpg_post(FILES, b"", safe=False)
     arguments = {name: value for name, value in request.arguments.items() if name != "data"}

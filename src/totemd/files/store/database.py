@@ -30,7 +30,7 @@ FORMAT: Final = 3
 FORMAT_BEFORE: Final = 2
 """The previous database format, which is still accepted. It differs only in how the state's digest is computed."""
 
-_DAMAGE: Final = sqlite3.Error, ValueError, TypeError, OverflowError
+_CORRUPTION_ERRORS: Final = sqlite3.Error, ValueError, TypeError, OverflowError
 """The exceptions that a corrupt database can cause."""
 
 OLD_S: Final = RETENTION_S
@@ -137,11 +137,11 @@ class Database:
             # A rollback journal writes contents only once, because new pages need no backup.
             run("PRAGMA journal_mode = TRUNCATE")
             run("PRAGMA synchronous = FULL")
-            if may_be_new and not self._number("SELECT count(*) FROM sqlite_master"):
+            if may_be_new and not self._query_int("SELECT count(*) FROM sqlite_master"):
                 self._connection.executescript(_TABLES)
             found = self._fact("format")
-            self._old_bytes = self._number(_OLD_BYTES)
-        except (OSError, *_DAMAGE) as error:
+            self._old_bytes = self._query_int(_OLD_BYTES)
+        except (OSError, *_CORRUPTION_ERRORS) as error:
             raise self.failure(error) from error
         self.has_digests = found == str(FORMAT).encode()
         """Whether the digests in the database and its journal can be verified."""
@@ -165,7 +165,7 @@ class Database:
         # Some file systems report a size of 0.
         return min(OLD_BYTES_MAX, int(OLD_DISK_SHARE * self._disk_bytes) or OLD_BYTES_MAX)
 
-    def _number(self, query: str, values: tuple[object, ...] = ()) -> int:
+    def _query_int(self, query: str, values: tuple[object, ...] = ()) -> int:
         return int(self._connection.execute(query, values).fetchone()[0])
 
     def _fact(self, name: str) -> bytes | None:
@@ -183,11 +183,11 @@ class Database:
     def load(self, new_copy: bytes) -> Loaded:
         """Load the stored state. A new database gets the id `new_copy`. Raise MachineError if it is corrupt."""
         try:
-            copy = self._fact("copy")
-            if copy is None or len(copy) != COPY_BYTES:
-                copy = new_copy
-                self._set_fact("copy", copy)
-            self._secret = AESGCM(copy)
+            database_id = self._fact("copy")
+            if database_id is None or len(database_id) != COPY_BYTES:
+                database_id = new_copy
+                self._set_fact("copy", database_id)
+            self._gmac = AESGCM(database_id)
             buckets: dict[int, list[Entry]] = {}
             parents: dict[object, object] = {}
             for row in self._connection.execute(_ENTRIES):
@@ -206,8 +206,8 @@ class Database:
                 raise BadPacket("digest", "the data does not match its checksum")
             self._history = History(self._connection, time.time_ns())
             promised = int(self._fact("promised") or b"0")
-            return Loaded(state, copy, self._fact("store") or b"", promised, self._history.change_times())
-        except (BadPacket, *_DAMAGE) as error:
+            return Loaded(state, database_id, self._fact("store") or b"", promised, self._history.change_times())
+        except (BadPacket, *_CORRUPTION_ERRORS) as error:
             raise self.failure(error) from error
 
     @contextmanager
@@ -225,7 +225,7 @@ class Database:
             except BaseException:
                 if self._connection.in_transaction:
                     run("ROLLBACK")
-                self._old_bytes = self._number(_OLD_BYTES)
+                self._old_bytes = self._query_int(_OLD_BYTES)
                 raise
         except sqlite3.Error as error:
             raise OSError(f"{self.path}: {error}") from error
@@ -255,7 +255,7 @@ class Database:
         """
         if len(content) < LARGE_BYTES:
             return blake2b(content, digest_size=16).digest()
-        return self._secret.encrypt(bytes(12), b"", content)
+        return self._gmac.encrypt(bytes(12), b"", content)
 
     def _write_changes(self, new: Unwritten) -> None:
         run_all = self._connection.executemany
@@ -283,12 +283,12 @@ class Database:
         ]
         # Insert in key order, to avoid rewriting the same pages repeatedly.
         entries = [one for ident in sorted(new.entries) if (one := new.entries[ident])]
-        there = [(one.ident, one.parent, one.name, *facts(one), content(one.data)) for one in entries]
+        rows = [(one.ident, one.parent, one.name, *facts(one), content(one.data)) for one in entries]
         run_all("INSERT OR IGNORE INTO contents VALUES (?, ?)", ((key, contents[key]) for key in sorted(contents)))
         run_all(f"INSERT INTO old ({_OLD}, content) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", old)
         self._old_bytes += sum(len(one.data) + OLD_COST_BYTES for change in new.changes for _, one in change.replaced)
         run_all("DELETE FROM entries WHERE ident = ?", [(ident,) for ident, one in new.entries.items() if not one])
-        run_all("INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", there)
+        run_all("INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
         run_all("DELETE FROM items WHERE name = ?", [(name,) for name, value in new.items.items() if value is None])
         items = [(name, value) for name, value in new.items.items() if value is not None]
         run_all("INSERT OR REPLACE INTO items VALUES (?, ?)", items)
@@ -304,7 +304,7 @@ class Database:
     def _prune(self, now_ns: int) -> None:
         run = self._connection.execute
         run("DELETE FROM old WHERE until_ns < ?", (now_ns - OLD_S * 10**9,))
-        self._old_bytes = self._number(_OLD_BYTES)
+        self._old_bytes = self._query_int(_OLD_BYTES)
         last = 0
         if self._old_bytes > self._old_bytes_max * 3 // 4:
             # Use a single pass, however many rows there are, because writes wait for this.
@@ -325,10 +325,10 @@ class Database:
 
         Raise OSError if the database is corrupt.
         """
-        marks = ", ".join("?" * len(idents))
+        placeholders = ", ".join("?" * len(idents))
         found: dict[int, Entry] = {}
         try:
-            for row in self._connection.execute(f"{_ENTRIES} WHERE ident IN ({marks})", tuple(idents)):
+            for row in self._connection.execute(f"{_ENTRIES} WHERE ident IN ({placeholders})", tuple(idents)):
                 with suppress(BadPacket):
                     found[row[0]] = entry_from(list(row))
             return int(self._fact("version") or b"0"), found
@@ -338,11 +338,11 @@ class Database:
     def mend(self, entries: Sequence[Entry]) -> None:
         """Rewrite entries whose stored form is corrupt. Raise OSError if the disk fails."""
         lost = [(self._digest_of(one.data),) for one in entries]
-        again = Unwritten()
-        again.entries.update({one.ident: one for one in entries})
+        batch = Unwritten()
+        batch.entries.update({one.ident: one for one in entries})
         with self._transaction():
             self._connection.executemany("DELETE FROM contents WHERE digest = ?", lost)
-            self._write_changes(again)
+            self._write_changes(batch)
 
     def history(self, time_ns: int, after: int, limit: int, now_ns: int) -> Page:
         """Return one page of the undo log: the former state of entries changed after `time_ns`. Raise OSError if the

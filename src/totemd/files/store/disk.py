@@ -44,42 +44,42 @@ class Disk:
         self.error = ""
         """Why writes are failing; empty if they succeed."""
         self._database = Database(path)
-        self.loaded: Final = _without_haste(self._database.load, new_copy)
-        self._helper = Helper()
+        self.loaded: Final = _run_at_low_priority(self._database.load, new_copy)
+        self._worker = Helper()
         try:
-            self._journal = Journal(path, self.loaded.copy, self._helper)
+            self._journal = Journal(path, self.loaded.copy, self._worker)
         except OSError as error:
             raise self._database.failure(error) from error
-        self._version = self._settled = self.loaded.state.version
+        self._version = self._checkpointed = self.loaded.state.version
         """The latest version on disk, and the latest version in the database."""
-        self._behind = Unwritten()
+        self._journaled = Unwritten()
         """The changes that are in the journal but have not been written to the database yet."""
         self._digest = b""
         """The digest of the replicated state at the latest version on disk."""
-        self._present: Unwritten | None = None
+        self._in_flight: Unwritten | None = None
         """The batch that is being written."""
         self._announced = 0
         """The number of operations that are already being written to the journal, but have not been applied yet."""
         self._next = Unwritten()
         """The batch to write next."""
-        self._written: Callable[[Unwritten], None] = lambda _: None
-        self._refused = trio.Event()
+        self._on_written: Callable[[Unwritten], None] = lambda _: None
+        self._journal_refused = trio.Event()
         """Set when the current batch must go to the database, because the journal cannot take it."""
-        self._settle_bell = trio.Event()
-        self._turn = trio.Lock()
+        self._checkpoint_wanted = trio.Event()
+        self._database_lock = trio.Lock()
         """Serializes access to the database."""
         self.lost_up_to = 0
         """A version that this replica once had on disk, if a gap in the journal shows that writes were lost; otherwise
         0."""
-        self._do_again(self.loaded)
+        self._replay_journal(self.loaded)
 
-    def _do_again(self, loaded: Loaded) -> None:
+    def _replay_journal(self, loaded: Loaded) -> None:
         """Replay at startup the journaled operations that the database lacks, up to the first gap in the journal.
 
         A crash can only tear the last batch. An intact batch that does not follow from the state therefore shows that
         acknowledged writes are lost. Such a gap is found again at each start, until the replica has caught up.
         """
-        state, missed = loaded.state, Unwritten()
+        state, replayed = loaded.state, Unwritten()
         try:
             batches = self._journal.batches()
             for batch in batches:
@@ -92,20 +92,20 @@ class Disk:
                 for cause in batch.causes:
                     operation = decode_operation(cause.operation)
                     _, changes = state.apply(cause.life, cause.number, cause.time_ns, operation)
-                    missed.add(Store(changes, cause), batch.time_ns, loaded.ctimes)
+                    replayed.add(Store(changes, cause), batch.time_ns, loaded.ctimes)
         except (BadPacket, OSError) as error:
             raise self._database.failure(error) from error
         self._version, self._digest = state.version, state.digest()
-        if missed:
-            missed.digest = self._digest
+        if replayed:
+            replayed.digest = self._digest
             try:
-                self._database.write(missed, time.time_ns())
+                self._database.write(replayed, time.time_ns())
             except OSError:
                 # The disk may be full. The journal still holds what the database lacks.
-                self._behind = missed
-                self._settle_bell.set()
+                self._journaled = replayed
+                self._checkpoint_wanted.set()
                 return
-        self._settled = state.version
+        self._checkpointed = state.version
 
     def take_room(self) -> None:
         """Preallocate the journal. Call this before `run`."""
@@ -113,10 +113,10 @@ class Disk:
 
     def close(self) -> None:
         """Flush to the database and close it. Closing is optional, but it speeds up the next start."""
-        self._helper.close()
-        if self._behind:
+        self._worker.close()
+        if self._journaled:
             with suppress(OSError):
-                self._database.write(self._behind, time.time_ns())
+                self._database.write(self._journaled, time.time_ns())
         self._journal.close()
         self._database.close()
 
@@ -125,28 +125,28 @@ class Disk:
 
         The disk then works while they are applied. A `put` must follow for each operation.
         """
-        if causes and self._present is None and not self._next and self._append(causes):
-            self._present, self._announced = Unwritten(), len(causes)
+        if causes and self._in_flight is None and not self._next and self._append(causes):
+            self._in_flight, self._announced = Unwritten(), len(causes)
 
     def put(self, effect: Store | Promise) -> None:
         """Queue a state change or a newly accepted replication epoch for writing to disk. `begin` starts the write."""
         if not self._announced:
             self._next.add(effect, time.time_ns(), self.loaded.ctimes)
             return
-        assert self._present is not None
-        self._present.add(effect, time.time_ns(), self.loaded.ctimes)
+        assert self._in_flight is not None
+        self._in_flight.add(effect, time.time_ns(), self.loaded.ctimes)
         self._announced -= 1
         if not self._announced:
-            self._present.digest = self.loaded.state.digest()
+            self._in_flight.digest = self.loaded.state.digest()
 
     def begin(self) -> None:
         """Start writing the queued changes to disk as one batch. If a write is in progress, they follow it."""
-        if self._present is None and self._next:
+        if self._in_flight is None and self._next:
             batch, self._next = self._next, Unwritten()
             batch.digest = self.loaded.state.digest()
-            self._present = batch
+            self._in_flight = batch
             if not batch.causes or not self._append(batch.causes):
-                self._refused.set()
+                self._journal_refused.set()
 
     async def ask(self, question: Callable[..., T], *arguments: object) -> T:
         """Call the `Database` method `question` in a thread and return its result, after flushing pending changes to
@@ -154,68 +154,68 @@ class Disk:
 
         Raise OSError if the disk fails.
         """
-        async with self._turn:
-            await self._settle()
+        async with self._database_lock:
+            await self._checkpoint()
             return await trio.to_thread.run_sync(question, self._database, *arguments)
 
     async def run(
         self, readiness: Readiness, written: Callable[[Unwritten], None], log: Callable[[str, str], None]
     ) -> None:
         """Run until cancelled. The callback `written` receives each batch, in order, once it is on disk."""
-        self._written = written
-        readiness.register(self._helper.bell, self._appended)
+        self._on_written = written
+        readiness.register(self._worker.bell, self._on_journal_write)
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._settle_later)
-                nursery.start_soon(self._tidy)
+                nursery.start_soon(self._checkpoint_in_background)
+                nursery.start_soon(self._prune_periodically)
                 while True:
-                    await self._refused.wait()
-                    self._refused = trio.Event()
+                    await self._journal_refused.wait()
+                    self._journal_refused = trio.Event()
                     # The database may still have room.
                     await self._write(log)
                     self._finish()
         finally:
-            readiness.unregister(self._helper.bell)
+            readiness.unregister(self._worker.bell)
 
     def _append(self, causes: Sequence[Cause]) -> bool:
         """Start appending a batch of operations to the journal. Return False if the journal is full."""
         data = Batch(self._version, time.time_ns(), self._digest, tuple(causes)).encode()
-        if not self._journal.has_room(len(data[0]) + len(data[1]), self._settled):
+        if not self._journal.has_room(len(data[0]) + len(data[1]), self._checkpointed):
             return False
         self._journal.begin(data, self._version)
         return True
 
-    def _appended(self) -> None:
+    def _on_journal_write(self) -> None:
         """Handle the completion or failure of a journal write."""
         try:
             self._journal.end()
         except OSError:
-            self._refused.set()
+            self._journal_refused.set()
             return
-        assert self._present is not None
-        assert self._present.version is not None
-        self._version = self._present.version
-        self._behind.follow(self._present)
-        if self._journal.needs(self._settled) or self._behind.replaced_bytes > REPLACED_BYTES:
-            self._settle_bell.set()
+        assert self._in_flight is not None
+        assert self._in_flight.version is not None
+        self._version = self._in_flight.version
+        self._journaled.follow(self._in_flight)
+        if self._journal.needs(self._checkpointed) or self._journaled.replaced_bytes > REPLACED_BYTES:
+            self._checkpoint_wanted.set()
         self._finish()
 
     def _finish(self) -> None:
         """Report the current batch as written, and start the next."""
-        batch, self._present = self._present, None
+        batch, self._in_flight = self._in_flight, None
         assert batch is not None
         self._digest = batch.digest
-        self._written(batch)
+        self._on_written(batch)
         self.begin()
 
     async def _write(self, log: Callable[[str, str], None]) -> None:
         """Write the current batch to the database, retrying until it succeeds."""
-        assert self._present is not None
-        self._behind.follow(self._present)
+        assert self._in_flight is not None
+        self._journaled.follow(self._in_flight)
         while True:
             try:
-                async with self._turn:
-                    await self._settle()
+                async with self._database_lock:
+                    await self._checkpoint()
                 break
             except OSError as error:
                 if not self.error:
@@ -224,51 +224,51 @@ class Disk:
             await trio.sleep(AGAIN_S)
             more, self._next = self._next, Unwritten()
             more.digest = self.loaded.state.digest()
-            self._behind.follow(more)
-            self._present.follow(more)
-        self._version = self._settled
+            self._journaled.follow(more)
+            self._in_flight.follow(more)
+        self._version = self._checkpointed
         if self.error:
             self.error = ""
             log("notice", "the disk is writable again")
 
-    async def _settle(self) -> None:
+    async def _checkpoint(self) -> None:
         """Write the journaled changes to the database, or raise OSError and leave it unchanged.
 
         The caller holds the database lock.
         """
-        behind, self._behind = self._behind, Unwritten()
-        if not behind:
+        journaled, self._journaled = self._journaled, Unwritten()
+        if not journaled:
             return
         try:
-            await trio.to_thread.run_sync(self._database.write, behind, time.time_ns())
+            await trio.to_thread.run_sync(self._database.write, journaled, time.time_ns())
         except BaseException:
-            behind.follow(self._behind)
-            self._behind = behind
+            journaled.follow(self._journaled)
+            self._journaled = journaled
             raise
-        if behind.version is not None:
-            self._settled = behind.version
+        if journaled.version is not None:
+            self._checkpointed = journaled.version
 
-    async def _settle_later(self) -> None:
+    async def _checkpoint_in_background(self) -> None:
         """Update the database in the background, before the journal fills up."""
         while True:
-            await self._settle_bell.wait()
-            self._settle_bell = trio.Event()
+            await self._checkpoint_wanted.wait()
+            self._checkpoint_wanted = trio.Event()
             try:
-                async with self._turn:
-                    await self._settle()
+                async with self._database_lock:
+                    await self._checkpoint()
             except OSError:
                 # The error is logged only when it blocks changes.
                 await trio.sleep(AGAIN_S)
-                self._settle_bell.set()
+                self._checkpoint_wanted.set()
 
-    async def _tidy(self) -> None:
+    async def _prune_periodically(self) -> None:
         while True:
             with suppress(OSError):
                 await self.ask(Database.tidy, time.time_ns())
             await trio.sleep(TIDY_S)
 
 
-def _without_haste(work: Callable[..., T], *arguments: object) -> T:
+def _run_at_low_priority(work: Callable[..., T], *arguments: object) -> T:
     """Run `work` in a low-priority thread.
 
     Loading a million files keeps a CPU busy for a long time, and a daemon without real-time priority would forward the

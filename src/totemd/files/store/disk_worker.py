@@ -35,28 +35,28 @@ class Helper:
     def __init__(self) -> None:
         self._wakeup = Wakeup()
         self.bell = self._wakeup.descriptor
-        self._writes: KernelWrites | None = None
+        self._aio: KernelWrites | None = None
         if self._wakeup.is_eventfd:
             with suppress(OSError):
-                self._writes = KernelWrites(self.bell)
-        self._is_kernels = False
+                self._aio = KernelWrites(self.bell)
+        self._uses_aio = False
         """Whether the current job is run by the kernel rather than the thread."""
-        self._sleeps = 0
+        self._blocked_submits = 0
         """The number of consecutive io_submit(2) calls that have blocked."""
-        self._passed_over = 0
-        self._again_after = AGAIN_AFTER
+        self._bypassed_writes = 0
+        self._retry_after = AGAIN_AFTER
         """The number of writes that have bypassed asynchronous IO, and the number after which it is retried."""
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
-        self._done: int | BaseException = 0
+        self._result: int | BaseException = 0
         self._thread = Thread(target=self._work, name="disk", daemon=True)
         self._thread.start()
 
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
             try:
-                self._done = job()
+                self._result = job()
             except BaseException as error:
-                self._done = error
+                self._result = error
             self._wakeup.set()
 
     def begin(self, job: Job) -> None:
@@ -69,37 +69,37 @@ class Helper:
         The memory must not change until the write ends. The kernel starts at once, whereas a thread would wait for the
         GIL.
         """
-        if self._writes is None:
+        if self._aio is None:
             return False
-        if self._sleeps < SLEEPS_MAX:
-            self._again_after = AGAIN_AFTER
-        elif self._passed_over < self._again_after:
-            self._passed_over += 1
+        if self._blocked_submits < SLEEPS_MAX:
+            self._retry_after = AGAIN_AFTER
+        elif self._bypassed_writes < self._retry_after:
+            self._bypassed_writes += 1
             return False
         else:
-            self._passed_over, self._again_after = 0, min(2 * self._again_after, AGAIN_AFTER_MAX)
+            self._bypassed_writes, self._retry_after = 0, min(2 * self._retry_after, AGAIN_AFTER_MAX)
         before = getrusage(RUSAGE_THREAD).ru_nvcsw
         try:
-            self._is_kernels = self._writes.begin(file, address, size, place)
+            self._uses_aio = self._aio.begin(file, address, size, place)
         except OSError:
-            self._is_kernels = False
-        self._sleeps = self._sleeps + 1 if getrusage(RUSAGE_THREAD).ru_nvcsw > before else 0
-        return self._is_kernels
+            self._uses_aio = False
+        self._blocked_submits = self._blocked_submits + 1 if getrusage(RUSAGE_THREAD).ru_nvcsw > before else 0
+        return self._uses_aio
 
     def end(self) -> int:
         """Return the job's result or the number of bytes written. If the job has failed, raise its exception."""
         self._wakeup.clear()
-        if self._is_kernels and self._writes is not None:
-            self._is_kernels = False
-            return self._writes.end()
-        if isinstance(self._done, BaseException):
-            raise self._done
-        return self._done
+        if self._uses_aio and self._aio is not None:
+            self._uses_aio = False
+            return self._aio.end()
+        if isinstance(self._result, BaseException):
+            raise self._result
+        return self._result
 
     def close(self) -> None:
         """Wait for the current job, and shut down."""
-        if self._writes is not None:
-            self._writes.close()
+        if self._aio is not None:
+            self._aio.close()
         self._jobs.put(None)
         self._thread.join()
         self._wakeup.close()

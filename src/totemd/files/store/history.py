@@ -95,7 +95,7 @@ class History:
         self._exists = recorded is not None
         # Every change leaves an entry with its version. For a removal, that is the parent directory.
         self._missed_changes = recorded != self._version and (
-            self._number("SELECT max(version) FROM entries") > (recorded or 0)
+            self._query_int("SELECT max(version) FROM entries") > (recorded or 0)
         )
         self.is_prepared = self._exists and not self._missed_changes
         """Whether the undo log's tables are ready for use: `prepare` has been committed, or was not needed."""
@@ -103,7 +103,7 @@ class History:
         if not self._exists and not self._missed_changes:
             self._unrecorded_ns = 0
 
-    def _number(self, query: str, *values: int) -> int:
+    def _query_int(self, query: str, *values: int) -> int:
         row = self._connection.execute(query, values).fetchone()
         return 0 if row is None else int(row[0] or 0)
 
@@ -134,8 +134,8 @@ class History:
     def _add_gap(self, reason: str, until_ns: int, version: int) -> None:
         """Record a gap (a period without individual records) from the end of the undo log until `until_ns`."""
         since_ns = max(
-            self._number("SELECT until_ns FROM history ORDER BY number DESC LIMIT 1"),
-            self._number("SELECT until_ns FROM history_gaps ORDER BY version DESC LIMIT 1"),
+            self._query_int("SELECT until_ns FROM history ORDER BY number DESC LIMIT 1"),
+            self._query_int("SELECT until_ns FROM history_gaps ORDER BY version DESC LIMIT 1"),
         )
         self._connection.execute("INSERT INTO history_gaps VALUES (?, ?, ?, ?)", (reason, since_ns, until_ns, version))
 
@@ -169,14 +169,14 @@ class History:
 
     def limit(self, records_max: int) -> None:
         """If there are more than `records_max` records, drop the oldest down to three quarters of that."""
-        last = self._number("SELECT max(number) FROM history")
-        if last - self._number("SELECT min(number) FROM history") >= records_max:
+        last = self._query_int("SELECT max(number) FROM history")
+        if last - self._query_int("SELECT min(number) FROM history") >= records_max:
             self._drop(last - records_max * 3 // 4)
 
     def expire(self, before_ns: int) -> None:
         """Drop the records at the start of the log that are older than `before_ns`."""
-        kept = self._number("SELECT min(number) FROM history WHERE until_ns >= ?", before_ns)
-        self._drop(kept - 1 if kept else self._number("SELECT max(number) FROM history"))
+        kept = self._query_int("SELECT min(number) FROM history WHERE until_ns >= ?", before_ns)
+        self._drop(kept - 1 if kept else self._query_int("SELECT max(number) FROM history"))
 
     def _drop(self, number: int) -> None:
         """Delete the undo log records up to `number`, and mark the whole period that they covered as one gap."""
@@ -195,10 +195,12 @@ class History:
         gaps = [Gap(*row) for row in run(f"{query} LIMIT {GAPS_MAX}", (time_ns, AWAY))]
         version = 0
         if not after:
-            after = self._number("SELECT number FROM history WHERE until_ns <= ? ORDER BY number DESC LIMIT 1", time_ns)
+            after = self._query_int(
+                "SELECT number FROM history WHERE until_ns <= ? ORDER BY number DESC LIMIT 1", time_ns
+            )
             version = max(
-                self._number("SELECT until_version FROM history WHERE number = ?", after),
-                self._number("SELECT max(version) FROM history_gaps WHERE until_ns <= ?", time_ns),
+                self._query_int("SELECT until_version FROM history WHERE number = ?", after),
+                self._query_int("SELECT max(version) FROM history_gaps WHERE until_ns <= ?", time_ns),
             )
             if self._is_ambiguous(time_ns, after, now_ns):
                 gaps.append(Gap(CLOCK, time_ns, now_ns, version))
@@ -219,9 +221,9 @@ class History:
 
         A record from the future was written while the clock was ahead, so its true time is unknown.
         """
-        next_ns = self._number("SELECT until_ns FROM history WHERE number = ?", number + 1)
+        next_ns = self._query_int("SELECT until_ns FROM history WHERE number = ?", number + 1)
         later = "SELECT 1 FROM history WHERE number < ? AND until_ns > ? AND until_ns <= ? LIMIT 1"
-        return next_ns > now_ns or self._number(later, number, time_ns, now_ns) > 0
+        return next_ns > now_ns or self._query_int(later, number, time_ns, now_ns) > 0
 
     def contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
         """Return the contents of as many records as fit in `bytes_max`; None for a content that is no longer kept.

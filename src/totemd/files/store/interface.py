@@ -83,9 +83,9 @@ class Interface(LockRequests, HistoryRequests):
         self._outbox = outbox
         self._recent = recent
         self._watched: dict[int, Subscription] = {}
-        self._copied: list[Entry] = []
+        self._snapshot: list[Entry] = []
         """A snapshot of all entries, taken when the client began a `files_copy`."""
-        self._place = 0
+        self._snapshot_index = 0
 
     def ended(self) -> None:
         """Clean up after the client has disconnected. Its locks are released when their leases expire."""
@@ -114,7 +114,7 @@ class Interface(LockRequests, HistoryRequests):
         here = set() if replica is None else {nodeid for nodeid, _ in replica.members}
         # A node whose disk was replaced is present, but its old replica is not.
         present = () if replica is None else replica.present
-        copies = [
+        replicas = [
             {
                 "nodeid": copy.nodeid,
                 "name": store.listed_names.get(copy.nodeid, copy.name),
@@ -133,7 +133,7 @@ class Interface(LockRequests, HistoryRequests):
             "damaged": replica is not None and replica.is_damaged,
             "version": state.version,
             "committed": 0 if replica is None else replica.committed,
-            "copies": sorted(copies, key=lambda copy: (copy["nodeid"], copy["name"])),
+            "copies": sorted(replicas, key=lambda copy: (copy["nodeid"], copy["name"])),
             "entries": tree.count,
             "bytes": tree.bytes,
             "limits": {"file_bytes": limits.file_bytes, "total_bytes": limits.total_bytes, "entries": limits.entries},
@@ -142,7 +142,7 @@ class Interface(LockRequests, HistoryRequests):
             "locks": len(state.locks),
         }
 
-    def _found(self, given: Arguments) -> Entry:
+    def _requested_entry(self, given: Arguments) -> Entry:
         """Return the entry at `path` or, if a `name` is given, the entry of that name in it."""
         tree, name = self._store.state.tree, given.get("name")
         entry = reach(self._caller, tree, given["path"])
@@ -165,7 +165,7 @@ class Interface(LockRequests, HistoryRequests):
         While writes are possible, the reply includes the file size limit and the free space, which saves a writer one
         request.
         """
-        entry, replica = self._found(given), self._store.replica
+        entry, replica = self._requested_entry(given), self._store.replica
         found = self._entry_map(entry, self._path(entry))
         if replica is not None and not replica.reason:
             tree = self._store.state.tree
@@ -174,7 +174,7 @@ class Interface(LockRequests, HistoryRequests):
 
     def get(self, given: Arguments, ident: int) -> Answer:
         """Return a file with its content."""
-        entry = self._found(given)
+        entry = self._requested_entry(given)
         path = self._path(entry)
         if entry.kind == DIRECTORY:
             raise FileError("is_a_directory", f"{path} is a directory")
@@ -188,7 +188,7 @@ class Interface(LockRequests, HistoryRequests):
 
         If `more` is set, the next page starts after the last path.
         """
-        tree, entry = self._store.state.tree, self._found(given)
+        tree, entry = self._store.state.tree, self._requested_entry(given)
         path = self._path(entry)
         if entry.kind != DIRECTORY:
             return {"entries": [self._entry_map(entry, path)], "version": self._store.state.version, "more": False}
@@ -209,16 +209,16 @@ class Interface(LockRequests, HistoryRequests):
             size += _map_bytes(found, place)
         return {"entries": entries, "version": self._store.state.version, "more": more}
 
-    def _below(self, above: Entry, path: str, after: tuple[str, ...], *, whole: bool) -> Iterator[tuple[Entry, str]]:
+    def _below(self, parent: Entry, path: str, after: tuple[str, ...], *, whole: bool) -> Iterator[tuple[Entry, str]]:
         """Yield a directory's entries with their paths, starting after the relative path `after`."""
         names = [*after, ""]
-        levels = [(path, self._children(above, names[0]))]
+        levels = [(path, self._children(parent, names[0]))]
         for name, following in pairwise(names):
-            begun = self._store.state.tree.find(f"{path}/{name}")
-            if not whole or begun is None or not _may_look(self._caller, begun):
+            directory = self._store.state.tree.find(f"{path}/{name}")
+            if not whole or directory is None or not _may_list(self._caller, directory):
                 break
             path = f"{path}/{name}"
-            levels.append((path, self._children(begun, following)))
+            levels.append((path, self._children(directory, following)))
         while levels:
             path, entries = levels[-1]
             entry = next(entries, None)
@@ -227,17 +227,17 @@ class Interface(LockRequests, HistoryRequests):
                 continue
             place = f"{path}/{entry.name}"
             yield entry, place
-            if whole and _may_look(self._caller, entry):
+            if whole and _may_list(self._caller, entry):
                 levels.append((place, self._children(entry, "")))
 
     def _children(self, directory: Entry, after: str) -> Iterator[Entry]:
         """Yield a directory's entries sorted by name, starting after the name `after`."""
         while True:
-            some = self._store.state.tree.some_children(directory, after, PART_ENTRIES + 1)
-            yield from some
-            if len(some) <= PART_ENTRIES:
+            page = self._store.state.tree.some_children(directory, after, PART_ENTRIES + 1)
+            yield from page
+            if len(page) <= PART_ENTRIES:
                 return
-            after = some[-1].name
+            after = page[-1].name
 
     def copy(self, given: Arguments, ident: int) -> Answer:
         """Return one page of a consistent snapshot of the tree.
@@ -247,25 +247,25 @@ class Interface(LockRequests, HistoryRequests):
         """
         contents = given["contents"]
         if given["begin"]:
-            self._place = 0
+            self._snapshot_index = 0
             if not contents:
-                self._copied = list(self._store.state.tree.entries())
+                self._snapshot = list(self._store.state.tree.entries())
         entries: list[Answer] = []
         size = 0
-        for place in range(self._place, len(self._copied)):
-            entry = self._copied[place]
+        for place in range(self._snapshot_index, len(self._snapshot)):
+            entry = self._snapshot[place]
             if entries and size + len(entry.data) > PART_BYTES:
                 break
-            self._place += 1
+            self._snapshot_index += 1
             if not contents:
                 entries.append({**entry_map(entry, entry.name), "parent": entry.parent})
                 size += _map_bytes(entry, entry.name)
             elif entry.kind == FILE:
                 entries.append({"ident": entry.ident, "data": entry.data})
                 size += len(entry.data) + 50
-        more = self._place < len(self._copied)
+        more = self._snapshot_index < len(self._snapshot)
         if contents and not more:
-            self._copied = []
+            self._snapshot = []
         return {"entries": entries, "more": more}
 
     # Changing
@@ -273,8 +273,8 @@ class Interface(LockRequests, HistoryRequests):
     async def change(self, given: Arguments, ident: int) -> Answer:
         """Apply the steps of a client's change atomically on all replicas, and return the new version and the change's
         id."""
-        number, outcome = await self._do(self._wanted(given), given["timeout_s"])
-        return self._changed(number, outcome)
+        number, outcome = await self._commit(self._parse_change(given), given["timeout_s"])
+        return self._change_reply(number, outcome)
 
     def change_at_once(self, given: Mapping[Any, object], answer: Callable[[Answer | FileError], None]) -> bool:
         """Start a client's change on the fast path, which needs no trio task and takes half the time. Most changes
@@ -292,19 +292,19 @@ class Interface(LockRequests, HistoryRequests):
             except FileError as error:
                 answer(error)
             else:
-                answer(self._changed(number, outcome))
+                answer(self._change_reply(number, outcome))
 
         try:
             arguments = check_arguments(CHANGE, REQUESTS[CHANGE].arguments, given)
-            number = self._store.begin(self._wanted(arguments), arguments["timeout_s"], tell)
+            number = self._store.begin(self._parse_change(arguments), arguments["timeout_s"], tell)
         except (FileError, BadRequest):
             return False
         return True
 
-    def _changed(self, number: int, outcome: Outcome) -> Answer:
+    def _change_reply(self, number: int, outcome: Outcome) -> Answer:
         return {"version": outcome.version, "name": self._store.name_of(number)}
 
-    def _wanted(self, given: Arguments) -> Change:
+    def _parse_change(self, given: Arguments) -> Change:
         caller = given["caller"] or self._caller
         if caller is not self._caller and not self._caller.is_root:
             raise FileError("access", "only root can change files on behalf of another user")
@@ -339,14 +339,14 @@ class Interface(LockRequests, HistoryRequests):
 
     async def barrier(self, given: Arguments, ident: int) -> Answer:
         """Wait until this node has applied every change that was acknowledged on any node before the call."""
-        _, outcome = await self._do(Withdraw(0, "barrier"), given["timeout_s"])
+        _, outcome = await self._commit(Withdraw(0, "barrier"), given["timeout_s"])
         return {"version": outcome.version}
 
     async def outcome(self, given: Arguments, ident: int) -> Answer:
         """Return the outcome of a change that timed out: done, refused, not_done or unknown."""
-        life, _, number = given["name"].partition("-")
+        incarnation, _, number = given["name"].partition("-")
         try:
-            key = bytes.fromhex(life), int(number)
+            key = bytes.fromhex(incarnation), int(number)
         except ValueError:
             key = b"", 0
         if len(key[0]) != LIFE_BYTES:
@@ -412,16 +412,16 @@ class Interface(LockRequests, HistoryRequests):
             raise FileError("invalid", text)
         names = ("file_bytes", "total_bytes", "entries")
         wanted = (getattr(present, name) if given[name] is None else given[name] for name in names)
-        await self._do(SetLimits(*wanted), given["timeout_s"])
+        await self._commit(SetLimits(*wanted), given["timeout_s"])
         return {}
 
     async def forget(self, given: Arguments, ident: int) -> Answer:
         """Stop counting a node's replica towards the write majority."""
-        copies = [copy for copy, one in self._store.state.copies.items() if one.nodeid == given["nodeid"]]
-        if not copies:
+        replicas = [copy for copy, one in self._store.state.copies.items() if one.nodeid == given["nodeid"]]
+        if not replicas:
             raise FileError("not_found", f"node {given['nodeid']} has no replica")
-        for copy in copies:
-            await self._do(Dismiss(copy), given["timeout_s"])
+        for copy in replicas:
+            await self._commit(Dismiss(copy), given["timeout_s"])
         return {}
 
     async def go_on(self, given: Arguments, ident: int) -> Answer:
@@ -433,11 +433,11 @@ class Interface(LockRequests, HistoryRequests):
     async def verify(self, given: Arguments, ident: int) -> Answer:
         """Make all present replicas check their data at the same point in the total order, and return the results."""
         store = self._store
-        _, outcome = await self._do(Acquire(verification.LOCK, self._session, verification.LEASE_MS), TIMEOUT_S)
+        _, outcome = await self._commit(Acquire(verification.LOCK, self._session, verification.LEASE_MS), TIMEOUT_S)
         try:
             found = await verification.findings(store, outcome.token, given["timeout_s"])
         finally:
-            self._later(partial(self._release_later, verification.LOCK, outcome.token))
+            self._spawn(partial(self._release_later, verification.LOCK, outcome.token))
         return {
             "copies": [
                 {
@@ -454,7 +454,7 @@ class Interface(LockRequests, HistoryRequests):
 
     async def _release_later(self, name: str, token: int) -> None:
         with suppress(FileError):
-            await self._do(Release(name, token), TIMEOUT_S)
+            await self._commit(Release(name, token), TIMEOUT_S)
 
     def log(self, given: Arguments, ident: int) -> Answer:
         """Return the cluster log, oldest entry first."""
@@ -574,5 +574,5 @@ def _map_bytes(entry: Entry, path: str) -> int:
     return 4 * (len(path) + len(entry.owner) + len(entry.group)) + 200 + (len(entry.data) if entry.kind == LINK else 0)
 
 
-def _may_look(caller: Caller, entry: Entry) -> bool:
+def _may_list(caller: Caller, entry: Entry) -> bool:
     return entry.kind == DIRECTORY and may(caller, entry, READ | SEARCH)

@@ -42,13 +42,13 @@ Larger batches extend the file only as far as they need, so that little padding 
 ROOMY_BYTES: Final = 1 << 30
 """The minimum free disk space at which the journal files are preallocated to their full size."""
 
-_USUAL_BYTES: Final = 2 * 1024 * 1024
+_BUFFER_BYTES: Final = 2 * 1024 * 1024
 """The size of the reusable write buffer: one huge page on most hosts.
 
 Allocating a buffer for each batch would take longer than all other work on the batch.
 """
 
-_HEAD: Final = Struct(">16sII")
+_HEADER: Final = Struct(">16sII")
 """The batch header: database id, length and checksum.
 
 Users do not know the id, so they cannot write file content that passes for a batch.
@@ -95,18 +95,18 @@ class Journal:
     def __init__(self, beside: Path, copy: bytes, helper: Helper) -> None:
         """Open the journal next to the database file `beside`, whose id is `copy`. The disk worker `helper` must not be
         shared."""
-        self._copy = copy
-        self._helper = helper
+        self._database_id = copy
+        self._worker = helper
         self._paths = [Path(f"{beside}-operations{number}") for number in (1, 2)]
-        self._files = [_opened(path) for path in self._paths]
+        self._files = [_open_direct(path) for path in self._paths]
         self._sizes = [os.fstat(file).st_size for file in self._files]
-        self._begins = [-1, -1]
+        self._last_versions = [-1, -1]
         """For each of the two journal files, the version to which its last batch applies; -1 if it has no batch."""
-        self._present = 0
-        self._place = 0
-        self._memory = _in_one_piece(_USUAL_BYTES)
+        self._active = 0
+        self._offset = 0
+        self._memory = _allocate_aligned(_BUFFER_BYTES)
         self._address = addressof(c_char.from_buffer(self._memory))
-        self._begun = 0, 0, 0
+        self._in_flight = 0, 0, 0
         """The write in progress: the preceding version, the size written, and the offset of the next batch."""
 
     def batches(self) -> list[Batch]:
@@ -118,23 +118,25 @@ class Journal:
         for number, path in enumerate(self._paths):
             for end, batch in self._read(path):
                 found.append(batch)
-                if batch.before > max(self._begins):
-                    self._present, self._place = number, end
-                self._begins[number] = max(self._begins[number], batch.before)
+                if batch.before > max(self._last_versions):
+                    self._active, self._offset = number, end
+                self._last_versions[number] = max(self._last_versions[number], batch.before)
         return sorted(found, key=lambda one: one.before)
 
     def _read(self, path: Path) -> Iterator[tuple[int, Batch]]:
         """Yield each intact batch with the offset of the next block."""
-        found, place = path.read_bytes(), 0
-        while place + _HEAD.size <= len(found):
-            copy, size, checksum = _HEAD.unpack_from(found, place)
-            data = found[place + _HEAD.size : place + _HEAD.size + size] if copy == self._copy else b""
+        found, offset = path.read_bytes(), 0
+        while offset + _HEADER.size <= len(found):
+            database_id, size, checksum = _HEADER.unpack_from(found, offset)
+            data = (
+                found[offset + _HEADER.size : offset + _HEADER.size + size] if database_id == self._database_id else b""
+            )
             if data and crc32(data) == checksum:
-                place += _whole(_HEAD.size + size, BLOCK_BYTES)
-                yield place, batch_from(data)
+                offset += _round_up(_HEADER.size + size, BLOCK_BYTES)
+                yield offset, batch_from(data)
             else:
                 # The block is unused, partly overwritten, torn or corrupt. Only the other batches' versions tell which.
-                place += BLOCK_BYTES
+                offset += BLOCK_BYTES
 
     def lengthen(self) -> None:
         """Preallocate the files if the disk has room to spare. Call this before the first write.
@@ -146,8 +148,8 @@ class Journal:
             if disk_usage(self._paths[0]).free < ROOMY_BYTES:
                 return
             for number, file in enumerate(self._files):
-                for place in range(_whole(self._sizes[number], BLOCK_BYTES), PART_BYTES, _USUAL_BYTES):
-                    os.pwrite(file, self._memory[: PART_BYTES - place], place)
+                for offset in range(_round_up(self._sizes[number], BLOCK_BYTES), PART_BYTES, _BUFFER_BYTES):
+                    os.pwrite(file, self._memory[: PART_BYTES - offset], offset)
                 os.fdatasync(file)
                 self._sizes[number] = os.fstat(file).st_size
 
@@ -157,57 +159,57 @@ class Journal:
 
         The file cannot be reused until the database has them.
         """
-        return self._begins[1 - self._present] >= settled
+        return self._last_versions[1 - self._active] >= settled
 
     def has_room(self, size: int, settled: int) -> bool:
         """Return whether `size` bytes can be appended to the journal, switching to the other journal file if necessary.
 
         That file may be overwritten only if the database, at version `settled`, has all its batches.
         """
-        size = _whole(_HEAD.size + size, BLOCK_BYTES)
-        if self._place + size > PART_BYTES and not self.needs(settled):
-            self._present, self._place = 1 - self._present, 0
-        return self._place + size <= PART_BYTES
+        size = _round_up(_HEADER.size + size, BLOCK_BYTES)
+        if self._offset + size > PART_BYTES and not self.needs(settled):
+            self._active, self._offset = 1 - self._active, 0
+        return self._offset + size <= PART_BYTES
 
     def begin(self, data: tuple[bytes, bytes], before: int) -> None:
         """Start appending an encoded batch, which applies to version `before`. Call `end` when the disk worker has
         finished."""
-        place, known = self._place, self._sizes[self._present]
+        offset, file_size = self._offset, self._sizes[self._active]
         length = len(data[0]) + len(data[1])
-        end = place + _whole(_HEAD.size + length, BLOCK_BYTES)
-        size = (end if end <= known or length > SHORT_BYTES else _whole(end, GROWS_BYTES)) - place
-        self._begun = before, size, end
-        if size > _USUAL_BYTES:
-            self._helper.begin(partial(self._write_much, data, size))
+        end = offset + _round_up(_HEADER.size + length, BLOCK_BYTES)
+        size = (end if end <= file_size or length > SHORT_BYTES else _round_up(end, GROWS_BYTES)) - offset
+        self._in_flight = before, size, end
+        if size > _BUFFER_BYTES:
+            self._worker.begin(partial(self._write_large, data, size))
             return
         # The rest of the last block holds stale data, which is never read.
         self._fill(self._memory, data)
         # A write that extends the file is slow to start, so it goes to the thread.
-        if end > known or not self._helper.write(self._files[self._present], self._address, size, place):
-            self._helper.begin(partial(self._write, self._memory, size))
+        if end > file_size or not self._worker.write(self._files[self._active], self._address, size, offset):
+            self._worker.begin(partial(self._write, self._memory, size))
 
     def _fill(self, memory: memoryview, data: tuple[bytes, bytes]) -> None:
         first, last = data
-        head = _HEAD.pack(self._copy, len(first) + len(last), crc32(last, crc32(first))) + first
+        head = _HEADER.pack(self._database_id, len(first) + len(last), crc32(last, crc32(first))) + first
         memory[: len(head)] = head
         memory[len(head) : len(head) + len(last)] = last
 
-    def _write_much(self, data: tuple[bytes, bytes], size: int) -> int:
-        memory = _in_one_piece(size)
+    def _write_large(self, data: tuple[bytes, bytes], size: int) -> int:
+        memory = _allocate_aligned(size)
         self._fill(memory, data)
         return self._write(memory, size)
 
     def _write(self, memory: memoryview, size: int) -> int:
-        return write_durably(self._files[self._present], memory[:size], self._place)
+        return write_durably(self._files[self._active], memory[:size], self._offset)
 
     def end(self) -> None:
         """Complete the write that `begin` started. Raise OSError if it has failed."""
-        before, size, end = self._begun
-        if self._helper.end() != size:
+        before, size, end = self._in_flight
+        if self._worker.end() != size:
             raise OSError(f"short write to the journal: fewer than {size} bytes were written")
-        self._sizes[self._present] = max(self._sizes[self._present], self._place + size)
-        self._begins[self._present] = before
-        self._place = end
+        self._sizes[self._active] = max(self._sizes[self._active], self._offset + size)
+        self._last_versions[self._active] = before
+        self._offset = end
 
     def close(self) -> None:
         """Close the journal files. This is optional once the disk worker has stopped: finished writes are durable."""
@@ -215,19 +217,19 @@ class Journal:
             os.close(file)
 
 
-def _in_one_piece(size: int) -> memoryview:
+def _allocate_aligned(size: int) -> memoryview:
     """Allocate page-aligned memory, as direct IO requires.
 
     Use huge pages if available. Each page is separate work for the disk, so half a megabyte then takes half as long.
     """
-    memory = mmap(-1, size + _USUAL_BYTES, MAP_PRIVATE)
+    memory = mmap(-1, size + _BUFFER_BYTES, MAP_PRIVATE)
     with suppress(OSError):
         memory.madvise(MADV_HUGEPAGE)
-    begin = -addressof(c_char.from_buffer(memory)) % _USUAL_BYTES
+    begin = -addressof(c_char.from_buffer(memory)) % _BUFFER_BYTES
     return memoryview(memory)[begin : begin + size]
 
 
-def _opened(path: Path) -> int:
+def _open_direct(path: Path) -> int:
     flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
     try:
         return os.open(path, flags | O_DIRECT, 0o600)
@@ -236,5 +238,5 @@ def _opened(path: Path) -> int:
         return os.open(path, flags, 0o600)
 
 
-def _whole(size: int, unit: int) -> int:
+def _round_up(size: int, unit: int) -> int:
     return -(-size // unit) * unit

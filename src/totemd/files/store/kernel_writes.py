@@ -14,10 +14,10 @@ _CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
 _ONE: Final = ctypes.c_long(1)
 
 _PWRITE: Final = 1
-_RINGS: Final = 1
+_IOCB_FLAG_RESFD: Final = 1
 """IOCB_FLAG_RESFD: signal an eventfd when the write completes."""
 
-_CONTROL: Final = Struct("<QIIHhIQQqQII")
+_IOCB: Final = Struct("<QIIHhIQQqQII")
 """struct iocb."""
 
 _EVENT: Final = Struct("<QQqq")
@@ -33,13 +33,13 @@ class KernelWrites:
         if calls is None:
             raise OSError(f"asynchronous disk writes are not supported on architecture {platform.machine()}")
         self._setup, self._destroy, self._events, self._submit = map(ctypes.c_long, calls)
-        self._bell = bell
+        self._eventfd = bell
         # None of these calls blocks, so there is no need to release the GIL.
         self._system_call = ctypes.PyDLL(None, use_errno=True).syscall
         self._system_call.restype = ctypes.c_long
         self._context = ctypes.c_ulong(0)
-        self._control = ctypes.create_string_buffer(_CONTROL.size)
-        self._pointer = ctypes.pointer(ctypes.pointer(self._control))
+        self._iocb = ctypes.create_string_buffer(_IOCB.size)
+        self._pointer = ctypes.pointer(ctypes.pointer(self._iocb))
         self._event = ctypes.create_string_buffer(_EVENT.size)
         self._call(self._setup, _ONE, ctypes.byref(self._context))
 
@@ -52,8 +52,8 @@ class KernelWrites:
 
     def begin(self, file: int, address: int, size: int, place: int) -> bool:
         """Start writing the memory at `address`. Return False or raise OSError if the write was not started."""
-        _CONTROL.pack_into(
-            self._control, 0, 0, 0, RWF_DSYNC, _PWRITE, 0, file, address, size, place, 0, _RINGS, self._bell
+        _IOCB.pack_into(
+            self._iocb, 0, 0, 0, RWF_DSYNC, _PWRITE, 0, file, address, size, place, 0, _IOCB_FLAG_RESFD, self._eventfd
         )
         return self._call(self._submit, self._context, _ONE, self._pointer) == 1
 

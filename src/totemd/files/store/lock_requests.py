@@ -33,10 +33,10 @@ class LockRequests(Handler):
     """Answers one client's lock requests."""
 
     def __init__(
-        self, store: FileStore, caller: Caller, session: int, later: Later, share: AbstractAsyncContextManager[object]
+        self, store: FileStore, caller: Caller, session: int, spawn: Later, limiter: AbstractAsyncContextManager[object]
     ) -> None:
-        super().__init__(store, caller, session, later, share)
-        self._given_up: dict[trio.Event, str] = {}
+        super().__init__(store, caller, session, spawn, limiter)
+        self._withdrawals: dict[trio.Event, str] = {}
         """The locks that the client has stopped waiting for, but from whose wait queues it has not been removed yet."""
 
     def _lock_name(self, given: Arguments) -> str:
@@ -60,48 +60,50 @@ class LockRequests(Handler):
         """Acquire a lock, waiting up to `wait_s` for it to become free."""
         name, wait_s = self._lock_name(given), given["wait_s"]
         deadline = trio.current_time() + wait_s
-        await self._settled(name)
+        await self._wait_for_withdrawals(name)
         # If the session already holds the lock, it keeps it whatever becomes of this request.
-        has_it = self._is_own(name)
-        may_be_left = False
+        already_held = self._is_own(name)
+        needs_withdrawal = False
         """Whether the client may hold the lock, or be queued for it, without knowing that."""
         try:
             while True:
                 wanted = Acquire(name, self._session, given["lease_ms"], waits=trio.current_time() < deadline)
-                may_be_left = True
+                needs_withdrawal = True
                 try:
-                    token = await self._hold(wanted, wanted.lease_ms, TIMEOUT_S)
+                    token = await self._acquire_or_renew(wanted, wanted.lease_ms, TIMEOUT_S)
                 except FileError as error:
-                    may_be_left = error.code == "open"
+                    needs_withdrawal = error.code == "open"
                     raise
                 if not token:
                     with trio.move_on_at(deadline):
-                        token = await self._granted(name)
+                        token = await self._wait_for_grant(name)
                         if not token:
                             # This node was partitioned for a while, and the session lost its place in the queue.
                             continue
-                    if token and not await self._is_kept(name, token):
+                    if token and not await self._confirm_grant(name, token):
                         continue
                 if not token:
                     raise FileError("locked", f"lock {name!r} was not free within {wait_s:g} s")
-                may_be_left = False
+                needs_withdrawal = False
                 return {"token": token}
         finally:
-            if may_be_left and not has_it:
-                await self._give_up(name, min(TIMEOUT_S, GIVE_UP_AGAIN_S + wait_s))
+            if needs_withdrawal and not already_held:
+                await self._withdraw(name, min(TIMEOUT_S, GIVE_UP_AGAIN_S + wait_s))
 
     async def _renew(self, name: str, token: int, timeout_s: float) -> int:
         lock = self._store.state.locks.get(name)
-        return await self._hold(Renew(name, token), LEASE_MS[1] if lock is None else lock.lease_ms, timeout_s)
+        return await self._acquire_or_renew(
+            Renew(name, token), LEASE_MS[1] if lock is None else lock.lease_ms, timeout_s
+        )
 
-    async def _hold(self, operation: Acquire | Renew, lease_ms: int, timeout_s: float) -> int:
+    async def _acquire_or_renew(self, operation: Acquire | Renew, lease_ms: int, timeout_s: float) -> int:
         """Acquire or renew a lock for one lease from now, and return its fencing token; 0 if the client has to wait.
 
         A renewal is not replicated if this node can extend the lock by itself.
         """
         presence = self._store.presence
         if presence is None:
-            return (await self._do(operation, timeout_s))[1].token
+            return (await self._commit(operation, timeout_s))[1].token
         extensions, name, asked_at = presence.extensions, operation.name, trio.current_time()
         extensions.expect(lease_ms / 1000)
 
@@ -117,17 +119,17 @@ class LockRequests(Handler):
                     scope.cancel()
 
         token = operation.token if isinstance(operation, Renew) else 0
-        with trio.move_on_after(timeout_s) as patience:
+        with trio.move_on_after(timeout_s) as timeout_scope:
             if await is_extended():
                 return token
-        if patience.cancelled_caught:
+        if timeout_scope.cancelled_caught:
             raise FileError("busy", f"the daemon did not answer within {timeout_s:g} s")
         term, submitted_at, failure = extensions.term, trio.current_time(), None
         async with trio.open_nursery() as nursery:
             if token:
                 nursery.start_soon(keep_trying, nursery.cancel_scope)
             try:
-                token = (await self._do(operation, asked_at + timeout_s - submitted_at))[1].token
+                token = (await self._commit(operation, asked_at + timeout_s - submitted_at))[1].token
                 extensions.committed(name, token, term, submitted_at)
             except FileError as error:
                 # Raised outside the nursery, so that it is not wrapped in an exception group.
@@ -137,7 +139,7 @@ class LockRequests(Handler):
             raise failure
         return token
 
-    async def _is_kept(self, name: str, token: int) -> bool:
+    async def _confirm_grant(self, name: str, token: int) -> bool:
         """Return whether the client really holds a lock, by renewing it. A grant seen locally may not have been
         committed."""
         try:
@@ -148,53 +150,53 @@ class LockRequests(Handler):
             return False
         return True
 
-    async def _give_up(self, name: str, patience_s: float) -> None:
-        """Remove the client from a lock's wait queue, waiting at most `patience_s` for that to be committed.
+    async def _withdraw(self, name: str, timeout_s: float) -> None:
+        """Remove the client from a lock's wait queue, waiting at most `timeout_s` for that to be committed.
 
         Retries continue in the background, even after the client disconnects or quorum is lost.
         """
         is_done = trio.Event()
-        self._given_up[is_done] = name
+        self._withdrawals[is_done] = name
 
-        async def give_up() -> None:
+        async def withdraw() -> None:
             while True:
                 try:
-                    _, outcome = await self._do(Withdraw(self._session, name), TIMEOUT_S)
+                    _, outcome = await self._commit(Withdraw(self._session, name), TIMEOUT_S)
                     if outcome.token:
                         # The lock was granted just before the withdrawal.
-                        await self._do(Release(name, outcome.token), TIMEOUT_S)
+                        await self._commit(Release(name, outcome.token), TIMEOUT_S)
                     break
                 except FileError:
                     await trio.sleep(GIVE_UP_AGAIN_S)
-            del self._given_up[is_done]
+            del self._withdrawals[is_done]
             is_done.set()
 
-        self._later(give_up)
-        with trio.move_on_after(patience_s):
+        self._spawn(withdraw)
+        with trio.move_on_after(timeout_s):
             await is_done.wait()
 
-    async def _settled(self, name: str) -> None:
+    async def _wait_for_withdrawals(self, name: str) -> None:
         """Wait until the client's abandoned requests for this lock have been withdrawn from the wait queue.
 
         A withdrawal that is still pending would release the lock right after a new request is granted.
         """
-        with trio.move_on_after(TIMEOUT_S) as patience:
-            while before := [is_done for is_done, other in self._given_up.items() if other == name]:
+        with trio.move_on_after(TIMEOUT_S) as timeout_scope:
+            while before := [is_done for is_done, other in self._withdrawals.items() if other == name]:
                 await before[0].wait()
-        if patience.cancelled_caught:
+        if timeout_scope.cancelled_caught:
             raise FileError("busy", f"the outcome of the last attempt to acquire lock {name!r} is not known yet")
 
     @property
-    def _own(self) -> Session:
+    def _own_session(self) -> Session:
         """This client's identity, as it appears in the lock table."""
         assert self._store.replica is not None
         return Session(self._store.replica.identity.life, self._session)
 
     def _is_own(self, name: str) -> bool:
         lock = self._store.state.locks.get(name)
-        return lock is not None and self._store.replica is not None and lock.holder == self._own
+        return lock is not None and self._store.replica is not None and lock.holder == self._own_session
 
-    async def _granted(self, name: str) -> int:
+    async def _wait_for_grant(self, name: str) -> int:
         """Wait until this client holds the lock, and return the fencing token. Return 0 if the client is no longer
         queued."""
         changed = trio.Event()
@@ -207,9 +209,9 @@ class LockRequests(Handler):
         try:
             while True:
                 lock = self._store.state.locks.get(name)
-                if lock is not None and lock.holder == self._own:
+                if lock is not None and lock.holder == self._own_session:
                     return lock.token
-                if lock is None or self._own not in (waiter for waiter, _ in lock.waiters):
+                if lock is None or self._own_session not in (waiter for waiter, _ in lock.waiters):
                     return 0
                 await changed.wait()
                 changed = trio.Event()
@@ -225,7 +227,7 @@ class LockRequests(Handler):
         name = self._lock_name(given)
         if self._store.presence is not None:
             self._store.presence.extensions.drop(name, given["token"])
-        await self._do(Release(name, given["token"]), given["timeout_s"])
+        await self._commit(Release(name, given["token"]), given["timeout_s"])
         return {}
 
     def locks(self, given: Arguments, ident: int) -> Answer:

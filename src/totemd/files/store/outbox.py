@@ -72,8 +72,8 @@ class Outbox:
         self._events_bytes = 0
         self._written = 0
         """The size of the reply that is being written."""
-        self._more = trio.Event()
-        self._less = trio.Event()
+        self._not_empty = trio.Event()
+        self._drained = trio.Event()
         self.is_idle = False
         """Whether everything is written and the queue is empty. A reply may then bypass the queue."""
 
@@ -82,7 +82,7 @@ class Outbox:
         self._answers_bytes += len(data)
         self.is_idle = False
         self._queue.append(data)
-        self._more.set()
+        self._not_empty.set()
 
     def tell(self, subscription: Subscription, data: Mapping[str, object], text_bytes: int) -> None:
         """Queue an event, or drop the subscription's events if the client is too far behind."""
@@ -97,7 +97,7 @@ class Outbox:
             self._events_bytes += cost
         self.is_idle = False
         self._queue.append(subscription)
-        self._more.set()
+        self._not_empty.set()
 
     def end(self, subscription: Subscription) -> None:
         """Drop the events of a cancelled subscription."""
@@ -109,12 +109,12 @@ class Outbox:
         self._answers_bytes -= self._written
         self._written = 0
         if self._answers_bytes <= ANSWERS_BYTES_MAX:
-            self._less.set()
+            self._drained.set()
         while True:
             while not self._queue:
-                self._more = trio.Event()
+                self._not_empty = trio.Event()
                 self.is_idle = True
-                await self._more.wait()
+                await self._not_empty.wait()
             found = self._queue.popleft()
             if isinstance(found, bytes):
                 self._written = len(found)
@@ -133,5 +133,5 @@ class Outbox:
     async def room(self) -> None:
         """Wait until the client's queued replies are within their size limit."""
         while not self.has_room:
-            self._less = trio.Event()
-            await self._less.wait()
+            self._drained = trio.Event()
+            await self._drained.wait()

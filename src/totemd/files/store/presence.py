@@ -27,7 +27,7 @@ class Presence:
         self._wanted = trio.Event()
         self._answered = trio.Event()
         """An event that is set when the daemon answers the next poll, which has not been sent yet."""
-        self._under_way = trio.Event()
+        self._in_flight = trio.Event()
 
     async def confirm(self) -> None:
         """Poll the daemon now, and wait until `extensions` has the answer to a poll that was sent after this call."""
@@ -38,25 +38,25 @@ class Presence:
         """Poll the daemon periodically and on demand until cancelled. If polling fails, close the `main` connection
         too."""
         try:
-            async with Daemon(path, readiness, lambda event: None, lambda: None) as line:
-                await self._ask(line)
+            async with Daemon(path, readiness, lambda event: None, lambda: None) as connection:
+                await self._poll(connection)
         except TotemdClientError as error:
             main.end(error)
         finally:
             self.extensions.confirmed(0, ())
             # The main connection ends with this one, so later calls of `confirm` do not wait.
             self._answered.set()
-            self._under_way.set()
+            self._in_flight.set()
 
-    async def _ask(self, line: Daemon) -> None:
+    async def _poll(self, connection: Daemon) -> None:
         extensions = self.extensions
         reviewed_at = -inf
         while True:
             if reviewed_at + extensions.timeout_s / POLLS <= trio.current_time():
                 reviewed_at = trio.current_time()
                 extensions.review(reviewed_at)
-            self._under_way, self._answered, self._wanted = self._answered, trio.Event(), trio.Event()
-            extensions.confirmed(*await line.ask(requests.presence_confirm(extensions.timeout_s)))
-            self._under_way.set()
+            self._in_flight, self._answered, self._wanted = self._answered, trio.Event(), trio.Event()
+            extensions.confirmed(*await connection.ask(requests.presence_confirm(extensions.timeout_s)))
+            self._in_flight.set()
             with trio.move_on_at(reviewed_at + extensions.timeout_s / POLLS):
                 await self._wanted.wait()

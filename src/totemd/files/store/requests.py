@@ -51,17 +51,17 @@ class Handler:
     """Base of the classes that answer one client's requests."""
 
     def __init__(
-        self, store: FileStore, caller: Caller, session: int, later: Later, share: AbstractAsyncContextManager[object]
+        self, store: FileStore, caller: Caller, session: int, spawn: Later, limiter: AbstractAsyncContextManager[object]
     ) -> None:
         self._store = store
         self._caller = caller
         self._session = session
-        self._later = later
-        self._share = share
+        self._spawn = spawn
+        self._limiter = limiter
 
-    async def _do(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
+    async def _commit(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
         """Commit an operation. Unprivileged users may have only a few operations in flight at a time."""
-        async with self._share:
+        async with self._limiter:
             self._check_quota(operation)
             return await self._store.do(operation, timeout_s)
 

@@ -81,7 +81,7 @@ class Server:
         self._sessions = count(1)
         self._connections: Counter[int] = Counter()
         """The number of connections, by uid."""
-        self._turn = trio.Lock()
+        self._read_lock = trio.Lock()
         """Serializes the reads of unprivileged users, so that the store can do its own work between them."""
         self._changes = trio.Semaphore(CHANGES_MAX)
 
@@ -99,27 +99,27 @@ class Server:
         finally:
             self._listener.close()
 
-    async def _serve(self, stream: trio.SocketStream, later: Callable[[Job], None]) -> None:
+    async def _serve(self, stream: trio.SocketStream, spawn: Callable[[Job], None]) -> None:
         # Use a plain socket, because every operation on a trio socket must be awaited.
-        program = socket.socket(fileno=stream.socket.detach())
-        program.setblocking(False)
-        uid, gid = numbers_of(program)
+        client = socket.socket(fileno=stream.socket.detach())
+        client.setblocking(False)
+        uid, gid = numbers_of(client)
         self._connections[uid] += 1
         try:
-            connection = _Connection(program, self._store.readiness, None if has_all(uid) else self._turn)
-            if self._is_one_too_many(uid):
-                await connection.say(
+            connection = _Connection(client, self._store.readiness, None if has_all(uid) else self._read_lock)
+            if self._exceeds_connection_limit(uid):
+                await connection.send_frame(
                     {"error": {"code": "no_resources", "message": f"uid {uid} has too many connections"}}
                 )
                 return
             # Name lookups may go over the network, so they run in a thread.
             caller = await trio.to_thread.run_sync(caller_with, uid, gid, abandon_on_cancel=True)
-            if await connection.greet(self._welcome()):
-                share: AbstractAsyncContextManager[object] = nullcontext() if caller.is_root else self._changes
+            if await connection.handshake(self._welcome()):
+                limiter: AbstractAsyncContextManager[object] = nullcontext() if caller.is_root else self._changes
                 interface = Interface(
-                    self._store, caller, next(self._sessions), connection.outbox, self._recent, later, share
+                    self._store, caller, next(self._sessions), connection.outbox, self._recent, spawn, limiter
                 )
-                await self._converse(connection, interface, caller)
+                await self._serve_requests(connection, interface, caller)
         except OSError:
             # The client has disconnected.
             pass
@@ -127,13 +127,13 @@ class Server:
             self._connections[uid] -= 1
             if not self._connections[uid]:
                 del self._connections[uid]
-            program.close()
+            client.close()
 
-    def _is_one_too_many(self, uid: int) -> bool:
-        ordinary = sum(number for user, number in self._connections.items() if not has_all(user))
-        return not has_all(uid) and (ordinary > CONNECTIONS_MAX or self._connections[uid] > USER_CONNECTIONS_MAX)
+    def _exceeds_connection_limit(self, uid: int) -> bool:
+        unprivileged = sum(number for user, number in self._connections.items() if not has_all(user))
+        return not has_all(uid) and (unprivileged > CONNECTIONS_MAX or self._connections[uid] > USER_CONNECTIONS_MAX)
 
-    async def _converse(self, connection: "_Connection", interface: Interface, caller: Caller) -> None:
+    async def _serve_requests(self, connection: "_Connection", interface: Interface, caller: Caller) -> None:
         try:
             await connection.run(interface)
         except* OSError:
@@ -162,17 +162,17 @@ class Server:
 
 class _Connection:
     def __init__(
-        self, program: socket.socket, readiness: Readiness, turn: AbstractAsyncContextManager[object] | None
+        self, client: socket.socket, readiness: Readiness, read_lock: AbstractAsyncContextManager[object] | None
     ) -> None:
-        """Set up a client connection on the socket `program`.
+        """Set up a client connection on the socket `client`.
 
-        `turn` is the lock that serializes the read requests of unprivileged users; None for a privileged user.
+        `read_lock` is the lock that serializes the read requests of unprivileged users; None for a privileged user.
         """
         self.outbox = Outbox()
-        self._program = program
+        self._socket = client
         self._readiness = readiness
-        self._is_trusted = turn is None
-        self._turn = turn or nullcontext()
+        self._is_trusted = read_lock is None
+        self._read_lock = read_lock or nullcontext()
         self._frame_bytes = 0
         """The size in bytes of the last frame received from the client."""
         self._interface: Interface | None = None
@@ -180,7 +180,7 @@ class _Connection:
 
         None for an unprivileged client.
         """
-        self._heard = trio.Event()
+        self._wakeup = trio.Event()
         """An event that wakes the connection's trio task when the socket's read callback has work for it."""
         self._postponed: Frame | None = None
         """A request that the socket's read callback could not answer directly, and has left to the connection's trio
@@ -192,7 +192,7 @@ class _Connection:
         self._unanswered = trio.Semaphore(REQUESTS_MAX)
         self._between_frames = True
 
-    async def say(self, frame: Frame) -> None:
+    async def send_frame(self, frame: Frame) -> None:
         """Write a frame to the client directly, bypassing the output queue."""
         await self._write(encode_frame(frame))
 
@@ -201,26 +201,26 @@ class _Connection:
             self._between_frames = False
             rest = memoryview(data)
             while rest := rest[self._send(rest) :]:
-                await trio.lowlevel.wait_writable(self._program)
+                await trio.lowlevel.wait_writable(self._socket)
             self._between_frames = True
 
     def _send(self, data: bytes | memoryview) -> int:
         """Send without blocking, and return the number of bytes accepted. May raise OSError."""
         try:
-            return self._program.send(data)
+            return self._socket.send(data)
         except BlockingIOError:
             return 0
 
-    async def greet(self, welcome: Frame) -> bool:
+    async def handshake(self, welcome: Frame) -> bool:
         """Exchange hellos. Return False if the client's hello is invalid or does not arrive."""
         with trio.move_on_after(HELLO_S):
             while (frame := await self._receive()) is not None:
                 hello = frame.get("hello")
                 if isinstance(hello, dict) and hello.get("protocol") == PROTOCOL:
-                    await self.say(welcome)
+                    await self.send_frame(welcome)
                     return True
                 refusal = {"code": "protocol", "message": "the first frame must be a hello", "supported": [PROTOCOL]}
-                await self.say({"error": refusal})
+                await self.send_frame({"error": refusal})
                 return False
         return False
 
@@ -231,18 +231,18 @@ class _Connection:
             try:
                 frame, self._postponed = self._postponed or self._take(), None
             except BadFrame as error:
-                await self._say_goodbye({"error": {"code": "bad_frame", "message": str(error)}})
+                await self._send_final_frame({"error": {"code": "bad_frame", "message": str(error)}})
                 return None
             if frame is not None:
                 return frame
             if self._has_ended:
                 return None
-            self._heard = trio.Event()
-            self._readiness.register(self._program.fileno(), self._hear)
+            self._wakeup = trio.Event()
+            self._readiness.register(self._socket.fileno(), self._on_readable)
             try:
-                await self._heard.wait()
+                await self._wakeup.wait()
             finally:
-                self._readiness.unregister(self._program.fileno())
+                self._readiness.unregister(self._socket.fileno())
             if self._fault is not None:
                 raise self._fault
 
@@ -253,10 +253,10 @@ class _Connection:
         self._frame_bytes = buffered - self._decoder.buffered_bytes
         return frame
 
-    def _hear(self) -> None:
+    def _on_readable(self) -> None:
         """Handle incoming data or a disconnect."""
         try:
-            data = self._program.recv(2 * FILES_BUFFER_BYTES if self._is_trusted else _RECEIVE_BYTES)
+            data = self._socket.recv(2 * FILES_BUFFER_BYTES if self._is_trusted else _RECEIVE_BYTES)
         except BlockingIOError:
             return
         except OSError:
@@ -264,13 +264,13 @@ class _Connection:
         try:
             if not data:
                 self._has_ended = True
-            elif self._answer_at_once(data):
+            elif self._answer_on_fast_path(data):
                 return
         except Exception as error:
             self._fault = error
-        self._heard.set()
+        self._wakeup.set()
 
-    def _answer_at_once(self, data: bytes) -> bool:
+    def _answer_on_fast_path(self, data: bytes) -> bool:
         """Append `data` to the input buffer, and answer the complete requests in it on the fast path.
 
         Return False if requests remain that need the connection's trio task, which yields to other clients.
@@ -312,18 +312,20 @@ class _Connection:
                     await self.outbox.room()
                     request = self._request_in(frame)
                     if request is not None:
-                        await self._carry_out(interface, *request, nursery)
+                        await self._dispatch(interface, *request, nursery)
                 nursery.cancel_scope.cancel()
         except* trio.Cancelled:
-            await self._say_goodbye({"event": "closing", "data": {"reason": "totemd-files is stopping or restarting"}})
+            await self._send_final_frame(
+                {"event": "closing", "data": {"reason": "totemd-files is stopping or restarting"}}
+            )
             raise
 
-    async def _say_goodbye(self, frame: Frame) -> None:
+    async def _send_final_frame(self, frame: Frame) -> None:
         with trio.move_on_after(GOODBYE_S, shield=True):
             async with self._writing:
                 if not self._between_frames:
                     return
-            await self.say(frame)
+            await self.send_frame(frame)
 
     async def _write_answers(self) -> None:
         while True:
@@ -358,7 +360,7 @@ class _Connection:
             self._reply(ident, value)
         return True
 
-    async def _carry_out(
+    async def _dispatch(
         self,
         interface: Interface,
         ident: int,
@@ -367,7 +369,7 @@ class _Connection:
         nursery: trio.Nursery,
     ) -> None:
         if not request.waits:
-            async with self._turn:
+            async with self._read_lock:
                 self._answer_now(interface, ident, request, given)
         elif not self._answer_now(interface, ident, request, given):
             if self._frame_bytes > LARGE_BYTES and not self._is_trusted:
@@ -394,20 +396,20 @@ class _Connection:
         else:
             self._answer(ident, ok=value)
 
-    def _answer(self, ident: int, **said: object) -> None:
+    def _answer(self, ident: int, **fields: object) -> None:
         try:
-            data = encode_frame({"id": ident, **said})
+            data = encode_frame({"id": ident, **fields})
         except BadFrame as error:
             data = encode_frame({"id": ident, "error": {"code": "too_big", "message": str(error)}})
         if self.outbox.is_idle and self._between_frames:
             try:
-                taken = self._send(data)
+                sent = self._send(data)
             except OSError:
                 # The client has disconnected, which the reading side will notice.
-                taken = len(data)
-            if taken == len(data):
+                sent = len(data)
+            if sent == len(data):
                 self._unanswered.release()
                 return
-            self._between_frames = not taken
-            data = data[taken:]
+            self._between_frames = not sent
+            data = data[sent:]
         self.outbox.answer(data)

@@ -75,16 +75,16 @@ class FileStore:
         self._clock: Callable[[], float] = trio.current_time
         self._socket = socket
         self.log = log
-        self._founds = founds
+        self._initializes = founds
         self._marks_file = MarksFile(disk.path)
         self._outbox: deque[Send] = deque()
         self._daemon: Daemon | None = None
         """The connection to the daemon; None while there is none, or this store has not joined the process group
         yet."""
-        self._quorum_bell = trio.Event()
+        self._nodes_changed = trio.Event()
         self._wakes_at = inf
         """When the timer task wakes up next."""
-        self._clock_bell = trio.Event()
+        self._timer_wakeup = trio.Event()
         """An event that wakes the timer task before its planned time."""
         self._is_busy = False
         """Whether the replica has handled any input since the timer task last woke up."""
@@ -126,7 +126,7 @@ class FileStore:
         # The steps of a change were already validated in `arguments`.
         number = self.replica.submit(operation, self._clock(), timeout_s, is_good=isinstance(operation, Change))
         self._waiting[number] = answer
-        self._plan()
+        self._schedule()
         return number
 
     def check(self, number: int, outcome: Outcome) -> None:
@@ -171,13 +171,13 @@ class FileStore:
         elif isinstance(effect, Store | Promise):
             self.disk.put(effect)
             if isinstance(effect, Store):
-                self._tell_followers(effect.changes)
+                self._notify_followers(effect.changes)
         elif isinstance(effect, Answer):
             answer = self._waiting.pop(effect.number, None)
             if answer is not None:
                 answer(effect.outcome)
         elif isinstance(effect, PutAside):
-            self._put_aside(effect)
+            self._save_conflict_copies(effect)
         elif isinstance(effect, ShareCountdowns) and self._daemon is not None:
             self._daemon.share(effect.data)
         elif isinstance(effect, Tell):
@@ -186,7 +186,7 @@ class FileStore:
     def _post(self, data: bytes, only: int = 0) -> bool:
         return self._daemon is not None and self._daemon.post(data, only, more=is_followed(data))
 
-    def _tell_followers(self, changes: Stored) -> None:
+    def _notify_followers(self, changes: Stored) -> None:
         for follower in list(self.followers):
             try:
                 follower(changes)
@@ -197,24 +197,24 @@ class FileStore:
                 )
                 self.log("error", text)
 
-    def _put_aside(self, effect: PutAside) -> None:
+    def _save_conflict_copies(self, effect: PutAside) -> None:
         directory = self.disk.path.parent / "aside" / time.strftime("%Y-%m-%dT%H%M%S")
         for path, entry in effect.files:
-            place = directory / path.lstrip("/")
+            target = directory / path.lstrip("/")
             try:
-                place.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-                place.write_bytes(entry.data)
-                place.chmod(0o600)
+                target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+                target.write_bytes(entry.data)
+                target.chmod(0o600)
             except OSError as error:
                 self.log(
-                    "error", f"{path} was changed only on this node, and cannot be saved in {place}: {error.strerror}"
+                    "error", f"{path} was changed only on this node, and cannot be saved in {target}: {error.strerror}"
                 )
         names = ", ".join(path for path, _ in effect.files[:10])
         text = f"files changed only on this node while it was partitioned are saved in {directory}: {names}"
         self.log("warning", text)
         self.notes.say("warning", text)
 
-    def _plan(self) -> None:
+    def _schedule(self) -> None:
         """After any input, start pending disk writes and wake the timer task if the replica's deadline is earlier."""
         self.disk.begin()
         self._is_busy = True
@@ -222,7 +222,7 @@ class FileStore:
             # The timer task wakes up soon enough for any new deadline.
             return
         if self.replica is not None and self.replica.next_deadline() < self._wakes_at:
-            self._clock_bell.set()
+            self._timer_wakeup.set()
 
     # Tasks
 
@@ -232,14 +232,14 @@ class FileStore:
         self._clock = trio.lowlevel.current_clock().current_time
         async with trio.open_nursery() as nursery:
             await nursery.start(self.readiness.run)
-            nursery.start_soon(self.disk.run, self.readiness, self._written, self.log)
-            nursery.start_soon(self._keep_time)
+            nursery.start_soon(self.disk.run, self.readiness, self._on_written, self.log)
+            nursery.start_soon(self._run_timers)
             nursery.start_soon(self._marks_file.keep_saved, self._marks)
-            told = ""
+            last_logged = ""
             while True:
                 try:
-                    async with Daemon(self._socket, self.readiness, self._hear, self._send_more) as daemon:
-                        told = ""
+                    async with Daemon(self._socket, self.readiness, self._on_event, self._flush_outbox) as daemon:
+                        last_logged = ""
                         failure = await self._serve(daemon)
                 except TotemdClientError as error:
                     failure = error
@@ -248,17 +248,17 @@ class FileStore:
                 if self.replica is not None:
                     self.replica.apart(self._clock())
                 text = f"no connection to the daemon: {failure}"
-                if text != told:
+                if text != last_logged:
                     # Log each failure only once, because the daemon may be down for days.
                     self.log("warning", text)
-                    told = text
+                    last_logged = text
                 await trio.sleep(AGAIN_S)
 
     async def _serve(self, daemon: Daemon) -> TotemdClientError:
         """Join the group and serve until the connection ends. Return the reason."""
         self._outbox.clear()
         self.nodeid = daemon.welcome.nodeid
-        await self._learn_nodes(daemon)
+        await self._load_nodes(daemon)
         assert self.replica is not None
         # Learn the quorum state before joining, or the other members would have to wait for this one.
         self.replica.set_quorate((await daemon.ask(requests.status())).quorate, self._clock())
@@ -266,12 +266,12 @@ class FileStore:
             await daemon.ask(requests.presence_watch(TIMEOUT_S[1]))
             await daemon.ask(requests.cpg_join(LOCKS))
         await daemon.ask(requests.cpg_join(FILES))
-        await daemon.ask(requests.track(), self._hear_all)
+        await daemon.ask(requests.track(), self._on_events)
         # A renamed node changes nothing else. Without this the names are updated with the next quorum event.
         with suppress(Refused):
             await daemon.ask(requests.cmap_track("nodelist."))
         self._daemon = daemon
-        self._send_more()
+        self._flush_outbox()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._follow_nodes, daemon)
             if daemon.confirms_presence:
@@ -286,11 +286,11 @@ class FileStore:
         # Connection errors are reported by `Daemon.ended`.
         with suppress(TotemdClientError):
             while True:
-                await self._quorum_bell.wait()
-                self._quorum_bell = trio.Event()
-                await self._learn_nodes(daemon)
+                await self._nodes_changed.wait()
+                self._nodes_changed = trio.Event()
+                await self._load_nodes(daemon)
 
-    async def _learn_nodes(self, daemon: Daemon) -> None:
+    async def _load_nodes(self, daemon: Daemon) -> None:
         status = await daemon.ask(requests.status())
         nodes = await daemon.ask(requests.nodes())
         suite = None if status.configuration is None else status.configuration.sealed
@@ -299,20 +299,20 @@ class FileStore:
         self.nodes = {node.nodeid: node.name or f"node {node.nodeid}" for node in nodes}
         self.listed_names = {node.nodeid: node.name for node in nodes if node.name}
         if self.replica is None:
-            self.replica = self._begin()
+            self.replica = self._create_replica()
         self.replica.wants_private = self.sealed
         # The daemon also reports unlisted nodes that it has seen before. Those have no address.
         listed = [node.nodeid for node in nodes if node.address]
         self.replica.set_listed(listed, self._clock())
-        self._plan()
+        self._schedule()
 
-    def _begin(self) -> Replica:
+    def _create_replica(self) -> Replica:
         loaded = self.disk.loaded
         name = self.nodes.get(self.nodeid, f"node {self.nodeid}")
         # A disk that was moved or copied to another node counts as a different replica.
-        copy = blake2b(loaded.copy + self.nodeid.to_bytes(4, "big"), digest_size=COPY_BYTES).digest()
+        replica_id = blake2b(loaded.copy + self.nodeid.to_bytes(4, "big"), digest_size=COPY_BYTES).digest()
         replica = Replica(
-            Identity(os.urandom(LIFE_BYTES), copy, self.nodeid, name[:NODE_NAME_MAX]),
+            Identity(os.urandom(LIFE_BYTES), replica_id, self.nodeid, name[:NODE_NAME_MAX]),
             loaded.state,
             store=loaded.store,
             promised=loaded.promised,
@@ -321,9 +321,9 @@ class FileStore:
             wall_ns=time.time_ns,
             now=self._clock(),
         )
-        replica.founds = self._founds
+        replica.founds = self._initializes
         replica.marks.merge(self._marks_file.saved)
-        replica.marks.raise_to(copy, self.disk.lost_up_to)
+        replica.marks.raise_to(replica_id, self.disk.lost_up_to)
         if self.disk.lost_up_to:
             replica.report_damage(f"a record of the journal beside {self.disk.path} is corrupt: check the disk")
         elif replica.is_damaged:
@@ -333,11 +333,11 @@ class FileStore:
     def _marks(self) -> MarkItems:
         return self._marks_file.saved if self.replica is None else self.replica.marks.items()
 
-    def _hear_all(self, events: Iterable[Event]) -> None:
+    def _on_events(self, events: Iterable[Event]) -> None:
         for event in events:
-            self._hear(event)
+            self._on_event(event)
 
-    def _hear(self, event: Event | GroupMessage | Countdowns) -> None:
+    def _on_event(self, event: Event | GroupMessage | Countdowns) -> None:
         assert self.replica is not None
         now = self._clock()
         if isinstance(event, GroupMessage):
@@ -365,12 +365,12 @@ class FileStore:
                 self.replica.ring_ends(event.left, now)
         elif isinstance(event, QuorumStatus):
             self.replica.set_quorate(event.quorate, now)
-            self._quorum_bell.set()
+            self._nodes_changed.set()
         elif isinstance(event, CmapChanged):
-            self._quorum_bell.set()
-        self._plan()
+            self._nodes_changed.set()
+        self._schedule()
 
-    def _send_more(self) -> None:
+    def _flush_outbox(self) -> None:
         """Send the messages that the daemon did not accept earlier."""
         while self._outbox:
             effect = self._outbox[0]
@@ -379,25 +379,25 @@ class FileStore:
             # Remove the message only now, so that messages emitted in the meantime cannot overtake it.
             self._outbox.popleft()
 
-    async def _keep_time(self) -> None:
+    async def _run_timers(self) -> None:
         while True:
-            self._clock_bell = trio.Event()
+            self._timer_wakeup = trio.Event()
             self._wakes_at = inf if self.replica is None else self.replica.next_deadline()
             if self._is_busy:
                 # Each change moves the deadlines slightly. Polling while busy avoids a wakeup per change.
                 self._wakes_at = min(self._wakes_at, self._clock() + SOON_S)
                 self._is_busy = False
             with trio.move_on_at(self._wakes_at):
-                await self._clock_bell.wait()
+                await self._timer_wakeup.wait()
             if self.replica is not None and self.replica.next_deadline() <= self._clock():
                 self.replica.handle_timer(self._clock())
                 self.disk.begin()
 
-    def _written(self, batch: Unwritten) -> None:
+    def _on_written(self, batch: Unwritten) -> None:
         assert self.replica is not None
         now = self._clock()
         if batch.promise is not None:
             self.replica.promised(batch.promise.epoch, now)
         if batch.version is not None:
             self.replica.stored(batch.version, now)
-        self._plan()
+        self._schedule()

@@ -61,8 +61,8 @@ def finding_from(value: bytes) -> Finding | None:
     except (ValueError, TypeError):
         return None
     match fields:
-        case [int(token), int(version), bytes(digest), str(problem), int(mended)]:
-            return Finding(token, version, digest, problem, mended)
+        case [int(token), int(version), bytes(digest), str(problem), int(repaired)]:
+            return Finding(token, version, digest, problem, repaired)
         case _:
             return None
 
@@ -72,8 +72,8 @@ class Verification:
 
     def __init__(self, store: FileStore) -> None:
         self._store = store
-        self._asked = trio.Event()
-        self._found = Finding(0, 0, b"", "")
+        self._requested = trio.Event()
+        self._finding = Finding(0, 0, b"", "")
         self._buckets: Sequence[tuple[Entry, ...]] = ()
         self._digests: Sequence[int] = ()
         store.followers.append(self._follow)
@@ -82,22 +82,22 @@ class Verification:
         """Take a snapshot when the verification lock is granted. All replicas must be identical at that point."""
         state = self._store.state
         lock = state.locks.get(LOCK) if STORED + LOCK in changes.items else None
-        if lock is not None and lock.token != self._found.token:
-            self._found = Finding(lock.token, state.version, state.digest(), "")
+        if lock is not None and lock.token != self._finding.token:
+            self._finding = Finding(lock.token, state.version, state.digest(), "")
             self._buckets = [tuple(bucket.values()) for bucket in state.tree.buckets]
             self._digests = list(state.tree.digests)
-            self._asked.set()
+            self._requested.set()
 
     async def run(self) -> None:
         """Check the replica on each request, until cancelled."""
         while True:
-            await self._asked.wait()
-            self._asked = trio.Event()
-            found = self._found
-            in_memory, problem = await self._look_at_memory(self._buckets, self._digests)
+            await self._requested.wait()
+            self._requested = trio.Event()
+            found = self._finding
+            in_memory, problem = await self._check_memory(self._buckets, self._digests)
             on_disk = 0
             if not problem:
-                on_disk, problem = await self._look_at_disk([one for bucket in self._buckets for one in bucket])
+                on_disk, problem = await self._check_disk([one for bucket in self._buckets for one in bucket])
             self._buckets = ()
             if in_memory or on_disk:
                 text = f"repaired corrupt entries: {in_memory} in memory, {on_disk} on disk"
@@ -106,40 +106,40 @@ class Verification:
             finding = Finding(found.token, found.version, found.digest, problem, in_memory + on_disk)
             self._store.notes.set(VALUE, finding.encode())
 
-    async def _look_at_memory(self, buckets: Sequence[tuple[Entry, ...]], digests: Sequence[int]) -> tuple[int, str]:
+    async def _check_memory(self, buckets: Sequence[tuple[Entry, ...]], digests: Sequence[int]) -> tuple[int, str]:
         """Check and repair the entries in memory. Return the number repaired and any remaining problem."""
-        mended = looked = 0
+        repaired = checked = 0
         for bucket, (entries, digest) in enumerate(zip(buckets, digests, strict=True)):
             if digest_of(entries) != digest:
                 try:
                     _, stored = await self._store.disk.ask(Database.entries, [one.ident for one in entries])
                 except OSError as error:
-                    return mended, str(error)
+                    return repaired, str(error)
                 count = self._store.state.tree.mend(bucket, stored)
                 if not count:
-                    return mended, "some entries are corrupt both in memory and on disk"
-                mended += count
-            looked += len(entries)
-            if looked >= PART:
-                looked = 0
+                    return repaired, "some entries are corrupt both in memory and on disk"
+                repaired += count
+            checked += len(entries)
+            if checked >= PART:
+                checked = 0
                 await trio.lowlevel.checkpoint()
-        return mended, ""
+        return repaired, ""
 
-    async def _look_at_disk(self, entries: Sequence[Entry]) -> tuple[int, str]:
+    async def _check_disk(self, entries: Sequence[Entry]) -> tuple[int, str]:
         """Check and repair the entries on disk. Return the number repaired and any remaining problem."""
-        mended = 0
+        repaired = 0
         for part in _parts(entries):
             try:
                 wrong = await self._wrong_on_disk(part)
                 if wrong:
                     await self._store.disk.ask(Database.mend, wrong)
-                    mended += len(wrong)
+                    repaired += len(wrong)
                     wrong = await self._wrong_on_disk(wrong)
             except OSError as error:
-                return mended, str(error)
+                return repaired, str(error)
             if wrong:
-                return mended, f"corrupt entries on disk: {len(wrong)}"
-        return mended, ""
+                return repaired, f"corrupt entries on disk: {len(wrong)}"
+        return repaired, ""
 
     async def _wrong_on_disk(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Return the entries that differ on disk, ignoring those that have changed since or are not written yet."""
@@ -153,7 +153,7 @@ class Verification:
 
 
 def _parts(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
-    return (entries[place : place + PART] for place in range(0, len(entries), PART))
+    return (entries[start : start + PART] for start in range(0, len(entries), PART))
 
 
 async def findings(store: FileStore, token: int, timeout_s: float) -> dict[int, Finding | None]:

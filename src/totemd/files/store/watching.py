@@ -56,32 +56,32 @@ class Watcher:
         """Send an event to the client, as far as it is relevant and visible."""
         event, place, to = known.event, known.place, known.to
         if to is not None and self._sees(place) and self._sees(to):
-            self._say(event.version, event.what, place.names, to.names)
+            self._send(event.version, event.what, place.names, to.names)
         elif to is not None:
             # A client that disconnects between these two events gets both again when it resumes.
-            self._say_of(place, event.version - 1, "removed")
-            self._say_of(to, event.version, "all")
+            self._send_if_visible(place, event.version - 1, "removed")
+            self._send_if_visible(to, event.version, "all")
         elif event.what == "removed" or self._sees(place):
-            self._say_of(place, event.version, event.what)
+            self._send_if_visible(place, event.version, event.what)
         elif event.what == "rights" and not self.caller.is_root:
             # The change may have granted or revoked access to the watched path.
-            self._say_of(place, event.version, "all")
+            self._send_if_visible(place, event.version, "all")
 
-    def _say_of(self, place: Place, version: int, what: str) -> None:
+    def _send_if_visible(self, place: Place, version: int, what: str) -> None:
         """Send the client an event about the path `place`, if that is inside the watched path or is one of its
         ancestors."""
-        if self._sees(place) or (self._is_above(place) and self._may_know(place)):
-            self._say(version, what, max(place.names, self._path, key=len))
+        if self._sees(place) or (self._is_ancestor(place) and self._has_permission(place)):
+            self._send(version, what, max(place.names, self._path, key=len))
 
     def start_anew(self, version: int) -> None:
         """Tell the client to read everything again, because the individual changes are not available."""
-        self._say(version, "all", self._path)
+        self._send(version, "all", self._path)
 
     def _sees(self, place: Place) -> bool:
         """Return whether `place` is inside the watched path and visible to the caller."""
-        return place.names[: len(self._path)] == self._path and self._may_know(place)
+        return place.names[: len(self._path)] == self._path and self._has_permission(place)
 
-    def _may_know(self, place: Place) -> bool:
+    def _has_permission(self, place: Place) -> bool:
         """Return whether the caller may see a path.
 
         Reaching the watched path needs search permission. Seeing the names below it also needs read permission.
@@ -93,11 +93,11 @@ class Watcher:
             for depth, rights in enumerate(place.above)
         )
 
-    def _is_above(self, place: Place) -> bool:
+    def _is_ancestor(self, place: Place) -> bool:
         """Return whether `place` is an ancestor of the watched path."""
         return len(place.names) < len(self._path) and self._path[: len(place.names)] == place.names
 
-    def _say(self, version: int, what: str, path: Names, to: Names | None = None) -> None:
+    def _send(self, version: int, what: str, path: Names, to: Names | None = None) -> None:
         data = event_map(version, what, path, to)
         self._outbox.tell(self._subscription, data, sum(map(len, path)) + sum(map(len, to or ())))
 
@@ -116,7 +116,7 @@ class Recent:
     """The recent events, shared by all watchers."""
 
     def __init__(self, store: FileStore) -> None:
-        self._known: list[Known] = []
+        self._events: list[Known] = []
         self._first = store.state.version
         """The oldest version from which a client can resume without missing events."""
         self._state = store.state
@@ -128,21 +128,21 @@ class Recent:
             Known(event, self._place(event.path), self._place(event.to) if event.to else None)
             for event in changes.events
         ]
-        self._known += new
-        came_as_a_whole = not new and changes.entries
-        if came_as_a_whole:
-            self._known.clear()
+        self._events += new
+        is_transfer = not new and changes.entries
+        if is_transfer:
+            self._events.clear()
             self._first = changes.version
-        if came_as_a_whole or len(new) * len(self.watchers) > TELLS_MAX:
+        if is_transfer or len(new) * len(self.watchers) > TELLS_MAX:
             for watcher in self.watchers.values():
                 watcher.start_anew(changes.version)
         else:
             for known in new:
                 for watcher in self.watchers.values():
                     watcher.tell(known)
-        if len(self._known) > 2 * EVENTS_MAX:
-            self._first = self._known[EVENTS_MAX - 1].event.version
-            del self._known[:EVENTS_MAX]
+        if len(self._events) > 2 * EVENTS_MAX:
+            self._first = self._events[EVENTS_MAX - 1].event.version
+            del self._events[:EVENTS_MAX]
 
     def _place(self, path: str) -> Place:
         names = tuple(name for name in path.split("/") if name)
@@ -153,4 +153,4 @@ class Recent:
         """Return the events after `version`, or None if they are not all available."""
         if not self._first <= version <= self._state.version:
             return None
-        return [known for known in self._known if known.event.version > version]
+        return [known for known in self._events if known.event.version > version]
