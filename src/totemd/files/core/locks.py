@@ -66,17 +66,17 @@ class Lock:
 def lock_from(data: bytes) -> Lock:
     """Decode a lock. Raise BadPacket if `data` is malformed."""
     match unpack(data):
-        case [bytes(life), int(number), int(token), int(lease_ms), int(renewals), list(waiting)]:
+        case [bytes(incarnation), int(number), int(token), int(lease_ms), int(renewals), list(waiting)]:
             waiters = []
             for one in waiting:
                 match one:
                     case [bytes(other), int(others), int(others_ms)]:
                         waiters.append((Session(other, others), others_ms))
                     case _:
-                        raise BadPacket("files lock", "a waiter")
-            return Lock(Session(life, number), token, lease_ms, renewals, tuple(waiters))
+                        raise BadPacket("files lock", "malformed waiter: expected incarnation, session and lease")
+            return Lock(Session(incarnation, number), token, lease_ms, renewals, tuple(waiters))
         case _:
-            raise BadPacket("files lock", "not its fields")
+            raise BadPacket("files lock", "the lock record has the wrong number or types of fields")
 
 
 class Locks:
@@ -137,7 +137,7 @@ class Locks:
             )
         if self._waiting >= WAITING_MAX:
             raise FileError("busy", f"too many clients are waiting for locks: the limit is {WAITING_MAX}")
-        return self._set(wanted.name, _with(lock, waiters=(*lock.waiters, (session, wanted.lease_ms))))
+        return self._set(wanted.name, _with_waiters(lock, (*lock.waiters, (session, wanted.lease_ms))))
 
     def renew(self, life: bytes, wanted: Renew) -> Lock:
         """Restart a lock's lease. Raise FileError if the fencing token is not the current one.
@@ -151,7 +151,7 @@ class Locks:
 
     def release(self, wanted: Release, version: int) -> None:
         """Pass a lock to the next waiter, or free it. Raise FileError if the token is not the current one."""
-        self._pass_on(wanted.name, self._held(wanted.name, wanted.token), version)
+        self._hand_over(wanted.name, self._held(wanted.name, wanted.token), version)
 
     def withdraw(self, life: bytes, wanted: Withdraw) -> Lock | None:
         """Remove a client from the wait queue of the named lock, or from all wait queues if no name is given.
@@ -174,7 +174,7 @@ class Locks:
     def _forget(self, name: str, is_gone: Callable[[Session], bool]) -> None:
         lock = self._locks.get(name)
         if lock is not None and any(is_gone(waiter) for waiter, _ in lock.waiters):
-            self._set(name, _with(lock, waiters=tuple(one for one in lock.waiters if not is_gone(one[0]))))
+            self._set(name, _with_waiters(lock, tuple(one for one in lock.waiters if not is_gone(one[0]))))
 
     def expire(self, wanted: Expire, version: int) -> None:
         """Expire a lock: pass it to the next waiter, or free it.
@@ -183,7 +183,7 @@ class Locks:
         """
         lock = self._locks.get(wanted.name)
         if lock is not None and (lock.token, lock.renewals) == (wanted.token, wanted.renewals):
-            self._pass_on(wanted.name, lock, version)
+            self._hand_over(wanted.name, lock, version)
 
     def _held(self, name: str, token: int) -> Lock:
         lock = self._locks.get(name)
@@ -191,7 +191,7 @@ class Locks:
             raise FileError("conflict", f"lock {name!r} is not held with token {token}")
         return lock
 
-    def _pass_on(self, name: str, lock: Lock, version: int) -> None:
+    def _hand_over(self, name: str, lock: Lock, version: int) -> None:
         if lock.waiters:
             (session, lease_ms), *others = lock.waiters
             self._set(name, Lock(session, version, lease_ms, 0, tuple(others)))
@@ -207,11 +207,5 @@ class Locks:
         return lock
 
 
-def _with(lock: Lock, *, renewals: int | None = None, waiters: tuple[tuple[Session, int], ...] | None = None) -> Lock:
-    return Lock(
-        lock.holder,
-        lock.token,
-        lock.lease_ms,
-        lock.renewals if renewals is None else renewals,
-        lock.waiters if waiters is None else waiters,
-    )
+def _with_waiters(lock: Lock, waiters: tuple[tuple[Session, int], ...]) -> Lock:
+    return Lock(lock.holder, lock.token, lock.lease_ms, lock.renewals, waiters)
