@@ -97,8 +97,8 @@ class Numbers(RuleBasedStateMachine):
 
     @invariant()
     def what_is_believed_durable_is(self):
-        assert self.core.membership.durable_ring_seq <= self.disk
-        assert self.in_flight is None or self.core.membership.durable_ring_seq <= self.in_flight
+        assert self.core.membership.stored.durable <= self.disk
+        assert self.in_flight is None or self.core.membership.stored.durable <= self.in_flight
 
     @invariant()
     def a_ring_that_was_claimed_is_used_when_the_disk_is_done(self):

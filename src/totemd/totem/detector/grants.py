@@ -125,7 +125,7 @@ def needed_bound_s(core: Core) -> float:
     timing = detector.timing
     pause_s = max(0.0, max(detector.pauses.values(), default=0.0) - core.now)
     outstanding_s = detector.lease.owes(()) - core.now - (timing.lease_s - timing.timeout_s)
-    tried_s = max(core.membership.tried_timeouts, default=0.0)
+    tried_s = max(core.membership.recovery.timeouts, default=0.0)
     return max(core.parameters.silence_s, tried_s, timing.timeout_s + pause_s, outstanding_s)
 
 

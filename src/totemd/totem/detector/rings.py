@@ -31,8 +31,8 @@ def gather_begins(core: Core) -> None:
 def recovery_begins(core: Core) -> None:
     """Let the new ring's token renew the quorum leases, if all members of that ring take part in the lease."""
     membership = core.membership
-    members = membership.new_memb if membership.tried_timeouts else ()
-    timing = Timing(max(membership.tried_timeouts, default=0.0), len(members))
+    members = membership.new_memb if membership.recovery.timeouts else ()
+    timing = Timing(max(membership.recovery.timeouts, default=0.0), len(members))
     core.detector.lease.token_begins(members, membership.ring.seq, timing.lease_s)
 
 
@@ -53,7 +53,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
         and nodeid not in membership.without_lease
         and (nodeid not in quarantine.cases or quarantine.cases[nodeid].admitted)
     ]
-    if accused and membership.tried_timeouts:
+    if accused and membership.recovery.timeouts:
         measured = evidence.paths(core, [nodeid for nodeid in membership.proc if nodeid != core.me], accused)
         reasons = {nodeid: _open_case(core, nodeid, measured) for nodeid in accused}
         for nodeid, reason in reasons.items():
@@ -64,7 +64,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
             detector.measure_until = detector.answer_until = -inf
     listed = detector.voting.votes()
     for nodeid, case in list(quarantine.cases.items()):
-        if nodeid in membership.new_memb or nodeid not in listed or not membership.tried_timeouts:
+        if nodeid in membership.new_memb or nodeid not in listed or not membership.recovery.timeouts:
             quarantine.close(nodeid, now)
         elif case.admitted:
             case.repeat_probation()
@@ -93,15 +93,15 @@ def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) 
 def ring_installed(core: Core) -> None:
     """Adopt the members and the failure timeout of a new ring."""
     membership, detector, now = core.membership, core.detector, core.now
-    members = membership.memb if membership.tried_timeouts else ()
+    members = membership.memb if membership.recovery.timeouts else ()
     detector.ring = membership.ring
-    detector.timeouts = dict(zip(members, membership.tried_timeouts, strict=True))
+    detector.timeouts = dict(zip(members, membership.recovery.timeouts, strict=True))
     listed = detector.voting.votes()
-    timeout_s = max(membership.tried_timeouts, default=core.parameters.silence_s)
+    timeout_s = max(membership.recovery.timeouts, default=core.parameters.silence_s)
     detector.timing = Timing(timeout_s, len(membership.memb), len(listed))
     detector.enabled = bool(members)
     detector.guards = len(members) > 1
-    detector.lease.install(members, membership.ring.seq, membership.trans, membership.tried_withheld)
+    detector.lease.install(members, membership.ring.seq, membership.trans, membership.recovery.withheld)
     detector.pauses = {nodeid: until for nodeid, until in detector.pauses.items() if nodeid in members and until > now}
     detector.marks = {nodeid: marks for nodeid, marks in detector.marks.items() if nodeid in membership.trans}
     detector.gone, detector.suspects, detector.renounced = set(), [], False

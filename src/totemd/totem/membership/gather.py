@@ -54,7 +54,7 @@ def enter_gather(core: Core, cause: Cause) -> None:
     stats.gather_causes[kind] = stats.gather_causes.get(kind, 0) + 1
     membership.change_state(State.GATHER)
     ordering.suspend()
-    membership.originated = False
+    membership.recovery.originated = False
     if lending.loan_out and core.now - ordering.token_seen_at > core.parameters.token_retransmit_timeout_s:
         lending.avoid([lending.given_to])
     lending.suspend()

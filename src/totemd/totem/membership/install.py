@@ -63,7 +63,7 @@ def install_ring(core: Core) -> None:
             reason,
             cause,
             (),
-            membership.largest_part,
+            membership.recovery.largest_part,
         )
     )
 
@@ -71,9 +71,9 @@ def install_ring(core: Core) -> None:
 def _switch_windows(core: Core, last_recovered: int) -> None:
     membership = core.membership
     core.ordering.begin_ring(last_recovered)
-    membership.recovery_queue.clear()
-    membership.recovered.clear()
-    membership.set_retrans_flg = False
+    membership.recovery.queue.clear()
+    membership.recovery.resent.clear()
+    membership.recovery.set_retrans_flg = False
     membership.proc = dict.fromkeys(membership.new_memb)
     membership.failed = {}
     membership.waiting = membership.unilateral = False

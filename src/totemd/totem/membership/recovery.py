@@ -26,29 +26,29 @@ def enter_recovery(core: Core, token: CommitToken) -> None:
     if not grants.is_covered(core, max(timeouts, default=0.0)):
         # Another member wants a longer failure timeout, which must be on disk first. The token will be retransmitted.
         return
-    membership = core.membership
+    membership, recovery = core.membership, core.membership.recovery
     core.stats.recovery_entered += 1
     membership.change_state(State.RECOVERY)
     core.ordering.begin_recovery(core.now)
-    membership.recovery_queue.clear()
-    membership.recovered.clear()
-    membership.commit_seq = (token.token_seq + 1) & MASK
+    recovery.queue.clear()
+    recovery.resent.clear()
+    recovery.commit_seq = (token.token_seq + 1) & MASK
     commit.pass_on(
         core,
         CommitToken(
-            core.me, membership.commit_seq, token.ring, token.memb_index, token.members, token.entries, token.leases
+            core.me, recovery.commit_seq, token.ring, token.memb_index, token.members, token.entries, token.leases
         ),
     )
-    membership.tried_timeouts = timeouts
+    recovery.timeouts = timeouts
     withheld = [nodeid for nodeid, lease in zip(token.members, token.leases, strict=False) if lease & LEASE_WITHHELD]
-    membership.tried_withheld = tuple(withheld) if timeouts else ()
+    recovery.withheld = tuple(withheld) if timeouts else ()
     rings.recovery_begins(core)
     _plan(core, dict(zip(token.members, token.entries, strict=True)))
-    membership.install_seq = 0
+    recovery.install_seq = 0
     # Counters of an earlier attempt would let this node install before the others.
-    membership.retrans_flg_count = membership.rotation_counter = 0
-    membership.set_retrans_flg = False
-    membership.originated = False
+    recovery.retrans_flg_count = recovery.rotation_counter = 0
+    recovery.set_retrans_flg = False
+    recovery.originated = False
 
 
 def _plan(core: Core, entries: dict[int, CommitEntry]) -> None:
@@ -56,35 +56,35 @@ def _plan(core: Core, entries: dict[int, CommitEntry]) -> None:
     membership.trans = tuple(
         nodeid for nodeid in membership.memb if nodeid in entries and entries[nodeid].ring == membership.old_ring
     )
-    membership.deliver_from = frozenset(membership.trans)
+    membership.recovery.deliver_from = frozenset(membership.trans)
     parts: dict[RingId, list[NodeId]] = {}
     for nodeid, entry in entries.items():
         parts.setdefault(entry.ring, []).append(nodeid)
-    membership.largest_part = tuple(max(parts.values(), key=lambda part: (len(part), -part[0])))
+    membership.recovery.largest_part = tuple(max(parts.values(), key=lambda part: (len(part), -part[0])))
     old = [entries[nodeid] for nodeid in membership.trans]
     if all(entry.received_flg for entry in old):
         return
     low = min((entry.aru for entry in old), default=ordering.old_high)
     for _, message in ordering.window.held(low, ordering.old_high):
-        membership.recovery_queue.append(message)
-    if membership.recovery_queue:
+        membership.recovery.queue.append(message)
+    if membership.recovery.queue:
         core.log(
             "notice",
-            f"re-sending {len(membership.recovery_queue)} messages of ring {membership.old_ring} to its survivors",
+            f"re-sending {len(membership.recovery.queue)} messages of ring {membership.old_ring} to its survivors",
         )
 
 
 def handle_commit_token_in_recovery(core: Core, token: CommitToken) -> None:
     """Start the regular token when the commit token returns to the representative: all members are now in RECOVERY."""
-    membership = core.membership
-    if not membership.is_representative or membership.originated or token.ring != membership.ring:
+    membership, recovery = core.membership, core.membership.recovery
+    if not membership.is_representative or recovery.originated or token.ring != membership.ring:
         return
-    if precedes(token.token_seq, membership.commit_seq):
+    if precedes(token.token_seq, recovery.commit_seq):
         # This is a duplicate from the previous rotation. Other members still need the commit token to enter RECOVERY.
         return
-    membership.originated = True
-    membership.set_retrans_flg = bool(membership.recovery_queue)
-    first = OrfToken(core.me, 0, 0, 0, UNSET_ARU, core.me, membership.ring, 0, 0, int(membership.set_retrans_flg), ())
+    recovery.originated = True
+    recovery.set_retrans_flg = bool(recovery.queue)
+    first = OrfToken(core.me, 0, 0, 0, UNSET_ARU, core.me, membership.ring, 0, 0, int(recovery.set_retrans_flg), ())
     forward_token(core, encode_orf_token(first))
     start_token_timers(core)
     begin_lap(core)
@@ -94,7 +94,7 @@ def note_recovered(core: Core, message: Mcast) -> None:
     """Record that an old message has been resent on the new ring. All members will get it, so we need not resend it."""
     inner = unwrap(message)
     if inner is not None and inner.ring == core.membership.old_ring:
-        core.membership.recovered.add(inner.seq)
+        core.membership.recovery.resent.add(inner.seq)
 
 
 def next_to_recover(core: Core) -> Mcast | None:
@@ -103,11 +103,11 @@ def next_to_recover(core: Core) -> Mcast | None:
     If every survivor resent all its messages, the duplicates could exceed the window in a large, busy ring, and
     recovery would never finish.
     """
-    membership = core.membership
-    while membership.recovery_queue:
-        message = membership.recovery_queue.popleft()
-        if message.seq not in membership.recovered:
-            membership.recovered.add(message.seq)
+    recovery = core.membership.recovery
+    while recovery.queue:
+        message = recovery.queue.popleft()
+        if message.seq not in recovery.resent:
+            recovery.resent.add(message.seq)
             return message
     return None
 
@@ -127,28 +127,24 @@ def count_rotations(core: Core, retrans_flg: int, token_seq_high: int, token_aru
     Return the token's new retrans_flg, and whether to install the ring at this visit. All members must count
     identically, or one would send ordinary messages to others that are not ready for them.
     """
-    membership = core.membership
-    if membership.recovery_queue:
+    membership, recovery = core.membership, core.membership.recovery
+    if recovery.queue:
         if not retrans_flg:
             retrans_flg = 1
-            membership.set_retrans_flg = True
-    elif retrans_flg and membership.set_retrans_flg:
+            recovery.set_retrans_flg = True
+    elif retrans_flg and recovery.set_retrans_flg:
         retrans_flg = 0
-        membership.set_retrans_flg = False
-    membership.retrans_flg_count = 0 if retrans_flg else membership.retrans_flg_count + 1
-    if membership.retrans_flg_count == 2:
-        membership.install_seq = token_seq_high
-    if (
-        membership.retrans_flg_count >= 2
-        and not membership.received_flg
-        and membership.install_seq <= core.ordering.aru
-    ):
+        recovery.set_retrans_flg = False
+    recovery.retrans_flg_count = 0 if retrans_flg else recovery.retrans_flg_count + 1
+    if recovery.retrans_flg_count == 2:
+        recovery.install_seq = token_seq_high
+    if recovery.retrans_flg_count >= 2 and not membership.received_flg and recovery.install_seq <= core.ordering.aru:
         membership.received_flg = True
-    if membership.retrans_flg_count >= 3 and membership.install_seq <= token_aru:
-        membership.rotation_counter += 1
+    if recovery.retrans_flg_count >= 3 and recovery.install_seq <= token_aru:
+        recovery.rotation_counter += 1
     else:
-        membership.rotation_counter = 0
-    if membership.rotation_counter < 2:
+        recovery.rotation_counter = 0
+    if recovery.rotation_counter < 2:
         return retrans_flg, False
-    membership.rotation_counter = membership.retrans_flg_count = 0
+    recovery.rotation_counter = recovery.retrans_flg_count = 0
     return retrans_flg, True

@@ -45,6 +45,47 @@ TRANSITIONS: Final = {
 }
 
 
+class StoredRingSeq:
+    """The ring sequence number on disk, which is kept ahead of the numbers in use."""
+
+    def __init__(self, stored: int, margin: int) -> None:
+        self.margin = margin
+        """How many ring sequence numbers are reserved on disk in advance."""
+        self.durable = stored
+        """A lower bound on the ring number on disk, even after a crash."""
+        self.requested = stored
+        """The ring number that will be on disk when the pending write completes."""
+
+
+class Recovery:
+    """The variables of Totem's RECOVERY state, for the most recent attempt to form a ring."""
+
+    def __init__(self) -> None:
+        # From the complete commit token
+        self.commit_seq = 0
+        """The token_seq with which this node forwarded the commit token after all members had filled it in."""
+        self.timeouts: tuple[float, ...] = ()
+        """The failure timeout of each member of the new ring; empty if that ring has no quorum lease."""
+        self.withheld: tuple[NodeId, ...] = ()
+        """The members of the new ring whose votes do not count towards quorum at first, because a node outside the
+        ring may still count them under an unexpired lease."""
+        self.largest_part: tuple[NodeId, ...] = ()
+        """The members of the new ring that come from the largest previous ring."""
+        self.deliver_from: frozenset[NodeId] = frozenset()
+
+        # The old ring's messages
+        self.queue: deque[Mcast] = deque()
+        self.resent: set[int] = set()
+        """Sequence numbers of the old ring's messages that any member has resent on the new ring."""
+
+        # Token rotations until the installation
+        self.originated = False
+        self.install_seq = 0
+        self.retrans_flg_count = 0
+        self.set_retrans_flg = False
+        self.rotation_counter = 0
+
+
 class Membership:
     """The membership state. Names follow the specification. A deadline is inf while its timer is off."""
 
@@ -114,11 +155,7 @@ class Membership:
         self.token_ring_seq = self.ring.seq
         self.refused_ring_seq = 0
         """The number of the newest proposal that was rejected because its members differed from the agreed ones."""
-        self.ring_seq_margin = ring_seq_margin
-        self.durable_ring_seq = stored_ring_seq
-        """A lower bound on the ring number on disk, even after a crash."""
-        self.asked_ring_seq = stored_ring_seq
-        """The ring number that will be on disk when the pending write completes."""
+        self.stored = StoredRingSeq(stored_ring_seq, ring_seq_margin)
         self.storing = False
         """Whether the current ring's number is still waiting to be written to disk."""
         self.withheld_token: bytes | None = None
@@ -129,26 +166,9 @@ class Membership:
         COMMIT."""
         self.new_memb: tuple[NodeId, ...] = ()
         self.trans: tuple[NodeId, ...] = ()
-        self.largest_part: tuple[NodeId, ...] = ()
-        """The members of `new_memb` that come from the largest previous ring."""
-        self.deliver_from: frozenset[NodeId] = frozenset()
-        self.commit_seq = 0
-        """The token_seq with which the complete commit token was passed on."""
         self.commit_answer_s = inf
         """The commit token's retransmit timeout; inf means the usual token retransmit timeout."""
-        self.tried_timeouts: tuple[float, ...] = ()
-        """The failure timeout of each node of `new_memb`; empty if that ring has no lease."""
-        self.tried_withheld: tuple[NodeId, ...] = ()
-        """The members of the ring being formed whose votes do not count at first, being still promised to a node
-        outside it."""
-        self.recovery_queue: deque[Mcast] = deque()
-        self.recovered: set[int] = set()
-        """Sequence numbers of the old messages that have been resent on the ring being formed."""
-        self.install_seq = 0
-        self.retrans_flg_count = 0
-        self.set_retrans_flg = False
-        self.rotation_counter = 0
-        self.originated = False
+        self.recovery = Recovery()
         self.received_flg = True
         # Timers
         self.join_deadline = inf
@@ -163,7 +183,7 @@ class Membership:
         assert len(self.proc) <= PROCESSOR_COUNT_MAX + 1, "proc grows without bound"
         assert not self.memb or self.me in self.memb, "this node is not in its own ring"
         assert self.old_ring.seq <= self.ring.seq <= self.token_ring_seq, "ring numbers go back"
-        assert self.durable_ring_seq <= self.asked_ring_seq, "the disk holds a number that was not asked for"
+        assert self.stored.durable <= self.stored.requested, "the disk holds a number that was not asked for"
         if self.state is State.OPERATIONAL and self.memb:
             assert self.memb == self.new_memb, "an operational ring has other members than were committed"
             assert not self.failed, "an operational ring has failed members"

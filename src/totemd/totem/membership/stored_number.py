@@ -17,28 +17,28 @@ def stored_at_start(stored: int, margin: int = RING_SEQ_MARGIN) -> int:
 
 def begin(core: Core) -> None:
     """Reserve ring numbers for a new incarnation."""
-    _store_ahead(core, stored_at_start(core.membership.durable_ring_seq, core.membership.ring_seq_margin))
+    _store_ahead(core, stored_at_start(core.membership.stored.durable, core.membership.stored.margin))
 
 
 def look_ahead(core: Core) -> None:
     """Reserve more ring sequence numbers on disk, in the background, if half of the current reserve has been used."""
-    membership = core.membership
-    if membership.asked_ring_seq - membership.token_ring_seq < membership.ring_seq_margin // 2:
-        _store_ahead(core, _ahead(membership.token_ring_seq, membership.ring_seq_margin))
+    membership, stored = core.membership, core.membership.stored
+    if stored.requested - membership.token_ring_seq < stored.margin // 2:
+        _store_ahead(core, _ahead(membership.token_ring_seq, stored.margin))
 
 
 def claim(core: Core, seq: int) -> None:
     """Make sure that a ring number of at least `seq` is on disk before any later packet is sent. Usually it already
     is."""
-    membership = core.membership
-    if seq > membership.durable_ring_seq:
-        asked = membership.asked_ring_seq
-        membership.asked_ring_seq = asked if asked >= seq else _ahead(seq, membership.ring_seq_margin)
-        if core.emit(PersistRingSeq(membership.asked_ring_seq)):
+    membership, stored = core.membership, core.membership.stored
+    if seq > stored.durable:
+        asked = stored.requested
+        stored.requested = asked if asked >= seq else _ahead(seq, stored.margin)
+        if core.emit(PersistRingSeq(stored.requested)):
             membership.storing = True
             membership.withheld_token = None
         else:
-            membership.durable_ring_seq = membership.asked_ring_seq
+            stored.durable = stored.requested
 
 
 def renew(core: Core, *, lost_members: bool) -> None:
@@ -48,7 +48,7 @@ def renew(core: Core, *, lost_members: bool) -> None:
     the ring's.
     """
     _store_ahead(
-        core, _ahead(core.membership.token_ring_seq, core.membership.ring_seq_margin * (2 if lost_members else 1))
+        core, _ahead(core.membership.token_ring_seq, core.membership.stored.margin * (2 if lost_members else 1))
     )
 
 
@@ -59,19 +59,19 @@ def is_durable(core: Core) -> None:
     if token is not None:
         core.loopback.append(token)
     membership.storing = False
-    membership.durable_ring_seq = membership.asked_ring_seq
+    membership.stored.durable = membership.stored.requested
 
 
 def _store_ahead(core: Core, seq: int) -> None:
     """Write ring number `seq` to disk in the background. It must be at least as high as any ring number used."""
-    membership = core.membership
-    if seq == membership.asked_ring_seq:
+    stored = core.membership.stored
+    if seq == stored.requested:
         return
-    membership.asked_ring_seq = seq
+    stored.requested = seq
     # Until the write completes, the disk may hold either number.
-    membership.durable_ring_seq = min(membership.durable_ring_seq, seq)
+    stored.durable = min(stored.durable, seq)
     if not core.emit(PersistRingSeq(seq, ahead=True)):
-        membership.durable_ring_seq = seq
+        stored.durable = seq
 
 
 def _ahead(seq: int, margin: int) -> int:

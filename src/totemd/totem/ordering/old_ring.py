@@ -46,7 +46,7 @@ def deliver_in_transitional_configuration(core: Core, contiguous: int) -> None:
     """
     ordering = core.ordering
     for seq, message in ordering.window.held(ordering.high_delivered, ordering.old_high):
-        if seq <= contiguous or message.system_from in core.membership.deliver_from:
+        if seq <= contiguous or message.system_from in core.membership.recovery.deliver_from:
             core.upper.packet_delivered(message.sender, message.payload)
             if core.membership.has_left:
                 return

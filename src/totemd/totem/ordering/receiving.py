@@ -18,7 +18,7 @@ def handle_message(core: Core, message: Mcast) -> None:
         ordering.high = max(ordering.high, message.seq)
         ordering.miss_counts.pop(message.seq, None)
         ordering.aru = ordering.recovery_window.contiguous_from(ordering.aru)
-        if membership.recovery_queue:
+        if membership.recovery.queue:
             note_recovered(core, message)
 
 

@@ -163,7 +163,7 @@ def note_idleness(core: Core, seq: int) -> None:
 
 def _allowance(core: Core, token: OrfToken, operational: bool) -> int:
     ordering = core.ordering
-    ordering.cbl = len(ordering.current_queue()) if operational else len(core.membership.recovery_queue)
+    ordering.cbl = len(ordering.current_queue()) if operational else len(core.membership.recovery.queue)
     ordering.calm_visits = ordering.calm_visits + 1 if ordering.seq_unchanged and not token.rtr_list else 0
     return share(core, token.backlog, _mcasts_of_last_rotation(core, token))
 
