@@ -10,10 +10,11 @@ from typing import Final
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.record import record
+from totemd.wire.nodelists import SERVICE_NODELISTS
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 _SERVICE: Final = 1 << 16
-TOLD_SERVICE: Final = 33
+TOLD_SERVICE: Final = SERVICE_NODELISTS
 """The service id of messages that report the result of a reload. They do not use cfg's id, because corosync logs
 unknown functions of its own services, but silently ignores unknown services."""
 TOLD_RELOAD: Final = 1

@@ -182,7 +182,6 @@ ChangesMessage: TypeAlias = (
     State | Record | Propose | Prepared | Rejected | Unable | Commit | Withdraw | Confirm | Check | Checked | Revert
 )
 
-_RING: Final = Struct("<IQ")
 _STATE: Final = Struct("<IQQ16s16sIQQIQ16sI")
 _NUMBER: Final = Struct("<IQI")
 _NUMBER_TEXT: Final = Struct("<IQIH")

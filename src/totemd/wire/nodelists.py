@@ -15,6 +15,7 @@ from totemd.record import record
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 SERVICE_NODELISTS: Final = 33
+"""The service id of nodelist announcements. Reload results, pause announcements and readmit requests use it too."""
 STATEMENT_FUNCTION: Final = 0
 
 FORMAT: Final = 1
