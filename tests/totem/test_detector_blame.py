@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.sim.checkers.links import largest_ring
-from totemd.totem.detector.blame import Measurement, culprits, hindrance
+from totemd.totem.detector.blame import Measurement, blocking_cut, culprits
 from totemd.wire.heartbeat import Condition
 
 GOOD = Measurement(Condition.GOOD, 0.0, 0.0, 0.0)
@@ -37,9 +37,9 @@ def test_only_ends_of_faulty_links_are_evicted_and_the_rest_works(cluster):
     found = culprits(votes, paths(votes, cuts))
     rest = set(votes).difference(found)
     assert rest
-    assert hindrance(rest, cuts) is None
+    assert blocking_cut(rest, cuts) is None
     assert set(found) <= {nodeid for cut in cuts for nodeid in cut}
-    assert bool(found) == (hindrance(votes, cuts) is not None)
+    assert bool(found) == (blocking_cut(votes, cuts) is not None)
 
 
 @given(clusters(), st.randoms(use_true_random=False))

@@ -128,7 +128,7 @@ class Groups:
             if accepted:
                 self._hold(header + body, safe)
         else:
-            accepted = self._has_turn() and self._has_room(size)
+            accepted = self._may_send() and self._has_room(size)
             if accepted:
                 self._pack(header, body, safe)
         if not accepted:
@@ -142,7 +142,7 @@ class Groups:
         nothing during synchronization. The caller passes the next message to `multicast`, which decides what happens to
         it. No message may be longer than MESSAGE_SIZE_MAX.
         """
-        if not self._synchronized or (self._held and not self._has_turn()):
+        if not self._synchronized or (self._held and not self._may_send()):
             return 0
         ring, packer, per_packet = self._ring, self._packer, self._per_packet
         free = ring.send_queue_free
@@ -270,7 +270,7 @@ class Groups:
         available = self._ring.send_queue_free - _SPARE_PACKETS
         return available >= size // self._per_packet + 1
 
-    def _has_turn(self) -> bool:
+    def _may_send(self) -> bool:
         """Return whether a new message may be sent now. Messages that were held back during synchronization must go
         first, so this tries to send them."""
         if self._held and self._synchronized:

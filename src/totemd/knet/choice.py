@@ -16,9 +16,9 @@ def choose_ways(links: Collection[Link], mode: LinkMode) -> list[Link]:
     up = [link for link in links if link.up]
     if not up:
         return list(links)
-    sure = [link for link in up if not link.doubted]
-    if mode is LinkMode.ACTIVE or not sure:
+    healthy = [link for link in up if not link.doubted]
+    if mode is LinkMode.ACTIVE or not healthy:
         return up
     if mode is LinkMode.RR:
-        return sure
-    return [min(sure, key=lambda link: (-link.settings.priority, link.number))]
+        return healthy
+    return [min(healthy, key=lambda link: (-link.settings.priority, link.number))]

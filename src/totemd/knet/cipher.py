@@ -56,15 +56,15 @@ class Authenticated:
         from cryptography.hazmat.primitives import hashes
         from cryptography.hazmat.primitives.hmac import HMAC
 
-        self._begun = HMAC(key, getattr(hashes, hash_name.upper())())
+        self._keyed_hmac = HMAC(key, getattr(hashes, hash_name.upper())())
         """An HMAC object with the key already set. It is copied for each datagram, because setting the key takes longer
         than hashing a short datagram."""
         self._size = HASHES[hash_name]
 
     def _digest(self, data: bytes) -> bytes:
-        begun = self._begun.copy()
-        begun.update(data)
-        return begun.finalize()
+        context = self._keyed_hmac.copy()
+        context.update(data)
+        return context.finalize()
 
     def close(self, data: bytes) -> bytes:
         return data + self._digest(data)

@@ -70,7 +70,7 @@ class Knet:
         self.peers: dict[NodeId, Peer] = {}
         self.outbox: list[tuple[Link, bytes]] = []
         self.dropped: Counter[str] = Counter()
-        self._watch = Watch(self, self._choose_ways)
+        self._watch = Watch(self, self._select_links)
         self.overhead_bytes = 0
         """Bytes by which this transport reduces the ring's maximum packet size. Always 0, because knet fragments
         packets."""
@@ -78,22 +78,22 @@ class Knet:
         self._changed = changed
         self.protection = protection
         """The cipher, hash and key for outgoing datagrams."""
-        self.on_strange: Callable[[bytes, str, int], None] = _nobody
+        self.on_strange: Callable[[bytes, str, int], None] = _ignore
         """Callback for datagrams that cannot be decrypted or parsed, with their source and link."""
-        self.on_unlisted: Callable[[str, int, NodeId], None] = _nobody
+        self.on_unlisted: Callable[[str, int, NodeId], None] = _ignore
         """Callback for pings from an unlisted node or a wrong address, with their source, link and node id."""
-        self.on_next: Callable[[NodeId], None] = _nobody
+        self.on_next: Callable[[NodeId], None] = _ignore
         """Callback with the sender's node id, for each datagram that arrives under the new cipher and key set by
         `receive_also`."""
         self._cipher: Cipher = make_cipher(protection, random_bytes)
         self._open_with(None)
-        self._usual_mode = self._mode = LinkMode.PASSIVE
-        self._takes_turns = False
+        self._configured_mode = self._mode = LinkMode.PASSIVE
+        self._round_robin = False
         self._checks_sources = True
         self._interfaces: dict[int, int] = {}
         self._number = 0
-        self._told = 0
-        self._room = 0
+        self._announced_number = 0
+        self._fragment_size = 0
         self._compression: Compression | None = None
         self._model = self._level = self._threshold = 0
         self._expander = Expander()
@@ -117,7 +117,7 @@ class Knet:
         self._model = MODELS.index(model)
         self._level = usual_level(model, settings.compression_level)
         self._threshold = settings.compression_threshold or THRESHOLD_DEFAULT
-        self._usual_mode = settings.mode
+        self._configured_mode = settings.mode
         self._checks_sources = checks_sources
         by_number = {link.number: link for link in settings.links}
         for nodeid in self.peers.keys() - nodes.keys():
@@ -136,7 +136,7 @@ class Knet:
                     peer.links[number] = link = Link(nodeid, number, address, by_number[number], now)
                     link.interface_carries(self._interfaces.get(number, MTU_USUAL), now, self)
                 link.configure(by_number[number], now, self)
-        self._choose_ways()
+        self._select_links()
         self._watch.take(link for peer in self.others() for link in peer.links.values())
 
     def interface_carries(self, number: int, mtu_bytes: int, now: float) -> None:
@@ -161,7 +161,7 @@ class Knet:
         self.protection = protection
         former, self._cipher = self._cipher, make_cipher(protection, self._random_bytes)
         self._open_with(former)
-        self._measure()
+        self._update_fragment_size()
 
     def _open_with(self, other: Cipher | None, *, is_next: bool = False) -> None:
         """Accept datagrams under the current cipher and, if given, under `other`."""
@@ -193,12 +193,12 @@ class Knet:
         peer = self.peers.get(sender)
         if peer is None:
             self.dropped["node is not in the nodelist"] += 1
-            self._tell_of_unlisted(plain, source, number, sender)
+            self._report_unlisted(plain, source, number, sender)
             return None
         link = peer.links.get(number)
         if link is None or (link.address != source and self._checks_sources):
             self.dropped["node does not have this address"] += 1
-            self._tell_of_unlisted(plain, source, number, sender)
+            self._report_unlisted(plain, source, number, sender)
             return None
         if used is self._open_next:
             self.on_next(peer.nodeid)
@@ -212,7 +212,7 @@ class Knet:
         self._handle(plain, peer, link, now)
         return None
 
-    def _tell_of_unlisted(self, plain: bytes, source: str, number: int, sender: NodeId) -> None:
+    def _report_unlisted(self, plain: bytes, source: str, number: int, sender: NodeId) -> None:
         # Report only pings: probes of silent hosts come from another socket, which may have a different address.
         if plain[1] == PING:
             self.on_unlisted(source, number, sender)
@@ -259,7 +259,7 @@ class Knet:
                 # The peer has restarted: it has sent nothing yet, or so little that we must have missed the restart.
                 peer.begins_anew()
             peer.has_sent(last)
-            self._say(link, "pong", encode_pong(self.nodeid, plain))
+            self._send_control(link, "pong", encode_pong(self.nodeid, plain))
             link.pinged(now, self, begins=not last)
         elif kind == PONG and len(plain) >= PING_SIZE:
             self._count(link, "pong", plain)
@@ -267,7 +267,7 @@ class Knet:
             link.ponged(_time_of(plain[7:23]), now, self)
         elif kind == PROBE and len(plain) >= PROBE_ANSWER_SIZE:
             self._count(link, "pmtu", plain)
-            self._say(link, "pmtu", encode_probe_answer(self.nodeid, plain))
+            self._send_control(link, "pmtu", encode_probe_answer(self.nodeid, plain))
         elif kind == PROBE_ANSWER and len(plain) >= PROBE_ANSWER_SIZE:
             self._count(link, "pmtu", plain)
             link.probe_answered(probe_size(plain), now, self)
@@ -294,8 +294,8 @@ class Knet:
             # corosync accepts a token only if the target field holds its node id.
             packet = packet[: _TARGET.start] + nodeid.to_bytes(4, "little") + packet[_TARGET.stop :]
         self._number = number = self._number % SEQUENCE_MAX + 1
-        if (number - self._told) % SEQUENCE_MAX >= COUNT_TOLD_EVERY:
-            self._tell_number(now)
+        if (number - self._announced_number) % SEQUENCE_MAX >= COUNT_TOLD_EVERY:
+            self._announce_number(now)
         model = 0
         if self._compression is not None:
             if len(packet) > self._threshold:
@@ -304,7 +304,7 @@ class Knet:
                     self.compressed.add(len(packet), len(smaller))
                     packet, model = smaller, self._model
             self.uncompressed += not model
-        room, close = self._room, self._cipher.close
+        room, close = self._fragment_size, self._cipher.close
         for_all = nodeid is None
         if len(packet) <= room:
             return [close(DATA_HEAD.pack(VERSION, DATA, self.nodeid, number, model, for_all, 1, 0, 0) + packet)]
@@ -339,17 +339,17 @@ class Knet:
         peer = self.peers.get(nodeid)
         if peer is None:
             return []
-        if self._takes_turns and len(peer.ways) > 1:
+        if self._round_robin and len(peer.ways) > 1:
             peer.turn += 1
             return [peer.ways[peer.turn % len(peer.ways)]]
         return peer.ways
 
-    def _tell_number(self, now: float) -> None:
-        self._told = self._number
+    def _announce_number(self, now: float) -> None:
+        self._announced_number = self._number
         for peer in self.others():
             for link in peer.links.values():
                 if link.up:
-                    self._say(link, "ping", self._ping(link, now, regular=False))
+                    self._send_control(link, "ping", self._ping(link, now, regular=False))
 
     # Timers
 
@@ -369,7 +369,7 @@ class Knet:
     # Callbacks from the links
 
     def ping(self, link: Link, now: float) -> None:
-        self._say(link, "ping", self._ping(link, now, regular=True))
+        self._send_control(link, "ping", self._ping(link, now, regular=True))
 
     def _ping(self, link: Link, now: float, *, regular: bool) -> bytes:
         last = self._number if self.peers[link.nodeid].knows_start else 0
@@ -377,41 +377,41 @@ class Knet:
 
     def probe(self, link: Link, size: int) -> None:
         filled_to = self._cipher.room(size - link.headers_bytes)
-        self._say(link, "pmtu", encode_probe(self.nodeid, link.number, size, filled_to))
+        self._send_control(link, "pmtu", encode_probe(self.nodeid, link.number, size, filled_to))
 
     def changed(self, link: Link) -> None:
         peer = self.peers[link.nodeid]
         peer.ways = choose_ways(peer.links.values(), self._mode)
-        self._measure()
+        self._update_fragment_size()
         self._changed(link)
 
-    def _say(self, link: Link, kind: str, plain: bytes) -> None:
+    def _send_control(self, link: Link, kind: str, plain: bytes) -> None:
         datagram = self._cipher.close(plain)
         link.counts.sent[kind] += 1
         link.counts.sent_bytes[kind] += len(datagram)
         self.outbox.append((link, datagram))
 
-    def _choose_ways(self) -> None:
-        self._mode = LinkMode.ACTIVE if self._watch.misses_something else self._usual_mode
-        self._takes_turns = self._mode is LinkMode.RR
+    def _select_links(self) -> None:
+        self._mode = LinkMode.ACTIVE if self._watch.misses_something else self._configured_mode
+        self._round_robin = self._mode is LinkMode.RR
         for peer in self.peers.values():
             peer.ways = choose_ways(peer.links.values(), self._mode)
-        self._measure()
+        self._update_fragment_size()
 
-    def _measure(self) -> None:
+    def _update_fragment_size(self) -> None:
         """Recompute the largest fragment that fits every link in use. Unreachable nodes are ignored."""
         sizes = [link.mtu_bytes - link.headers_bytes for peer in self.others() if peer.reachable for link in peer.ways]
         size = min(sizes, default=MTU_MIN[False] - IP_UDP_HEADERS[False])
         # An interface's MTU may be set below the minimum of any network. Long packets are then dropped and counted.
-        self._room = max(self._room_in(size), 1)
+        self._fragment_size = max(self._payload_size_for(size), 1)
 
-    def _room_in(self, size: int) -> int:
+    def _payload_size_for(self, size: int) -> int:
         """Return how many bytes of a packet fit into a datagram of `size` bytes."""
         return self._cipher.room(size) - PING_SIZE
 
     def payload_bytes(self, link: Link) -> int:
         """Return how many bytes of a packet fit into a datagram on `link`; if it is down, as of when it was last up."""
-        return self._room_in((link.mtu_bytes if link.up else link.carried_bytes) - link.headers_bytes)
+        return self._payload_size_for((link.mtu_bytes if link.up else link.carried_bytes) - link.headers_bytes)
 
     @property
     def is_protected(self) -> bool:
@@ -428,5 +428,5 @@ def _time_of(clock: bytes) -> float:
     return int.from_bytes(clock[:8], "little") + int.from_bytes(clock[8:], "little") / 1e9
 
 
-def _nobody(*_: object) -> None:
+def _ignore(*_: object) -> None:
     """Do nothing. This is the default callback."""

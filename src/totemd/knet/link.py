@@ -62,7 +62,7 @@ class Link:
         self.up = False
         self.doubted = False
         """Whether the link is suspect because a ping was not answered in time. It may still be up."""
-        self.mtu_bytes = self._least = MTU_MIN[":" in address]
+        self.mtu_bytes = self._mtu_min = MTU_MIN[":" in address]
         self.carried_bytes = self.mtu_bytes
         """The path MTU when the link was last up."""
         self.counts = LinkCounts()
@@ -80,7 +80,7 @@ class Link:
         self.is_told = False
         """Whether the link was last reported to the operator as up."""
         self.next_at = now
-        self._born = self.heard_at = now
+        self._created_at = self.heard_at = now
         """The time at which the peer was last heard on this link."""
         self._pinged_at = -inf
         self._ponged_at = -inf
@@ -100,7 +100,7 @@ class Link:
     @property
     def was_heard(self) -> bool:
         """Whether anything has ever been received from the peer over this link."""
-        return self.heard_at > self._born or self.answered > 0
+        return self.heard_at > self._created_at or self.answered > 0
 
     def configure(self, settings: LinkSettings, now: float, wire: Wire) -> None:
         """Apply new timeouts, priority and MTU settings."""
@@ -108,16 +108,16 @@ class Link:
         self.target = (self.address, settings.port)
         if self.up and settings.mtu_bytes != before.mtu_bytes:
             self._search(now, wire)
-        self._plan()
+        self._reschedule()
 
     def handle_timer(self, now: float, wire: Wire) -> None:
         """Run the timers that are due, and update `next_at`."""
         settings = self.settings
-        self._make_up_for_pause(now)
+        self._compensate_stall(now)
         waiting = self._pinged_at > self._ponged_at
         if self.up and now - self._ponged_at > settings.ping_timeout_s + 2 * self.latency_s:
             self._go_down(wire)
-        if waiting and self.up and not self.doubted and now >= self._pinged_at + self._patience_s - 1e-6:
+        if waiting and self.up and not self.doubted and now >= self._pinged_at + self._suspect_after_s - 1e-6:
             self.doubted = True
             self.counts.missed += 1
             wire.changed(self)
@@ -128,14 +128,14 @@ class Link:
             if self.up and not self._probe and self.counts.sent["data"] != self._verified:
                 # Data has been sent since the last probe, so verify that the path MTU still holds.
                 self._verified = self.counts.sent["data"]
-                self._ask(self.mtu_bytes, now, wire)
+                self._send_probe(self.mtu_bytes, now, wire)
         if now >= self._probe_until:
             self._unanswered(now, wire)
         if self.up and now >= self._search_at:
             self._search(now, wire)
-        self._plan()
+        self._reschedule()
 
-    def _make_up_for_pause(self, now: float) -> None:
+    def _compensate_stall(self, now: float) -> None:
         """Extend the link's ping timeout by the time that this node was stalled, since the peer is not to blame for
         that silence.
 
@@ -148,17 +148,17 @@ class Link:
 
     def doubt(self, now: float, wire: Wire) -> None:
         """Test the link immediately, because the ring has lost a packet."""
-        self._make_up_for_pause(now)
+        self._compensate_stall(now)
         if self.up and self._pinged_at <= self._ponged_at:
             self._ping(now, wire)
-            self._plan()
+            self._reschedule()
 
     def was_asked(self, now: float) -> None:
         """Record that the peer was pinged on this link by multicast, which counts like a ping of the link's own."""
-        self._make_up_for_pause(now)
+        self._compensate_stall(now)
         if not self.up or self._pinged_at <= self._ponged_at:
             self._note_ping(now)
-            self._plan()
+            self._reschedule()
 
     def _ping(self, now: float, wire: Wire) -> None:
         self._note_ping(now)
@@ -179,7 +179,7 @@ class Link:
         if asks and now >= self._pinged_at + QUICK_S / 2:
             # The peer is up, perhaps again. Its pings may arrive slightly less than QUICK_S apart.
             self._ping(now, wire)
-        self._plan()
+        self._reschedule()
 
     def ponged(self, sent_at: float, now: float, wire: Wire) -> None:
         """Handle the peer's reply to the ping that was sent at `sent_at`."""
@@ -205,18 +205,18 @@ class Link:
             self.counts.ups += 1
             self._search(now, wire)
             wire.changed(self)
-        self._plan()
+        self._reschedule()
 
     def _go_down(self, wire: Wire) -> None:
         self.up = self.doubted = False
         self.pongs = self.answered = 0
         self._probe, self._probe_until, self._search_at = 0, inf, inf
-        self.carried_bytes, self.mtu_bytes = self.mtu_bytes, self._least
+        self.carried_bytes, self.mtu_bytes = self.mtu_bytes, self._mtu_min
         self.counts.downs += 1
         wire.changed(self)
 
     @property
-    def _patience_s(self) -> float:
+    def _suspect_after_s(self) -> float:
         return min(DOUBT_S + DOUBT_LATENCIES * self.latency_s, self.settings.ping_timeout_s)
 
     @property
@@ -224,17 +224,17 @@ class Link:
         """The time at which the next regular ping is due."""
         # One lost ping must not take a link down, whatever is configured.
         every_s = min(self.settings.ping_interval_s, self.settings.ping_timeout_s / 2)
-        begins = not self.works_both_ways and self._pinged_at < self._born + QUICK_FOR_S
+        begins = not self.works_both_ways and self._pinged_at < self._created_at + QUICK_FOR_S
         if self.doubted or begins or (not self.up and self._pinged_at < self.heard_at + QUICK_FOR_S):
             every_s = min(QUICK_S, every_s)
         return self._pinged_at + every_s
 
-    def _plan(self) -> None:
+    def _reschedule(self) -> None:
         at = min(self._ping_at, self._probe_until, self._search_at)
         if self.up:
             at = min(at, self._ponged_at + self.settings.ping_timeout_s + 2 * self.latency_s + 1e-3)
             if self._pinged_at > self._ponged_at and not self.doubted:
-                at = min(at, self._pinged_at + self._patience_s)
+                at = min(at, self._pinged_at + self._suspect_after_s)
         self.next_at = at
 
     # Path MTU discovery
@@ -244,7 +244,7 @@ class Link:
         before, self._interface_mtu = self._interface_mtu, min(mtu_bytes, MTU_MAX)
         if before != self._interface_mtu and self.up and not self.settings.mtu_bytes:
             self._search(now, wire)
-            self._plan()
+            self._reschedule()
 
     def probe_answered(self, size: int, now: float, wire: Wire) -> None:
         """Record that an MTU probe of `size` bytes got through."""
@@ -255,8 +255,8 @@ class Link:
             self.mtu_bytes = size
             wire.changed(self)
         if self._too_large - size > GRAIN_BYTES:
-            self._ask((self._too_large + size) // 2, now, wire)
-        self._plan()
+            self._send_probe((self._too_large + size) // 2, now, wire)
+        self._reschedule()
 
     def _search(self, now: float, wire: Wire) -> None:
         """Restart path MTU discovery."""
@@ -271,9 +271,9 @@ class Link:
         if self.mtu_bytes > self._interface_mtu:
             self.mtu_bytes = self._interface_mtu
             wire.changed(self)
-        self._ask(self._interface_mtu, now, wire)
+        self._send_probe(self._interface_mtu, now, wire)
 
-    def _ask(self, size: int, now: float, wire: Wire) -> None:
+    def _send_probe(self, size: int, now: float, wire: Wire) -> None:
         if self.settings.mtu_bytes:
             return
         if size != self._probe:
@@ -294,14 +294,14 @@ class Link:
             self._probe = 0
             return
         if self._probe_tries < PROBE_TRIES:
-            self._ask(size, now, wire)
+            self._send_probe(size, now, wire)
             return
         self._probe, self._too_large = 0, size
         if size <= self.mtu_bytes:
-            self.mtu_bytes = self._least
+            self.mtu_bytes = self._mtu_min
             wire.changed(self)
         if size - self.mtu_bytes > GRAIN_BYTES:
-            self._ask((size + self.mtu_bytes) // 2, now, wire)
+            self._send_probe((size + self.mtu_bytes) // 2, now, wire)
 
 
 KINDS: Final = ("data", "ping", "pong", "pmtu")

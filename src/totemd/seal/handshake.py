@@ -74,7 +74,7 @@ class Handshake:
         self._credentials = credentials
         self._judge = judge
         self._random_bytes = random_bytes
-        self._telling = Telling(log)
+        self._logger = Telling(log)
         self._counters = counters
         self._waiting: dict[NodeId, Peer] = {}
         """The nodes whose id is claimed by a second daemon, which takes over unless the first proves that it is
@@ -118,11 +118,11 @@ class Handshake:
         check.
         """
         if isinstance(message, Response):
-            self._hear_response(header, message, session, retired, now)
+            self._handle_response(header, message, session, retired, now)
         elif isinstance(message, Ruling):
-            self._hear_ruling(header, message, retired, now)
+            self._handle_ruling(header, message, retired, now)
         elif isinstance(message, Challenge):
-            self._hear_challenge(header, message, session, retired, now)
+            self._handle_challenge(header, message, session, retired, now)
             if session is None:
                 self._ask_sender(header, retired, now)
         elif session is None:
@@ -131,7 +131,7 @@ class Handshake:
             self._ask_sender(header, retired, now)
         elif isinstance(message, Body):
             session.key_ident = header.key_ident
-            self._note_talking(session)
+            self._note_last_heard(session)
             return message.data, session.credentials
         elif isinstance(message, Hello) and not session.verdict.admitted:
             self._ask_sender(header, retired, now, eager=True)
@@ -140,7 +140,7 @@ class Handshake:
     def _ask_sender(self, header: Header, retired: bool, now: float, *, eager: bool = False) -> None:
         self.ask(header.sender, header.session, header.key_ident, retired, now, eager=eager)
 
-    def _hear_challenge(
+    def _handle_challenge(
         self, header: Header, challenge: Challenge, session: Session | None, retired: bool, now: float
     ) -> None:
         peer = self.peers.remember(header.sender)
@@ -159,7 +159,7 @@ class Handshake:
         response = Response(challenge.nonce, self._credentials())
         self._environment.send_message(header.sender, response, header.key_ident)
 
-    def _hear_ruling(self, header: Header, ruling: Ruling, retired: bool, now: float) -> None:
+    def _handle_ruling(self, header: Header, ruling: Ruling, retired: bool, now: float) -> None:
         peer = self.peers.get(header.sender)
         if ruling.session != self._session or peer is None or ruling.nonce not in peer.dealings[retired].answered:
             self._counters["ruling on something else"] += 1
@@ -175,10 +175,10 @@ class Handshake:
             if peer.full is not None:
                 self._environment.session_lost(peer.full)
             verdict = refused(reason, printable(ruling.verdict.text), printable(ruling.verdict.remedy))
-            self._telling.refused(peer, verdict, f"node {peer.nodeid} refuses this node", now, here=False)
+            self._logger.refused(peer, verdict, f"node {peer.nodeid} refuses this node", now, here=False)
             self.on_refused(peer.nodeid, verdict)
 
-    def _hear_response(
+    def _handle_response(
         self, header: Header, response: Response, session: Session | None, retired: bool, now: float
     ) -> None:
         peer = self.peers.get(header.sender)
@@ -186,30 +186,30 @@ class Handshake:
         if peer is None or dealings is None or not _is_answered(dealings, response, now):
             self._counters["answer to no challenge"] += 1
             return
-        shown = response.credentials
-        if shown.nodeid != header.sender or shown.cluster_id != self._cluster_id:
+        presented = response.credentials
+        if presented.nodeid != header.sender or presented.cluster_id != self._cluster_id:
             self._counters["credentials of another node"] += 1
             return
         if peer.candidate is not None and not retired and peer.candidate.ident == header.session:
             return  # Keep the challenge open: it is meant for the admitted session.
         dealings.nonce = None
-        verdict = self._judge(shown)
+        verdict = self._judge(presented)
         if retired and verdict.admitted:
             verdict = refused(Reason.STALE, "its key was retired", "it fetches the newer configuration automatically")
-        self.on_judged(peer.nodeid, shown, verdict)
+        self.on_judged(peer.nodeid, presented, verdict)
         if session is None:
-            session = Session(peer.nodeid, header.session, shown, verdict, header.key_ident, header.counter)
-        session.credentials, session.verdict, session.key_ident = shown, verdict, header.key_ident
+            session = Session(peer.nodeid, header.session, presented, verdict, header.key_ident, header.counter)
+        session.credentials, session.verdict, session.key_ident = presented, verdict, header.key_ident
         if not verdict.admitted:
             self._refuse(peer, dealings, session, response.nonce, now)
         elif session is peer.full:
             self._settle_duplicate(peer, now)
         else:
-            self._welcome(peer, session, response.nonce, now)
+            self._admit_or_probe(peer, session, response.nonce, now)
 
     # Admission
 
-    def _welcome(self, peer: Peer, session: Session, nonce: bytes, now: float) -> None:
+    def _admit_or_probe(self, peer: Peer, session: Session, nonce: bytes, now: float) -> None:
         """Admit a peer daemon whose credentials are acceptable.
 
         If another daemon is already admitted under that node id, first check whether that one is still alive.
@@ -229,15 +229,15 @@ class Handshake:
         peer.full = peer.talking = session
         peer.dealings[False].limited = None
         peer.dealings[False].refused = b""
-        peer.told = {what: told_s for what, told_s in peer.told.items() if not what[1]}
-        self._rule(session, nonce)
-        self._telling.admitted(session, now)
+        peer.told = {what: logged_s for what, logged_s in peer.told.items() if not what[1]}
+        self._send_verdict(session, nonce)
+        self._logger.admitted(session, now)
 
     def _refuse(self, peer: Peer, dealings: Dealings, session: Session, nonce: bytes, now: float) -> None:
         """Tell a peer daemon that it is rejected, and keep the state that it needs to update its configuration."""
         self._demote(peer, dealings, session)
-        self._rule(session, nonce)
-        self._telling.refused(peer, session.verdict, f"{who(session)} is refused", now, here=True)
+        self._send_verdict(session, nonce)
+        self._logger.refused(peer, session.verdict, f"{who(session)} is refused", now, here=True)
 
     def _demote(self, peer: Peer, dealings: Dealings, session: Session) -> None:
         """Record that a peer daemon is rejected, and stop accepting its ring packets if it had been admitted."""
@@ -250,9 +250,9 @@ class Handshake:
         dealings.refused = session.ident
         dealings.limited = session if reason is not None and reason.may_catch_up else None
         if dealings.limited is not None:
-            self._note_talking(session)
+            self._note_last_heard(session)
 
-    def _rule(self, session: Session, nonce: bytes) -> None:
+    def _send_verdict(self, session: Session, nonce: bytes) -> None:
         """Tell a peer daemon whether it is admitted or rejected, in reply to its authentication with `nonce`."""
         self._environment.send_message(session.nodeid, Ruling(session.ident, nonce, session.verdict), session.key_ident)
 
@@ -271,14 +271,14 @@ class Handshake:
         self._counters[f"refused: {Reason.DUPLICATE}"] += 1
         self._forget_candidate(peer)
         peer.dealings[False].refused = other.ident
-        self._rule(other, nonce)
-        self._telling.refused(peer, other.verdict, f"another {who(other)} is refused", now, here=True)
+        self._send_verdict(other, nonce)
+        self._logger.refused(peer, other.verdict, f"another {who(other)} is refused", now, here=True)
 
     def _forget_candidate(self, peer: Peer) -> None:
         peer.candidate, peer.candidate_until_s, peer.probe_at_s = None, inf, inf
         self._waiting.pop(peer.nodeid, None)
 
-    def _note_talking(self, session: Session) -> None:
+    def _note_last_heard(self, session: Session) -> None:
         peer = self.peers.get(session.nodeid)
         if peer is not None:
             peer.talking = session

@@ -114,7 +114,7 @@ class Seal:
     def seal(self, data: bytes, to: NodeId | None = None) -> bytes:
         """Encrypt `data` for all nodes, or for node `to`, in which case no other node accepts the datagram."""
         if self.renewal is not None:
-            self._look()
+            self._check_for_clone()
         counter = self._counter = self._counter + 1
         if to is None:
             header = self._prefix + counter.to_bytes(_COUNTER_SIZE, "little")
@@ -132,7 +132,7 @@ class Seal:
         daemon after it.
         """
         if self.renewal is not None:
-            self._look()
+            self._check_for_clone()
         counter = self._will_counter = self._will_counter + 1
         header = self._prefix + counter.to_bytes(_COUNTER_SIZE, "little")
         return header + self._encrypt(header[NONCE_AT:], data, header)
@@ -143,7 +143,7 @@ class Seal:
         Return None if it was dropped and counted, or was a control message.
         """
         if self.renewal is not None:
-            self._look()
+            self._check_for_clone()
         opener = self._openers.get(data[:PREFIX_SIZE])
         if opener is None:
             return self._open_other(data, now)
@@ -185,7 +185,7 @@ class Seal:
         if session is not None and not session.window.take(header.counter):
             raise BadPacket("replayed")
         if header.kind.is_control:
-            self._hear(header, plain, session, retired, now)
+            self._handle_control(header, plain, session, retired, now)
             return None
         if peer is not None and session is not None and session is peer.full:
             if now < peer.shunned_until_s:
@@ -208,10 +208,10 @@ class Seal:
 
     # Control messages
 
-    def _hear(self, header: Header, plain: bytes, session: Session | None, retired: bool, now: float) -> None:
-        said = self._handshake.hear(header, decode_message(plain), session, retired, now)
-        if said is not None:
-            self.on_control(header.sender, *said)
+    def _handle_control(self, header: Header, plain: bytes, session: Session | None, retired: bool, now: float) -> None:
+        payload = self._handshake.hear(header, decode_message(plain), session, retired, now)
+        if payload is not None:
+            self.on_control(header.sender, *payload)
 
     def start(self, now: float) -> None:
         """Announce that this node has started or changed its configuration, so that all nodes authenticate it."""
@@ -225,7 +225,7 @@ class Seal:
         if len(body) > CONTROL_SIZE_MAX:
             raise ValueError(f"{len(body)} bytes; a body has {CONTROL_SIZE_MAX} at most")
         peer = self._handshake.peers.get(nodeid)
-        session = _listener(peer) if peer is not None else None
+        session = _control_session(peer) if peer is not None else None
         if peer is None or session is None:
             return False
         # An admitted node has the sending key, whichever key admitted it. A node that is behind may have only an old
@@ -236,7 +236,7 @@ class Seal:
     def send_message(self, target: NodeId | None, message: Message, key_ident: bytes) -> None:
         """Queue a control message, encrypted under the given key or, if that key is gone, under the sending key."""
         if self.renewal is not None:
-            self._look()
+            self._check_for_clone()
         key = self._keys.find(key_ident) or self._keys.sending
         counter = self._counter = self._counter + 1
         kind = Kind.CONTROL if target is None else Kind.CONTROL_TO_ONE
@@ -283,7 +283,7 @@ class Seal:
         self._take_keys(self._keys)
         self.send_message(None, Hello(), self._keys.sending.ident)
 
-    def _look(self) -> None:
+    def _check_for_clone(self) -> None:
         assert self.renewal is not None
         session = self.renewal()
         if session is not None:
@@ -368,7 +368,7 @@ class Seal:
         return aead
 
 
-def _listener(peer: Peer) -> Session | None:
+def _control_session(peer: Peer) -> Session | None:
     """Return the peer's daemon run (session) to which control payloads are sent, preferring the one heard last."""
     sessions = peer.sessions()
     if peer.talking in sessions:

@@ -17,28 +17,28 @@ class Window:
     Each slot holds the last counter that maps to it, so a check takes constant time regardless of loss or reordering.
     """
 
-    __slots__ = ("_highest", "_places")
+    __slots__ = ("_highest", "_slots")
 
     def __init__(self, start: int) -> None:
         """Create a window in which all counters up to `start` count as seen."""
         # The array has a fixed size of 32 KiB; a list of as many integers would take five times that.
-        self._places = array("Q", (start,)) * WINDOW_SIZE
+        self._slots = array("Q", (start,)) * WINDOW_SIZE
         self._highest = start
 
     def has(self, counter: int) -> bool:
         """Return whether `counter` has been seen, or is too old to tell."""
-        return self._places[counter & _MASK] >= counter or counter + WINDOW_SIZE <= self._highest
+        return self._slots[counter & _MASK] >= counter or counter + WINDOW_SIZE <= self._highest
 
     def take(self, counter: int) -> bool:
         """Mark `counter` as seen. Return False if it is a replay or older than the window."""
-        places = self._places
-        place = counter & _MASK
-        if places[place] >= counter:
+        slots = self._slots
+        slot = counter & _MASK
+        if slots[slot] >= counter:
             return False
         highest = self._highest
         if counter > highest:
             self._highest = counter
         elif counter + WINDOW_SIZE <= highest:
             return False
-        places[place] = counter
+        slots[slot] = counter
         return True

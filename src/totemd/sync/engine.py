@@ -32,7 +32,7 @@ from totemd.sync.api import Synchronizable
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.sync import Barrier, ServiceBuild, decode_sync, encode_barrier, encode_service_build
 
-_NAMES_OF_OTHERS: Final = {4: "pload"}
+_COROSYNC_ONLY_NAMES: Final = {4: "pload"}
 """Display names, by service id, of the services that only corosync has."""
 
 FIRST_SERVICE: Final = 32
@@ -121,7 +121,7 @@ class SyncEngine:
         """The groups of service ids that are synchronized one after another, each ending with a barrier. Until all
         SERVICE_BUILDs arrive, they hold only this node's services."""
         self._turn = 0
-        self._said: set[int] = set()
+        self._state_sent: set[int] = set()
         """The ids of the services that have multicast their state in the current synchronization."""
         self._barrier_sent = False
         """Whether this node has sent its barrier for the services that are currently being synchronized."""
@@ -138,7 +138,7 @@ class SyncEngine:
 
     def _service_name(self, ident: int) -> str:
         service = self._services.get(ident)
-        return _NAMES_OF_OTHERS.get(ident, f"service {ident}") if service is None else service.name
+        return _COROSYNC_ONLY_NAMES.get(ident, f"service {ident}") if service is None else service.name
 
     @property
     def in_progress(self) -> bool:
@@ -180,7 +180,7 @@ class SyncEngine:
         """Retry a message that the queue rejected, or let the current service multicast its state."""
         if self._unsent is not None:
             self._send_unsent()
-        elif self._phase is _PROCESS or self._is_ahead:
+        elif self._phase is _PROCESS or self._sends_state_early:
             self._process()
 
     # The round
@@ -193,7 +193,7 @@ class SyncEngine:
         self._ring = None
         self._unsent = None
         if in_turn:
-            for service in self._whose_turn():
+            for service in self._current_services():
                 service.sync_abort()
 
     def _start(self, change: RingMembership) -> None:
@@ -204,7 +204,7 @@ class SyncEngine:
         self._members = frozenset(change.members)
         self._received.clear()
         self._early.clear()
-        self._said.clear()
+        self._state_sent.clear()
         own = tuple(sorted(self._services))
         self._union = set(own)
         self.at_once = self._can_at_once(change.members)
@@ -217,11 +217,11 @@ class SyncEngine:
         with self._collecting():
             for ident in own:
                 self._services[ident].sync_init(transitional, change.members, change.ring)
-        if self._is_ahead and self._unsent is None:
+        if self._sends_state_early and self._unsent is None:
             self._process()
 
     @property
-    def _is_ahead(self) -> bool:
+    def _sends_state_early(self) -> bool:
         """Whether this node multicasts its states before it has received the other members' service lists."""
         return self._phase is _BUILD and self.at_once and not self._barrier_sent and bool(self._turns)
 
@@ -264,13 +264,13 @@ class SyncEngine:
     def _activate(self) -> None:
         # Proceed on the last barrier even if this node is not ready, as all members do at this point in the order.
         self._unsent = None
-        for service in self._whose_turn():
+        for service in self._current_services():
             service.sync_activate()
         self._turn += 1
         self._barrier_sent = False
         self._next_turn()
 
-    def _whose_turn(self) -> list[Synchronizable]:
+    def _current_services(self) -> list[Synchronizable]:
         """Return this node's services that are currently being synchronized, in ascending order of id."""
         turn = self._turns[self._turn] if self._turn < len(self._turns) else ()
         return [self._services[ident] for ident in turn if ident in self._services]
@@ -302,8 +302,8 @@ class SyncEngine:
     def _process(self) -> None:
         ring = self._ring
         assert ring is not None
-        for service in self._whose_turn():
-            if service.service_id in self._said:
+        for service in self._current_services():
+            if service.service_id in self._state_sent:
                 continue
             with self._collecting():
                 done = service.sync_process()
@@ -311,7 +311,7 @@ class SyncEngine:
                 # Do not request the token. Either the queue is full, and the token is not parked anyway, or the service
                 # waits for something outside the ring (a quorum device), and a faster token would only waste CPU.
                 return
-            self._said.add(service.service_id)
+            self._state_sent.add(service.service_id)
         if self._phase is _PROCESS:
             self._phase = _BARRIER
         self._barrier_sent = True

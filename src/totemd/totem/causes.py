@@ -50,7 +50,7 @@ class CauseKind(Enum):
     VERSION_REVERTED = "version_reverted"
 
 
-_WORDS: Final = {
+_TEMPLATES: Final = {
     CauseKind.JOINS: "node {nodes} joins",
     CauseKind.LEFT: "node {nodes} left",
     CauseKind.CRASHED: "node {nodes} crashed (its daemon ended without leaving)",
@@ -100,7 +100,7 @@ class Cause:
 
     def __str__(self) -> str:
         """Describe the cause for people."""
-        return _WORDS[self.kind].format(*self.details, nodes=", ".join(map(str, self.nodes)))
+        return _TEMPLATES[self.kind].format(*self.details, nodes=", ".join(map(str, self.nodes)))
 
 
 class Departure(Enum):
@@ -132,15 +132,15 @@ def describe(cause: Cause, joined: tuple[NodeId, ...], departures: Mapping[NodeI
     parts = [str(cause)]
     if joined:
         parts.append(f"joined: {', '.join(map(str, joined))}")
-    said = (Departure.LEFT, Departure.CRASHED, Departure.CUT_OFF, Departure.QUARANTINED)
-    for words, ways in (
+    explained = (Departure.LEFT, Departure.CRASHED, Departure.CUT_OFF, Departure.QUARANTINED)
+    for label, kinds in (
         ("left with a goodbye", (Departure.LEFT,)),
         ("crashed", (Departure.CRASHED,)),
         ("a link is broken, no ring is possible with", (Departure.CUT_OFF,)),
         ("quarantined", (Departure.QUARANTINED,)),
-        ("no longer answers", tuple(way for way in Departure if way not in said)),
+        ("no longer answers", tuple(each for each in Departure if each not in explained)),
     ):
-        nodes = [nodeid for nodeid, departure in departures.items() if departure in ways]
+        nodes = [nodeid for nodeid, departure in departures.items() if departure in kinds]
         if nodes:
-            parts.append(f"{words}: {', '.join(map(str, nodes))}")
+            parts.append(f"{label}: {', '.join(map(str, nodes))}")
     return "; ".join(parts)

@@ -405,7 +405,7 @@ class Ring:
         if ordering.retransmit_deadline <= now:
             circulation.resend_token(core)
         if membership.merge_deadline <= now:
-            showing.show_idle_ring(core)
+            showing.announce_idle_ring(core)
         if detector.hosts.survey_deadline <= now:
             rings.survey_hosts(core)
         if detector.roll_call.deadline <= now:

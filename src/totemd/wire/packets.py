@@ -68,9 +68,9 @@ _LOAN: Final = Struct("<HbbbIIIQIIIIB")
 _TAKEN: Final = Struct("<HbbbIIIQI")
 _GAP: Final = Struct("<HbbbIIIQIB")
 _ALIVE: Final = Struct("<HbbbIIIQHBH")
-_SIGN: Final = Struct("<HB")
+_ALIVE_ENTRY: Final = Struct("<HB")
 _BEAT: Final = Struct("<HbbbIIIQIIH")
-_HEARD: Final = Struct("<IIB")
+_BEAT_ENTRY: Final = Struct("<IIB")
 _WHISPER: Final = Struct("<HbbbIIIQIB")
 
 FEATURES_MAGIC: Final = 0x3A746F74
@@ -653,10 +653,10 @@ def _decode_alive(data: bytes) -> Alive:
     if len(data) < _ALIVE.size:
         raise BadPacket("alive truncated", f"{len(data)} bytes")
     (_, _, _, _, sender, _, rep, seq, token_age_ms, asks, count) = _ALIVE.unpack_from(data)
-    end = _ALIVE.size + count * _SIGN.size
+    end = _ALIVE.size + count * _ALIVE_ENTRY.size
     if not 1 <= count <= PROCESSOR_COUNT_MAX or len(data) < end:
         raise BadPacket("alive truncated", f"{count} members in {len(data)} bytes")
-    seen = tuple(_SIGN.iter_unpack(data[_ALIVE.size : end]))
+    seen = tuple(_ALIVE_ENTRY.iter_unpack(data[_ALIVE.size : end]))
     return Alive(sender, RingId(rep, seq), token_age_ms, bool(asks), seen)
 
 
@@ -667,17 +667,17 @@ def encode_alive(alive: Alive) -> bytes:
         MAGIC, VERSION, PacketType.ALIVE, 0, alive.sender, 0, ring.rep, ring.seq,
         alive.token_age_ms, alive.asks, len(alive.seen),
     )  # fmt: skip
-    return head + b"".join(_SIGN.pack(*seen) for seen in alive.seen)
+    return head + b"".join(_ALIVE_ENTRY.pack(*seen) for seen in alive.seen)
 
 
 def _decode_beat(data: bytes) -> Beat:
     if len(data) < _BEAT.size:
         raise BadPacket("beat truncated", f"{len(data)} bytes")
     (_, _, _, _, sender, _, rep, seq, number, asked_again, count) = _BEAT.unpack_from(data)
-    end = _BEAT.size + count * _HEARD.size
+    end = _BEAT.size + count * _BEAT_ENTRY.size
     if count > PROCESSOR_COUNT_MAX or len(data) < end:
         raise BadPacket("beat truncated", f"{count} members in {len(data)} bytes")
-    return Beat(sender, RingId(rep, seq), number, asked_again, tuple(_HEARD.iter_unpack(data[_BEAT.size : end])))
+    return Beat(sender, RingId(rep, seq), number, asked_again, tuple(_BEAT_ENTRY.iter_unpack(data[_BEAT.size : end])))
 
 
 def encode_beat(beat: Beat) -> bytes:
@@ -687,7 +687,7 @@ def encode_beat(beat: Beat) -> bytes:
         MAGIC, VERSION, PacketType.BEAT, 0, beat.sender, 0, ring.rep, ring.seq,
         beat.number, beat.asked_again, len(beat.heard),
     )  # fmt: skip
-    return head + b"".join(_HEARD.pack(*heard) for heard in beat.heard)
+    return head + b"".join(_BEAT_ENTRY.pack(*heard) for heard in beat.heard)
 
 
 def _decode_whisper(data: bytes) -> Whisper:

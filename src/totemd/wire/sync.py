@@ -18,7 +18,7 @@ _IDENT: Final = Struct("<i")
 # id, size, ring (rep and seq unaligned)
 _HEAD: Final = Struct("<i4xi4xIQ4x")
 _SERVICES: Final = Struct(f"<i4x{SYNC_SERVICES_MAX}i")
-_MANNER: Final = Struct("<I")
+_FLAGS: Final = Struct("<I")
 """Flags appended to a SERVICE_BUILD. Nodes that do not know them ignore them."""
 _AT_ONCE: Final = 1
 
@@ -53,7 +53,7 @@ def encode_service_build(message: ServiceBuild) -> bytes:
     unused = (0,) * (SYNC_SERVICES_MAX - count)
     head = _HEAD.pack(_SERVICE_BUILD_ID, SERVICE_BUILD_SIZE, ring.rep, ring.seq)
     services = _SERVICES.pack(count, *message.services, *unused)
-    return head + services + (_MANNER.pack(_AT_ONCE) if message.at_once else b"")
+    return head + services + (_FLAGS.pack(_AT_ONCE) if message.at_once else b"")
 
 
 def decode_service_build(body: bytes) -> ServiceBuild:
@@ -62,9 +62,9 @@ def decode_service_build(body: bytes) -> ServiceBuild:
     count, *services = _SERVICES.unpack_from(body, _HEAD.size)
     if not 0 <= count <= SYNC_SERVICES_MAX:
         raise BadPacket("service build count", f"{count} services")
-    has_manner = len(body) >= SERVICE_BUILD_SIZE + _MANNER.size
-    manner = _MANNER.unpack_from(body, SERVICE_BUILD_SIZE)[0] if has_manner else 0
-    return ServiceBuild(ring, tuple(services[:count]), bool(manner & _AT_ONCE))
+    has_flags = len(body) >= SERVICE_BUILD_SIZE + _FLAGS.size
+    flags = _FLAGS.unpack_from(body, SERVICE_BUILD_SIZE)[0] if has_flags else 0
+    return ServiceBuild(ring, tuple(services[:count]), bool(flags & _AT_ONCE))
 
 
 def encode_barrier(message: Barrier) -> bytes:

@@ -47,18 +47,18 @@ def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
 
 def is_refused_by(core: Core, nodeid: NodeId, now: float, flag: int = REFUSES) -> bool:
     """Return whether a node of another ring has recently reported that it refuses this node."""
-    return _has_said(core, nodeid, core.me, now, flag)
+    return _has_reported(core, nodeid, core.me, now, flag)
 
 
 def is_kept_out_by_others(core: Core, nodeid: NodeId) -> bool:
     """Return whether any ring member has recently reported, in a heartbeat, that node `nodeid` must stay excluded."""
-    return any(_has_said(core, member, nodeid, core.now, OBJECTS) for member in core.membership.memb)
+    return any(_has_reported(core, member, nodeid, core.now, OBJECTS) for member in core.membership.memb)
 
 
-def _has_said(core: Core, sender: NodeId, about: NodeId, now: float, flag: int) -> bool:
+def _has_reported(core: Core, sender: NodeId, about: NodeId, now: float, flag: int) -> bool:
     link = core.detector.links.get(sender)
-    said = None if link is None or now - link.heartbeat_at > 2 * IDLE_S else link.reports.get(about)
-    return said is not None and bool(said.flags & flag)
+    peer_report = None if link is None or now - link.heartbeat_at > 2 * IDLE_S else link.reports.get(about)
+    return peer_report is not None and bool(peer_report.flags & flag)
 
 
 def bars(core: Core, nodeid: NodeId) -> bool:
@@ -143,18 +143,18 @@ def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
             case.clean_since = inf
             continue
         tested.append(nodeid)
-        link, said = detector.link(nodeid, now), evidence.report_of(core, nodeid, core.me)
+        link, peer_report = detector.link(nodeid, now), evidence.report_of(core, nodeid, core.me)
         condition = link.condition(now, timing)
-        if said is None:
+        if peer_report is None:
             clean = False
         elif strict:
-            clean = condition is Condition.GOOD and said.condition == Condition.GOOD
+            clean = condition is Condition.GOOD and peer_report.condition == Condition.GOOD
         else:
-            clean = condition not in _BROKEN and said.condition not in _BROKEN
+            clean = condition not in _BROKEN and peer_report.condition not in _BROKEN
         case.clean_since = min(case.clean_since, now) if clean else inf
         reached = nodeid not in probed or link.carries(full_size=False)
-        if said is not None and clean and reached and now - link.answered_at <= timing.lease_s:
-            proven = nodeid not in probed or (link.carries(full_size=True) and bool(said.flags & PROBED))
+        if peer_report is not None and clean and reached and now - link.answered_at <= timing.lease_s:
+            proven = nodeid not in probed or (link.carries(full_size=True) and bool(peer_report.flags & PROBED))
             if not strict or (proven and now - case.clean_since >= case.probation_s(timing)):
                 case.passed_until = now + timing.lease_s
     if tested and now >= detector.judge_evidence_at:
@@ -198,7 +198,7 @@ def ready_to_return(core: Core) -> list[NodeId]:
     Wait for nodes that are about to pass probation, so that a whole partition returns in one membership change.
     """
     now, timing, cases = core.now, core.detector.timing, core.detector.quarantine.cases
-    ready = [nodeid for nodeid, case in cases.items() if now < case.passed_until and _is_welcome(core, nodeid)]
+    ready = [nodeid for nodeid, case in cases.items() if now < case.passed_until and _both_sides_accept(core, nodeid)]
     if not ready:
         return []
     longest_s = max([now - cases[nodeid].clean_since - cases[nodeid].probation_s(timing) for nodeid in ready])
@@ -210,9 +210,9 @@ def ready_to_return(core: Core) -> list[NodeId]:
     return ready
 
 
-def _is_welcome(core: Core, nodeid: NodeId) -> bool:
-    said = evidence.report_of(core, nodeid, core.me)
+def _both_sides_accept(core: Core, nodeid: NodeId) -> bool:
+    peer_report = evidence.report_of(core, nodeid, core.me)
     # A node that is still forming a ring has not yet decided which nodes it excludes.
-    if said is None or said.flags & REFUSES or not core.detector.links[nodeid].operational:
+    if peer_report is None or peer_report.flags & REFUSES or not core.detector.links[nodeid].operational:
         return False
     return not refuses(core, nodeid)

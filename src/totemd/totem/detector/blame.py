@@ -35,7 +35,7 @@ class Measurement:
         return self.condition is not Condition.GOOD
 
 
-def hindrance(nodes: Collection[NodeId], cuts: Collection[Cut]) -> Cut | None:
+def blocking_cut(nodes: Collection[NodeId], cuts: Collection[Cut]) -> Cut | None:
     """Return the first broken path that a ring of `nodes` cannot tolerate, or None.
 
     The token must get from each node to the next, and joins must reach the representative. Messages lost on other paths
@@ -54,7 +54,7 @@ def culprits(votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> l
     """Return the nodes to exclude so that the rest can form a working ring. `votes` lists all candidates."""
     ring, found = set(votes), []
     cuts = {cut for cut, path in paths.items() if path.is_faulty}
-    while (cut := hindrance(ring, cuts)) is not None:
+    while (cut := blocking_cut(ring, cuts)) is not None:
         found.append(_worse(cut, ring, votes, paths))
         ring.remove(found[-1])
     return found

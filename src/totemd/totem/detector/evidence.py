@@ -56,7 +56,7 @@ def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) 
     return all(report is None or report.condition in (Condition.SILENT, Condition.UNKNOWN) for report in reports)
 
 
-def gets_patience(core: Core, nodeid: NodeId) -> bool:
+def gets_long_timeout(core: Core, nodeid: NodeId) -> bool:
     """Return whether a silent node gets corosync's longer timeout.
 
     This applies if its daemon is stalled, or has crashed on a host that keeps running until its watchdog expires.

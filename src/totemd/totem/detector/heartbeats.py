@@ -39,8 +39,8 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
     reports = []
     for nodeid in about:
         link = detector.link(nodeid, now)
-        said = link.report_on(core.me, now, detector.timing)
-        if nodeid in probed or (said is not None and said.flags & wire.PROBING):
+        peer_report = link.report_on(core.me, now, detector.timing)
+        if nodeid in probed or (peer_report is not None and peer_report.flags & wire.PROBING):
             _send_probe(core, nodeid, link)
         reports.append(_report(core, nodeid, link, wire.PROBING if nodeid in probed else 0))
     room = (core.payload_size - wire.HEAD_SIZE) // wire.REPORT_SIZE
@@ -81,7 +81,7 @@ def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
         flags |= wire.PROBED
     if nodeid in detector.gone:
         flags |= wire.GONE
-    if evidence.gets_patience(core, nodeid):
+    if evidence.gets_long_timeout(core, nodeid):
         flags |= wire.HOST_ANSWERS
     case = detector.quarantine.cases.get(nodeid)
     if case is not None and admission.refuses(core, nodeid):
@@ -137,7 +137,7 @@ def _take_own_report(core: Core, heartbeat: Heartbeat, link: Link, report: PeerR
         return
     if sent_at > link.answered_at:
         link.answered(sent_at, core.now - sent_at - report.held_ms / 1000)
-        core.lending.is_reachable(heartbeat.sender)
+        core.lending.note_reachable(heartbeat.sender)
     if report.grant_ms:
         core.detector.lease.receive_grant(heartbeat.sender, heartbeat.ring.seq, sent_at, report.grant_ms / 1000)
         if core.detector.counted is not None:

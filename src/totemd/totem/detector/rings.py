@@ -40,8 +40,8 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
     """Open a quarantine case for each node given up while forming the new ring. Return how each member departed."""
     membership, detector, now = core.membership, core.detector, core.now
     quarantine = detector.quarantine
-    ways = {nodeid: detector.hosts.departure(nodeid) for nodeid in membership.memb}
-    said_goodbye = membership.leavers | membership.crashed | detector.gone
+    departures = {nodeid: detector.hosts.departure(nodeid) for nodeid in membership.memb}
+    departed = membership.leavers | membership.crashed | detector.gone
     # A member that was dropped without a stall has done no harm, and may return immediately. A refused outside node
     # needs a case here too, or its next packet would start another gather.
     stalled = detector.enabled and now - detector.progress_at > detector.timing.stall_s
@@ -49,7 +49,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
         nodeid
         for nodeid in membership.failed
         if (stalled or detector.recent_marks(nodeid, now) or admission.is_kept_out_by_others(core, nodeid))
-        and nodeid not in said_goodbye
+        and nodeid not in departed
         and nodeid not in membership.without_lease
         and (nodeid not in quarantine.cases or quarantine.cases[nodeid].admitted)
     ]
@@ -58,7 +58,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
         reasons = {nodeid: _open_case(core, nodeid, measured) for nodeid in accused}
         for nodeid, reason in reasons.items():
             if reason is not Reason.SILENT:
-                ways[nodeid] = Departure.CUT_OFF if reason is Reason.CUT else Departure.QUARANTINED
+                departures[nodeid] = Departure.CUT_OFF if reason is Reason.CUT else Departure.QUARANTINED
         if set(reasons.values()) == {Reason.SILENT} and not detector.pauses:
             # The cause of the stall is known. More heartbeats would only compete with the new ring's synchronization.
             detector.measure_until = detector.answer_until = -inf
@@ -68,7 +68,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
             quarantine.close(nodeid, now)
         elif case.admitted:
             case.repeat_probation()
-    return ways
+    return departures
 
 
 def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:

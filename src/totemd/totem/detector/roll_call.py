@@ -31,7 +31,7 @@ class RollCall:
         self._begun_at = now
         self._interval_s = INTERVAL_PER_MEMBER_S * len(members)
         self._heard_at: dict[NodeId, float] = {}
-        self._told: dict[NodeId, frozenset[NodeId]] = {}
+        self._reports: dict[NodeId, frozenset[NodeId]] = {}
         """The members that each member hears, according to its last report."""
         first_s = INTERVAL_PER_MEMBER_S * (members.index(self._me) + 1) if len(members) > 1 else inf
         self.deadline = now + first_s
@@ -53,11 +53,11 @@ class RollCall:
     def told(self, member: NodeId, heard: tuple[NodeId, ...]) -> None:
         """Record a member's report of the members that it hears."""
         if member in self._members:
-            self._told[member] = frozenset(heard).intersection(self._members)
+            self._reports[member] = frozenset(heard).intersection(self._members)
 
     def cuts(self, now: float) -> list[Cut]:
         """Return the broken paths, as pairs of a member known to be sending and a member that does not hear it."""
-        heard = dict(self._told)
+        heard = dict(self._reports)
         if self._knows(now):
             heard[self._me] = frozenset(self._heard(now))
         speakers = sorted(frozenset(self._heard_at).union([self._me], *heard.values()))

@@ -8,7 +8,7 @@ REST_MAX_S: Final = 0.25
 """Maximum time that an idle token stays at one node. It must keep rotating, because its rotations renew the quorum
 leases."""
 INTERVAL_MAX_S: Final = 0.1
-CROWD: Final = 16
+NODES_PER_INTERVAL_STEP: Final = 16
 """The heartbeat interval grows by one step for every CROWD nodes, because nodes of all rings receive each heartbeat."""
 RENEWAL_S: Final = 0.06
 RENEWAL_PER_MEMBER_S: Final = 0.002
@@ -34,7 +34,7 @@ class Timing:
         """The duration of a quorum lease. It includes two idle periods of the token (`rest_s`), because a lease carried
         by the token is one such period old on arrival and is renewed one period later."""
         step_s = min(INTERVAL_MAX_S, timeout_s / 8)
-        self.interval_s = step_s * (1 + max(members, listed) // CROWD)
+        self.interval_s = step_s * (1 + max(members, listed) // NODES_PER_INTERVAL_STEP)
         """The interval between heartbeats."""
         self.urgent_s = min(3 * self.interval_s, timeout_s / 2)
         """The remaining quorum lease time below which a node asks its peers for renewal four times as often."""

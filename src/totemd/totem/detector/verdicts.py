@@ -23,7 +23,7 @@ from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Condition
 from totemd.wire.packets import JOIN_UNILATERAL
 
-MARKS: Final = 3
+STALLS_BEFORE_EVICTION: Final = 3
 """Number of times a node must be blamed for a ring stall before it is evicted as sick.
 
 During one stall, a node is blamed at most every half failure timeout, so a single outage shorter than the failure
@@ -31,7 +31,7 @@ timeout is never enough.
 """
 MEASURE_TIMEOUTS: Final = 5
 """Links are measured for this many failure timeouts after a stall."""
-PATIENCE_LEASES: Final = 3
+POSTPONE_LEASES: Final = 3
 """Maximum time, in lease durations, by which the detector postpones the token and consensus timeouts beyond the longest
 wait for a silent node."""
 
@@ -111,7 +111,7 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
     heard_at = detector.link(nodeid, core.now).heard_at
     at = max(detector.lease.promised_until(nodeid), max(heard_at, detector.pauses.get(nodeid, -inf)) + timing.lease_s)
     hinted = any(report is not None and report.flags & wire.HOST_ANSWERS for report in reports)
-    if hinted or evidence.gets_patience(core, nodeid):
+    if hinted or evidence.gets_long_timeout(core, nodeid):
         at = max(at, max(heard_at, detector.visited_at) + _stalled_daemon_s(core))
     return at
 
@@ -165,7 +165,7 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     # A node that cannot hear a peer lacks that peer's report, and leaves the verdict to nodes that have it.
     unheard = [nodeid for nodeid in peers if detector.link(nodeid, now).is_silent(now, timing)]
     detector.suspects = culprits or (unheard if len(unheard) < len(peers) else [])
-    sick = [nodeid for nodeid in culprits if _mark(core, nodeid, is_silent=bool(silent)) >= MARKS]
+    sick = [nodeid for nodeid in culprits if _mark(core, nodeid, is_silent=bool(silent)) >= STALLS_BEFORE_EVICTION]
     # Nodes without a faulty link receive all reports, so they make the decision if there are any such nodes.
     involved = {nodeid for cut, path in measured.items() if path.is_faulty for nodeid in cut}
     if sick and core.me in rest and (core.me not in involved or involved.issuperset(rest)):
@@ -213,8 +213,8 @@ def postpones(core: Core) -> bool:
     is_early = core.now < detector.progress_at + detector.timing.lease_s or core.now < detector.judge_after
     waits = core.membership.waiting or core.now - core.membership.waited_at < detector.timing.lease_s
     since = max(detector.progress_at, max(detector.pauses.values(), default=-inf))
-    patient_until = since + _stalled_daemon_s(core) + PATIENCE_LEASES * detector.timing.lease_s
-    return is_early or waits or (bool(detector.suspects) and core.now < patient_until)
+    postpone_until = since + _stalled_daemon_s(core) + POSTPONE_LEASES * detector.timing.lease_s
+    return is_early or waits or (bool(detector.suspects) and core.now < postpone_until)
 
 
 def blames_another(core: Core) -> bool:
@@ -223,7 +223,7 @@ def blames_another(core: Core) -> bool:
     With a long failure timeout, Totem's rotation count would otherwise run out before the detector reaches a verdict.
     """
     detector = core.detector
-    measuring = detector.guards and core.now < detector.progress_at + PATIENCE_LEASES * detector.timing.lease_s
+    measuring = detector.guards and core.now < detector.progress_at + POSTPONE_LEASES * detector.timing.lease_s
     return (measuring or postpones(core)) and core.me not in detector.suspects
 
 

@@ -119,8 +119,8 @@ def handle_heartbeat(core: Core, heartbeat: Heartbeat) -> None:
         return
     detector, sender = core.detector, heartbeat.sender
     heartbeats.receive(core, heartbeat)
-    said = evidence.report_of(core, sender, core.me)
-    refused = said is not None and said.flags & wire.REFUSES and heartbeat.flags & wire.OPERATIONAL
+    peer_report = evidence.report_of(core, sender, core.me)
+    refused = peer_report is not None and peer_report.flags & wire.REFUSES and heartbeat.flags & wire.OPERATIONAL
     # A refusal may cross an invitation in flight, so give a join attempt some time first.
     joining = core.membership.state is not State.OPERATIONAL
     if refused and detector.enabled and sender not in core.membership.memb and (not joining or _is_late(core)):

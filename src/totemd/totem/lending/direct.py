@@ -245,12 +245,12 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
         core.stats.duplicate_tokens += 1
         core.unicast(loan.sender, encode_token_taken(TokenTaken(core.me, membership.ring, loan.token_seq)))
         return
-    at_home = membership.ring.rep == core.me
-    known = lending.seq if at_home else ordering.passed_seq
+    is_rep = membership.ring.rep == core.me
+    known = lending.seq if is_rep else ordering.passed_seq
     if (
         loan.sender not in membership.memb
         or loan.sender == core.me
-        or (at_home and not lending.lent)
+        or (is_rep and not lending.lent)
         or not known <= loan.seq <= ordering.window.released + SEQUENCE_WINDOW
         or loan.base > loan.seq
     ):
@@ -263,7 +263,7 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
     lending.loan_out = False
     lending.holder = core.me
     lending.lap_due = loan.lap
-    if at_home:
+    if is_rep:
         core.stats.token_return_rx += 1
         alone = loan.sender == lending.given_to and loan.token_seq == (lending.given_token_seq + 1) & MASK
         lending.favourite = loan.sender if alone and loan.seq > lending.given_seq else 0
@@ -363,15 +363,15 @@ def handle_ask(core: Core, ask: TokenAsk) -> None:
         return
     if ask.asker not in membership.memb or ask.sender not in membership.memb:
         return
-    at_home = membership.ring.rep == core.me
+    is_rep = membership.ring.rep == core.me
     if lending.parked and not (lending.restable and in_force(core)):
         core.ordering.expect_traffic()
         release(core)
     elif lending.parked or lending.holding:
-        if not (at_home and precedes(ask.token_seq, lending.lap_token_seq)):
+        if not (is_rep and precedes(ask.token_seq, lending.lap_token_seq)):
             lending.asks[ask.asker] = ask.token_seq
             lending.wanted = True
-    elif (at_home and not lending.lent) or (ask.sender == membership.ring.rep and lending.ask_deadline != inf):
+    elif (is_rep and not lending.lent) or (ask.sender == membership.ring.rep and lending.ask_deadline != inf):
         # The token is rotating, or is on its way here.
         lending.asks[ask.asker] = ask.token_seq
     else:

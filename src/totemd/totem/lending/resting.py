@@ -107,7 +107,7 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
     if core.membership.ring.rep == core.me:
         end_lap(core)
         stays = _stays(core, seq, aru)
-        if not _hurries(core) and (core.lending.held or (stays and asks_nothing)):
+        if not _must_renew_leases(core) and (core.lending.held or (stays and asks_nothing)):
             _keep(core, data, seq, aru)
             return
         _start_lap(core, data, seq)
@@ -116,7 +116,7 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
     start_heartbeat_timer(core)
 
 
-def _hurries(core: Core) -> bool:
+def _must_renew_leases(core: Core) -> bool:
     """Return whether the token must rotate again immediately, to renew the quorum leases after a slow rotation."""
     lending, detector = core.lending, core.detector
     slow_s = detector.timing.late_s - detector.timing.rest_s
@@ -190,7 +190,7 @@ def release(core: Core) -> None:
         return
     if lending.lap_due is Lap.BUSY:
         lending.busy_laps = BUSY_LAPS
-    data = _made_anew(core) if lending.restable else core.ordering.token_copy[1]
+    data = _rebuild_token(core) if lending.restable else core.ordering.token_copy[1]
     lending.parked = False
     lending.hold_deadline = inf
     core.detector.lease.token_released(core.now)
@@ -207,7 +207,7 @@ def show_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[int, Nod
     return aru, aru_addr
 
 
-def _made_anew(core: Core) -> bytes:
+def _rebuild_token(core: Core) -> bytes:
     """Rebuild the parked token to account for all messages sent since it was parked, as if this node had sent them."""
     lending = core.lending
     target = lending.target

@@ -129,6 +129,6 @@ class Lending:
         """Stop lending the idle token directly to these nodes, because it may be lost on the way."""
         self.unreached.update(nodes)
 
-    def is_reachable(self, nodeid: NodeId) -> None:
+    def note_reachable(self, nodeid: NodeId) -> None:
         """Allow the idle token to be lent directly to node `nodeid`, which has been found reachable."""
         self.unreached.discard(nodeid)

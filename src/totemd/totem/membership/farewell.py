@@ -26,11 +26,11 @@ class Farewell:
     def __init__(self, core: Core, others: set[NodeId], gone: Callable[[], None]) -> None:
         """Send the first leave to `others`, which still count this node as a member. Call `gone` once when done."""
         self._core = core
-        self._unheard = others
-        self._heard: set[NodeId] = set()
-        self._times = 0
+        self._unacknowledged = others
+        self._acknowledged: set[NodeId] = set()
+        self._attempts = 0
         self._gone: Callable[[], None] | None = gone
-        self._say_or_end()
+        self._send_or_end()
 
     def receive(self, packet: Packet) -> None:
         """Check whether a packet acknowledges the leave."""
@@ -42,33 +42,33 @@ class Farewell:
             core.membership.token_ring_seq = max(core.membership.token_ring_seq, packet.ring_seq)
         if packet.is_leave:
             # The sender is leaving too, and may not have passed our leave on.
-            self._unheard.discard(sender)
-            self._heard.discard(sender)
+            self._unacknowledged.discard(sender)
+            self._acknowledged.discard(sender)
         elif packet.flags & JOIN_WAITS:
             # The sender may know of the leave only from others, and still wait for its grant to this node to expire.
             return
         elif core.me in packet.failed_list or core.me not in packet.proc_list:
-            self._unheard.discard(sender)
-            self._heard.add(sender)
-        if not self._unheard:
+            self._unacknowledged.discard(sender)
+            self._acknowledged.add(sender)
+        if not self._unacknowledged:
             self._end()
 
     def handle_timer(self) -> None:
         """Resend the leave message or stop waiting, when the timeout for its acknowledgement expires."""
-        if self._heard:
+        if self._acknowledged:
             # The nodes that acknowledged will tell the rest. Another leave would make a corosync node abandon its new
             # ring.
             self._end()
         else:
-            self._say_or_end()
+            self._send_or_end()
 
-    def _say_or_end(self) -> None:
+    def _send_or_end(self) -> None:
         core = self._core
-        if not self._unheard or self._times == TIMES:
+        if not self._unacknowledged or self._attempts == TIMES:
             self._end()
             return
-        core.membership.join_deadline = core.now + ANSWER_S * (1 << self._times)
-        self._times += 1
+        core.membership.join_deadline = core.now + ANSWER_S * (1 << self._attempts)
+        self._attempts += 1
         # Use the ring number of a proposal that may be in flight: nodes that wait for its commit token ignore older
         # joins.
         core.broadcast(encode_leave(core, core.membership.token_ring_seq + RING_SEQ_STEP), to_self=False)

@@ -259,7 +259,7 @@ def _note_sender(core: Core, join: Join) -> bool:
     elif len(membership.without_lease) < PROCESSOR_COUNT_MAX:
         membership.without_lease.add(sender)
     if len(join.proc_list) == 1:
-        core.lending.is_reachable(sender)
+        core.lending.note_reachable(sender)
     return not admission.ignores(core, sender, join)
 
 
@@ -377,8 +377,8 @@ def _merge(core: Core, join: Join) -> None:
     sender = join.system_from
     # Two sides that have given each other up would keep reintroducing a dead node to each other, and wait for it
     # forever.
-    is_apart = core.me in join.failed_list and sender != core.me
-    for nodeid in (sender,) if is_apart else join.proc_list:
+    lists_us_as_failed = core.me in join.failed_list and sender != core.me
+    for nodeid in (sender,) if lists_us_as_failed else join.proc_list:
         if nodeid not in membership.proc and len(membership.proc) < PROCESSOR_COUNT_MAX:
             add_candidate(core, nodeid)
             # Use the sender's ring number until the node sends its own join: a starting node might otherwise accept an

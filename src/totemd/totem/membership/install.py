@@ -26,16 +26,16 @@ def install_ring(core: Core) -> None:
     left = tuple(nodeid for nodeid in membership.memb if nodeid not in membership.trans)
     joined = tuple(nodeid for nodeid in membership.new_memb if nodeid not in membership.trans)
     cause = membership.cause
-    ways = rings.exclude_failed(core)
-    ways.update(dict.fromkeys(membership.crashed, Departure.CRASHED))
-    ways.update(dict.fromkeys(membership.leavers, Departure.LEFT))
-    departures = {nodeid: ways[nodeid] for nodeid in left}
+    by_node = rings.exclude_failed(core)
+    by_node.update(dict.fromkeys(membership.crashed, Departure.CRASHED))
+    by_node.update(dict.fromkeys(membership.leavers, Departure.LEFT))
+    departures = {nodeid: by_node[nodeid] for nodeid in left}
     reason = describe(cause, joined, departures)
     membership.memb = membership.new_memb
     upper = core.upper
-    went = tuple(departures.values())
+    kinds = tuple(departures.values())
     upper.membership_changed(
-        RingMembership(MembershipKind.TRANSITIONAL, membership.ring, membership.trans, (), left, reason, cause, went)
+        RingMembership(MembershipKind.TRANSITIONAL, membership.ring, membership.trans, (), left, reason, cause, kinds)
     )
     core.ordering.await_synchronization()
     old_ring.deliver_in_transitional_configuration(core, contiguous)

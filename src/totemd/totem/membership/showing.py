@@ -21,14 +21,14 @@ def merge_detect(core: Core, heard: bytes = b"") -> bytes:
     return encode_merge_detect(MergeDetect(core.me, core.me, core.membership.ring, core.membership.nodelist, heard))
 
 
-def show_idle_ring(core: Core) -> None:
+def announce_idle_ring(core: Core) -> None:
     """Multicast a merge detect so that other rings discover this idle ring, if this node is its representative.
 
     The packets are rate-limited, so they do not become more frequent when the idle token rotates more often.
     """
     membership = core.membership
-    show_s = min(SHOW_S, core.parameters.token_hold_timeout_s) if core.detector.guards else 0.0
-    membership.ring_was_shown(core.now + show_s)
+    interval_s = min(SHOW_S, core.parameters.token_hold_timeout_s) if core.detector.guards else 0.0
+    membership.merge_detect_sent(core.now + interval_s)
     if membership.state is State.OPERATIONAL and membership.is_representative:
         core.broadcast(merge_detect(core), to_self=False)
 

@@ -255,15 +255,15 @@ class Membership:
         self.commit_answer_s *= 2
         return self.commit_answer_s
 
-    def ring_is_idle(self, show_at: float) -> None:
+    def ring_is_idle(self, send_at: float) -> None:
         """Schedule the representative's merge detect."""
         if self.merge_deadline == inf and self.ring.rep == self.me:
-            self.merge_deadline = max(show_at, self.shown_until)
+            self.merge_deadline = max(send_at, self.shown_until)
 
     def ring_is_busy(self) -> None:
         """Cancel the merge detect, since multicast messages already reveal the ring to other nodes."""
         self.merge_deadline = inf
 
-    def ring_was_shown(self, until: float) -> None:
+    def merge_detect_sent(self, until: float) -> None:
         """Record that a merge detect packet was sent, and suppress the next one before time `until`."""
         self.merge_deadline, self.shown_until = inf, until

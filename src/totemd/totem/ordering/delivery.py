@@ -32,9 +32,9 @@ def deliver(core: Core) -> None:
 def note_received_by_all(core: Core, token_aru: int) -> None:
     """Mark messages as safe once two successive visits show that all members have them, and free delivered ones."""
     ordering = core.ordering
-    shown = min(ordering.last_aru, token_aru)
-    ordering.safe_up_to = max(ordering.safe_up_to, shown)
-    ordering.window.release(min(shown, ordering.high_delivered))
+    stable = min(ordering.last_aru, token_aru)
+    ordering.safe_up_to = max(ordering.safe_up_to, stable)
+    ordering.window.release(min(stable, ordering.high_delivered))
 
 
 def advance_aru(core: Core) -> None:

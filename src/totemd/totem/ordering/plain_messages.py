@@ -38,7 +38,7 @@ def take_in_order(
         return 0
     ring, window, lending, memb = membership.ring, ordering.window, core.lending, membership.memb
     rep, ring_seq = ring.rep, ring.seq
-    at_home = rep == core.me
+    is_rep = rep == core.me
     items = window.items
     seq = ordering.aru
     end = min(len(datagrams), begin + window.released + SEQUENCE_WINDOW - 1 - seq)
@@ -67,7 +67,7 @@ def take_in_order(
             break
         seq = number
         items[seq] = Mcast(sender, ORDINARY, sender, seq, this_seqno, ring, guarantee, data)
-        if at_home:
+        if is_rep:
             lending.note_sender(sender)
         if lending.loan_out or lending.holding:
             note_message(core, sender, seq)

@@ -72,7 +72,7 @@ def handle_token(core: Core, token: OrfToken) -> None:
     ordering.last_aru = token.aru
     allowed = _allowance(core, token, operational)
     rtr_list, served = _serve_retransmits(core, window, token, allowed)
-    if _request_is_in_vain(core, window, rtr_list):
+    if _is_lost_everywhere(core, window, rtr_list):
         enter_gather(core, Cause(CauseKind.MESSAGES_MISSING))
         return
     gaps.ask(core, token.sender, token.seq)
@@ -222,20 +222,20 @@ def _serve_retransmits(
     return remaining, served
 
 
-def _request_is_in_vain(core: Core, window: Window, rtr_list: list[tuple[RingId, int]]) -> bool:
+def _is_lost_everywhere(core: Core, window: Window, rtr_list: list[tuple[RingId, int]]) -> bool:
     """Return whether a message that this node also lacks has been requested for so long that no member can have it."""
     ordering = core.ordering
     if not rtr_list and not ordering.unserved:
         return False
     before = ordering.unserved
     ordering.unserved = {}
-    in_vain = False
+    is_lost = False
     for _, seq in rtr_list:
         if seq not in window:
             since, visits = before.get(seq, (core.now, 0))
             ordering.unserved[seq] = since, visits + 1
-            in_vain |= visits >= VAIN_VISITS and core.now - since > core.parameters.token_timeout_s
-    return in_vain
+            is_lost |= visits >= VAIN_VISITS and core.now - since > core.parameters.token_timeout_s
+    return is_lost
 
 
 def _request_retransmits(core: Core, window: Window, rtr_list: list[tuple[RingId, int]], token_seq: int) -> None:
@@ -244,14 +244,14 @@ def _request_retransmits(core: Core, window: Window, rtr_list: list[tuple[RingId
     if ordering.aru >= token_seq or len(rtr_list) >= RETRANSMIT_ENTRIES_MAX:
         return
     requested = {seq for _, seq in rtr_list}
-    patience = core.parameters.miss_count_const_visits
+    miss_limit = core.parameters.miss_count_const_visits
     if core.now - ordering.token_seen_at >= SLOWER_S:
-        patience = min(patience, 2)
+        miss_limit = min(miss_limit, 2)
     counts = ordering.miss_counts
     for seq in window.missing(ordering.aru, token_seq):
         count = counts.get(seq, 0) + 1
         counts[seq] = count
-        if count >= patience and seq not in requested:
+        if count >= miss_limit and seq not in requested:
             rtr_list.append((core.membership.ring, seq))
             core.stats.retransmits_requested += 1
             if len(rtr_list) >= RETRANSMIT_ENTRIES_MAX:
