@@ -120,7 +120,7 @@ class Groups:
         the body is longer than MESSAGE_SIZE_MAX.
         """
         if len(body) > MESSAGE_SIZE_MAX:
-            raise ValueError(f"a message of {len(body)} bytes, more than {MESSAGE_SIZE_MAX}")
+            raise ValueError(f"message too large to multicast: {len(body)} bytes, at most {MESSAGE_SIZE_MAX}")
         header = group_header(group)
         size = len(header) + len(body)
         if after_sync and not self._synchronized:

@@ -49,7 +49,7 @@ class Packer:
     def __init__(self, payload_size: int) -> None:
         """Create a packer for packets of up to `payload_size` bytes (1410 with the default netmtu of 1500)."""
         if not PAYLOAD_SIZE_MIN <= payload_size <= PAYLOAD_SIZE_MAX:
-            raise ValueError(f"payload size {payload_size} is not in {PAYLOAD_SIZE_MIN}..{PAYLOAD_SIZE_MAX}")
+            raise ValueError(f"invalid payload size {payload_size}: expected {PAYLOAD_SIZE_MIN} to {PAYLOAD_SIZE_MAX}")
         self.payload_size = payload_size
         self._pieces: list[bytes] = []
         self._size = GROUP_PACKET_HEADER_SIZE
@@ -70,7 +70,7 @@ class Packer:
         """Pack the non-empty message `head` + `data`, and return the packets that are now complete."""
         size = len(head) + len(data)
         if not size:
-            raise ValueError("a message has at least its group header")
+            raise ValueError("cannot pack an empty message: it needs at least a group header")
         needed = PIECE_OVERHEAD + size
         joins = self._size + needed <= self.payload_size and safe == self._safe
         complete = [self._close()] if self._pieces and not joins else []

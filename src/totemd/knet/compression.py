@@ -45,9 +45,9 @@ class _Decompressor(Protocol):
 def _expand(decompressor: _Decompressor, data: bytes) -> bytes:
     expanded = decompressor.decompress(data, PACKET_SIZE_MAX + 1)
     if len(expanded) > PACKET_SIZE_MAX:
-        raise ValueError("too long")
+        raise ValueError(f"the packet decompresses to more than {PACKET_SIZE_MAX} bytes")
     if not decompressor.eof:
-        raise ValueError("cut off")
+        raise ValueError("the compressed packet is truncated")
     return expanded
 
 
@@ -110,7 +110,7 @@ class _Zstd:
         # The library allocates the size that the frame declares, regardless of max_output_size.
         size = self._zstd.get_frame_parameters(data).content_size
         if size != self._zstd.CONTENTSIZE_UNKNOWN and size > PACKET_SIZE_MAX:
-            raise ValueError(f"{size} bytes")
+            raise ValueError(f"the packet decompresses to {size} bytes, more than {PACKET_SIZE_MAX}")
         made: bytes = self._decompressor.decompress(data, max_output_size=PACKET_SIZE_MAX)
         return made
 
@@ -185,7 +185,9 @@ class Expander:
             return compression.expand(data)
         except Exception as error:
             # Each library raises its own exception types.
-            raise BadPacket("compressed, and damaged or too long", str(error)) from None
+            raise BadPacket(
+                "compressed, and damaged or too long", f"{MODELS[model]} decompression failed: {error}"
+            ) from None
 
 
 class Shrinkage:

@@ -136,8 +136,7 @@ class Link:
         self._reschedule()
 
     def _compensate_stall(self, now: float) -> None:
-        """Extend the link's ping timeout by the time that this node was stalled, since the peer is not to blame for
-        that silence.
+        """Extend the link's ping timeout by the time that this node was stalled, which is not the peer's fault.
 
         Call this before recording a ping, which moves `next_at`.
         """
@@ -154,7 +153,7 @@ class Link:
             self._reschedule()
 
     def was_asked(self, now: float) -> None:
-        """Record that the peer was pinged on this link by multicast, which counts like a ping of the link's own."""
+        """Record that a multicast ping was sent on this link, and expect a reply as for a unicast ping."""
         self._compensate_stall(now)
         if not self.up or self._pinged_at <= self._ponged_at:
             self._note_ping(now)

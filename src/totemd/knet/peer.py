@@ -109,7 +109,7 @@ class Unfinished:
             return None
         self._size += len(data)
         if self._size > PACKET_SIZE_MAX:
-            raise ValueError("too long")
+            raise ValueError(f"reassembled packet too long: {self._size} bytes, at most {PACKET_SIZE_MAX}")
         parts[position - 1] = data
         self._missing -= 1
         return None if self._missing else b"".join(part for part in parts if part is not None)

@@ -73,7 +73,7 @@ def decode_header(data: bytes) -> Header:
     if data[: len(MAGIC)] != MAGIC:
         raise BadPacket("not sealed", f"starts with {data[:4].hex()}")
     if len(data) < OVERHEAD_BYTES:
-        raise BadPacket("sealed datagram truncated", f"{len(data)} bytes")
+        raise BadPacket("sealed datagram truncated", f"{len(data)} bytes, expected at least {OVERHEAD_BYTES}")
     _, kind, key_ident, sender, session, counter = _HEADER.unpack_from(data)
     if not Kind.RING <= kind <= Kind.CONTROL_TO_ONE:
         raise BadPacket("unknown kind of sealed datagram", str(kind))

@@ -34,8 +34,10 @@ SHUNNED_S: Final = 5.0
 """Time for which a node's packets are ignored after it has rejected us, because a ring that works in only one direction
 never settles. It ends early if the node reports that it now admits us."""
 RULING_S: Final = 0.1
-"""Time after which a node that had rejected us is no longer ignored, if it asks us to authenticate again and then
-reports no result. An admission is sent only once, and may be lost."""
+"""Time to wait for the result after authenticating again to a node that had rejected us.
+
+If no result arrives, its packets are accepted again, because a success is reported only once and may be lost.
+"""
 
 
 class Environment(Protocol):
@@ -48,7 +50,7 @@ class Environment(Protocol):
         """Return the id of the key that encrypts the ring's packets."""
 
     def session_lost(self, session: Session) -> None:
-        """Stop accepting packets from `session`, one authenticated run of a peer's daemon."""
+        """Stop accepting packets from `session`, an authenticated daemon process of a peer."""
 
 
 class Handshake:

@@ -80,7 +80,7 @@ class KeyRing:
         first, _, rest = data.partition(b"\n")
         if first.rstrip() == _FIRST_LINE:
             if len(data) > FILE_SIZE_MAX:
-                raise OperatorError(f"the file is larger than {FILE_SIZE_MAX} bytes")
+                raise OperatorError(f"the key file is larger than {FILE_SIZE_MAX} bytes")
             return _parse_lines(rest)
         if data.startswith(_FORM):
             raise OperatorError("line 1: unsupported key file version; expected 'totemd-keys 1'")
@@ -160,7 +160,7 @@ def _parse_lines(text: bytes) -> KeyRing:
             raise OperatorError(f"line {number}: this key appears twice in the file")
         known.add(key.ident)
         if len(known) > KEYS_MAX:
-            raise OperatorError(f"line {number}: there are more than {KEYS_MAX} keys")
+            raise OperatorError(f"line {number}: there are more than {KEYS_MAX} keys in the key file")
         found[words[0]].append(key)
     if len(found[b"sending"]) != 1:
         raise OperatorError(f"exactly one key must be marked 'sending', this file has {len(found[b'sending'])}")

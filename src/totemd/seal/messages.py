@@ -37,9 +37,9 @@ class MessageType(IntEnum):
 
 @record
 class Credentials:
-    """A node's identity and configuration.
+    """The identity and configuration that a node presents when it authenticates.
 
-    `uuid` is all zeros outside a managed cluster. `config_digest` is the digest of the configuration's meaning, and
+    `uuid` is all zeros outside a managed cluster. `config_digest` is a hash of the configuration's settings, and
     `features` is a bit mask of optional features.
     """
 
@@ -112,7 +112,7 @@ def encode_credentials(credentials: Credentials) -> bytes:
 def decode_credentials(data: bytes) -> Credentials:
     """Decode the credentials at the start of `data`. Raise BadPacket if they are malformed."""
     if len(data) < _CREDENTIALS.size:
-        raise BadPacket("control message truncated", f"credentials of {len(data)} bytes")
+        raise BadPacket("control message truncated", f"credentials of {len(data)} bytes, expected {_CREDENTIALS.size}")
     cluster_id, uuid, nodeid, version, digest, features, length = _CREDENTIALS.unpack_from(data)
     name = _text(data, _CREDENTIALS.size, length)
     return Credentials(cluster_id, uuid, nodeid, name, version, digest, features)
@@ -157,14 +157,14 @@ def _decode_response(data: bytes) -> Response:
 
 def _decode_ruling(data: bytes) -> Ruling:
     if len(data) < _RULING.size:
-        raise BadPacket("control message truncated", f"ruling of {len(data)} bytes")
+        raise BadPacket("control message truncated", f"admission result of {len(data)} bytes, expected {_RULING.size}")
     session, nonce, code, length = _RULING.unpack_from(data)
     if code != 0 and code not in REASON_OF_CODE:
-        raise BadPacket("ruling for an unknown reason", str(code))
+        raise BadPacket("ruling for an unknown reason", f"unknown rejection code {code}")
     text = _text(data, _RULING.size, length)
     remedy_at = _RULING.size + length + 2
     if len(data) < remedy_at:
-        raise BadPacket("control message truncated", "ruling without a remedy")
+        raise BadPacket("control message truncated", "the admission result ends before its remedy field")
     remedy = _text(data, remedy_at, int.from_bytes(data[remedy_at - 2 : remedy_at], "little"))
     return Ruling(session, nonce, ADMITTED if code == 0 else Verdict(REASON_OF_CODE[code], text, remedy))
 
@@ -180,7 +180,7 @@ _DECODERS: Final[dict[int, Callable[[bytes], Message]]] = {
 
 def _nonce(data: bytes) -> bytes:
     if len(data) < NONCE_SIZE:
-        raise BadPacket("control message truncated", f"{len(data)} bytes of a nonce")
+        raise BadPacket("control message truncated", f"nonce of {len(data)} bytes, expected {NONCE_SIZE}")
     return data[:NONCE_SIZE]
 
 

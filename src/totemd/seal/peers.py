@@ -16,7 +16,7 @@ PEERS_MAX: Final = 512
 
 
 class Session:
-    """One run of a peer's daemon that has authenticated, with its credentials, verdict and replay window."""
+    """An authenticated daemon process of a peer, with its credentials, admission result and replay window."""
 
     __slots__ = ("credentials", "ident", "key_ident", "nodeid", "openers", "verdict", "window")
 
@@ -74,7 +74,7 @@ class Peer:
     def __init__(self, nodeid: NodeId) -> None:
         self.nodeid = nodeid
         self.full: Session | None = None
-        """The daemon run (session) that is admitted under this node id, and whose ring packets are accepted."""
+        """The authenticated session that is admitted under this node id, and whose ring packets are accepted."""
         self.candidate: Session | None = None
         """A second daemon that claims this node id. It replaces the admitted one (`full`), unless that one proves by
         `candidate_until_s` that it is alive."""
@@ -86,12 +86,12 @@ class Peer:
         self.shunned_until_s = -inf
         """The time until which the peer's packets are ignored, because it has rejected this node."""
         self.talking: Session | None = None
-        """The node's daemon run (session) that was heard last, to which control payloads (`Body`) are sent."""
+        """The node's most recently heard session, to which configuration updates (`Body`) are sent."""
         self.told: dict[tuple[Reason, bool], float] = {}
         """When each rejection was last logged, by reason and direction (True if this node rejected the peer)."""
 
     def session(self, ident: bytes, retired: bool) -> Session | None:
-        """Return the peer's authenticated daemon run (session) with id `ident`, or None.
+        """Return the peer's authenticated session with id `ident`, or None.
 
         `retired` selects the sessions under retired keys instead of active ones. A session that is still waiting to
         take over the node id is not returned.
@@ -103,8 +103,9 @@ class Peer:
         return limited if limited is not None and limited.ident == ident else None
 
     def sessions(self) -> list[Session]:
-        """Return the peer's daemon runs (sessions) whose control messages are accepted: the admitted one, and rejected
-        ones that may still exchange configuration updates."""
+        """Return the peer's sessions whose control messages are accepted: the admitted one, and rejected ones that
+        may still exchange configuration updates.
+        """
         found = (self.full, self.dealings[False].limited, self.dealings[True].limited)
         return [session for session in found if session is not None]
 

@@ -92,7 +92,7 @@ class Seal:
         """Callback that detects cloning of this process, such as a restored VM snapshot. It is polled before each
         encryption or decryption, and returns a new session id if the memory may have been cloned."""
         self.on_resealed: Callable[[], None] = _ignore_change
-        """Callback for when previously encrypted datagrams have become invalid, or soon will."""
+        """Callback for a change of the keys or the session id, after which stored datagrams must be encrypted again."""
         self._log = log
         self._nodeid = nodeid
         self._session = session
@@ -223,7 +223,7 @@ class Seal:
         The node must be admitted, or rejected only because one side has to catch up; otherwise return False.
         """
         if len(body) > CONTROL_SIZE_MAX:
-            raise ValueError(f"{len(body)} bytes; a body has {CONTROL_SIZE_MAX} at most")
+            raise ValueError(f"control message payload too large: {len(body)} bytes, at most {CONTROL_SIZE_MAX}")
         peer = self._handshake.peers.get(nodeid)
         session = _control_session(peer) if peer is not None else None
         if peer is None or session is None:
@@ -337,7 +337,7 @@ class Seal:
         return self._keys.sending.ident
 
     def session_lost(self, session: Session) -> None:
-        """Stop accepting packets from `session`, one authenticated run of a peer's daemon. Called by the handshake."""
+        """Stop accepting packets from `session`, an authenticated daemon process of a peer. Called by the handshake."""
         for key_ident, to_one in session.openers:
             kind = Kind.RING_TO_ONE if to_one else Kind.RING
             self._openers.pop(encode_prefix(kind, key_ident, session.nodeid, session.ident), None)
@@ -369,7 +369,7 @@ class Seal:
 
 
 def _control_session(peer: Peer) -> Session | None:
-    """Return the peer's daemon run (session) to which control payloads are sent, preferring the one heard last."""
+    """Return the peer's session to which control payloads are sent, preferring the most recently heard."""
     sessions = peer.sessions()
     if peer.talking in sessions:
         return peer.talking

@@ -167,7 +167,7 @@ class SyncEngine:
             message = decode_sync(body)
         except BadPacket as error:
             self.stats.malformed += 1
-            self._log("debug", f"sync: message of node {sender} ignored: {error}")
+            self._log("debug", f"sync: ignoring a malformed message from node {sender}: {error}")
             return
         if message.ring != self._ring or sender not in self._members:
             self.stats.strays += 1
@@ -198,7 +198,7 @@ class SyncEngine:
 
     def _start(self, change: RingMembership) -> None:
         if self._nodeid not in change.members:
-            raise ValueError(f"configuration {change.ring} of {change.members} lacks this node, {self._nodeid}")
+            raise ValueError(f"ring {change.ring} lacks this node ({self._nodeid}): its members are {change.members}")
         self.stats.started += 1
         self._ring = change.ring
         self._members = frozenset(change.members)
@@ -242,7 +242,7 @@ class SyncEngine:
         # All members now have the same union, so they truncate it identically. Peers list at most 64 different ids.
         union = _in_order(self._union)
         if len(union) > SYNC_SERVICES_MAX:
-            self._log("warning", f"sync: {len(union)} services announced, {SYNC_SERVICES_MAX} are synchronized")
+            self._log("warning", f"sync: {len(union)} services announced; synchronizing only {SYNC_SERVICES_MAX}")
         self._turns = self._in_turns(union[:SYNC_SERVICES_MAX])
         if self.at_once:
             self._received.update(self._early)

@@ -1,4 +1,4 @@
-"""The state of the ring's four parts, and the few primitives that they share.
+"""The state shared by the ring's four parts (membership, ordering, token lending, failure detection).
 
 The modules of each part are functions that take a `Core`; `ring.Ring` dispatches to them. No code here reads a clock:
 `Ring` sets `now` from its caller's argument on every input.

@@ -51,10 +51,10 @@ class LastWill:
 
 @record
 class AskMachines:
-    """A request to probe the hosts of these nodes, independently of their daemons.
+    """A request to probe the hosts of these nodes by ICMP, independently of their daemons.
 
-    Replies are reported to `Ring.machine_answered`. If `data` holds a packet, also check whether a daemon is listening
-    for it.
+    Replies are reported to `Ring.machine_answered`. If `data` holds a packet, also send it to the ring's UDP port, to
+    learn whether a daemon is listening there.
     """
 
     nodes: tuple[NodeId, ...]

@@ -18,7 +18,7 @@ packets sent, received and requested for retransmission."""
 
 
 class Recorder:
-    """One node's flight recorder.
+    """A ring buffer of per-second token statistics.
 
     On each token visit, the caller first calls `turn` if `ends_at` has passed, then updates `visits` and `longest_s`.
     """

@@ -184,9 +184,9 @@ class Ring:
         direct.want_token(self._core)
 
     def use_token(self, now: float) -> None:
-        """Use or request the token if needed. Call this after each batch of inputs.
+        """Send queued packets if the idle token is at this node, or else request the token.
 
-        If the driver does not call it, `next_deadline` asks for an immediate timer instead.
+        Call this after each batch of inputs. Otherwise `next_deadline` asks for an immediate timer instead.
         """
         core = self._core
         if core.lending.wanted:
@@ -219,9 +219,9 @@ class Ring:
 
     @property
     def recovers_with_real_nodes(self) -> bool:
-        """Whether corosync members may currently be in RECOVERY.
+        """Whether members that run corosync may currently be in RECOVERY.
 
-        A packet that makes such a node gather also crashes it, if the token of that ring still reaches it.
+        corosync crashes if a join or leave interrupts its recovery and the abandoned ring's token then reaches it.
         """
         core = self._core
         forming = core.membership.state in (State.COMMIT, State.RECOVERY) or (
@@ -252,8 +252,10 @@ class Ring:
             heartbeats.renounce_all(core)
 
     def note_release(self, join: Join, now: float) -> None:
-        """Process a join or leave from a node that is barred from the ring, only to end the quorum lease granted to
-        that node."""
+        """Handle a join or leave from a node that may not join the ring.
+
+        Its only effect is that this node may stop waiting for the sender's quorum lease to expire.
+        """
         core = self._core
         core.now = now
         if not core.membership.has_left:
@@ -309,23 +311,22 @@ class Ring:
             grants.report(core)
 
     def assume_previous_grants(self, bound_s: float, now: float) -> None:
-        """After a restart, assume that every listed node may still count this node's vote under a quorum lease granted
-        before.
+        """After a restart, assume that all nodes still hold quorum leases that this node granted before it stopped.
 
-        `bound_s` is an upper bound on the previous incarnation's failure timeout plus announced pause.
+        `bound_s` limits their duration: it is the longest failure timeout, plus any announced pause, used back then.
         """
         self._core.now = now
         grants.assume_previous_grants(self._core, bound_s)
 
     def needed_bound_s(self, now: float) -> float:
-        """Return the failure timeout plus announced pause for which a restarted daemon must honour this node's quorum
-        leases."""
+        """Return the duration to store on disk, so that after a restart this node can wait out the quorum leases
+        that it has granted. It is the failure timeout plus any announced pause.
+        """
         self._core.now = now
         return grants.needed_bound_s(self._core)
 
     def bound_stored(self, seconds: float, now: float) -> None:
-        """Record that `seconds` is now on disk as the failure timeout plus pause for which a restarted daemon would
-        honour the quorum leases granted before."""
+        """Record that the limit on the duration of this node's quorum leases, `seconds`, has been written to disk."""
         self._core.now = now
         grants.bound_stored(self._core, seconds)
 
@@ -335,7 +336,7 @@ class Ring:
         grants.expect_pause(self._core, nodeid, seconds)
 
     def pause_is_granted(self) -> bool:
-        """Return whether the leases cover the pause that this node has announced."""
+        """Return whether the quorum leases have been extended to cover this node's planned pause (`totemctl pause`)."""
         return grants.pause_is_granted(self._core)
 
     def is_quarantined(self, nodeid: NodeId) -> bool:
@@ -347,7 +348,9 @@ class Ring:
         self._core.detector.quarantine.readmit(nodeid, now)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """Record a reply from a node's host. A host reports a missing daemon only if the probe carried a packet."""
+        """Record an ICMP reply from a node's host. `has_daemon` is False if the host reported the ring's port
+        closed, which only a probe with a UDP packet can reveal.
+        """
         self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 
     def effects_performed(self, now: float) -> None:
@@ -425,7 +428,7 @@ class Ring:
             try:
                 packet = decode_packet(data)
             except BadPacket as error:
-                raise AssertionError(f"this node made a packet that it does not accept: {error}") from error
+                raise AssertionError(f"cannot decode a packet that this node sent to itself: {error}") from error
             self._handle(packet)
 
     def _handle(self, packet: Packet) -> None:

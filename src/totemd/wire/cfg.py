@@ -97,10 +97,10 @@ def encode_kill_node(kill: KillNode) -> bytes:
 def decode_kill_node(data: bytes) -> KillNode:
     """Decode a kill request, replacing invalid UTF-8 in the reason. Raise BadPacket if it is malformed."""
     if len(data) < _KILL_NODE.size:
-        raise BadPacket("cfg kill truncated", f"{len(data)} bytes")
+        raise BadPacket("cfg kill truncated", f"{len(data)} bytes, expected at least {_KILL_NODE.size}")
     _, _, nodeid, length, reason = _KILL_NODE.unpack_from(data)
     if length > KILL_REASON_MAX + 1:
-        raise BadPacket("cfg kill reason too long", f"{length} bytes")
+        raise BadPacket("cfg kill reason too long", f"{length} bytes, expected at most {KILL_REASON_MAX + 1}")
     return KillNode(nodeid, reason[:length].split(b"\0", 1)[0].decode("utf-8", "replace"))
 
 
@@ -112,12 +112,12 @@ def encode_shutdown() -> bytes:
 def decode_shutdown(data: bytes) -> None:
     """Check a shutdown message, which consists only of its header. Raise BadPacket if it is truncated."""
     if len(data) < _HEADER.size:
-        raise BadPacket("cfg shutdown truncated", f"{len(data)} bytes")
+        raise BadPacket("cfg shutdown truncated", f"{len(data)} bytes, expected at least {_HEADER.size}")
 
 
 def _decode_source(data: bytes) -> tuple[NodeId, int]:
     if len(data) < _SOURCE.size:
-        raise BadPacket("cfg message truncated", f"{len(data)} bytes")
+        raise BadPacket("cfg message truncated", f"{len(data)} bytes, expected at least {_SOURCE.size}")
     _, _, nodeid, cookie = _SOURCE.unpack_from(data)
     return nodeid, cookie
 
@@ -150,7 +150,7 @@ def encode_crypto_reconfig(reconfig: CryptoReconfig) -> bytes:
 def decode_crypto_reconfig(data: bytes) -> CryptoReconfig:
     """Decode one phase of a key rotation. Raise BadPacket if it is malformed."""
     if len(data) < _CRYPTO.size:
-        raise BadPacket("cfg crypto reconfig truncated", f"{len(data)} bytes")
+        raise BadPacket("cfg crypto reconfig truncated", f"{len(data)} bytes, expected at least {_CRYPTO.size}")
     _, _, phase, mark = _CRYPTO.unpack_from(data)
     return CryptoReconfig(phase, mark)
 
@@ -168,7 +168,9 @@ def encode_reload_result(result: ReloadResult) -> bytes:
 def decode_reload_result(data: bytes) -> ReloadResult:
     """Decode a reload result, replacing invalid UTF-8 in the error text. Raise BadPacket if it is malformed."""
     if len(data) < SERVICE_HEADER_SIZE + _RESULT.size:
-        raise BadPacket("reload result truncated", f"{len(data)} bytes")
+        raise BadPacket(
+            "reload result truncated", f"{len(data)} bytes, expected at least {SERVICE_HEADER_SIZE + _RESULT.size}"
+        )
     asker, cookie, length, refused = _RESULT.unpack_from(data, SERVICE_HEADER_SIZE)
     text = data[SERVICE_HEADER_SIZE + _RESULT.size :]
     if length > RELOAD_ERROR_MAX or len(text) < length:

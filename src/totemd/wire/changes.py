@@ -55,12 +55,14 @@ class ChangesFunction(IntEnum):
 
 @record
 class State:
-    """The sender's replication state, sent during synchronization.
+    """The sender's position in the replicated configuration, sent during synchronization.
 
-    `version` and `ident` identify the last change that the sender knows to be committed, and `digest` is the digest of
-    that change's meaning. `highest` is the highest version that it has accepted. The `accepted_` fields describe the
-    attempt accepted since then: its ring, its number in that ring, the change, and the ring's members. An all-zero
-    `accepted_ident` means an attempt without a change; an `accepted_seq` of 0 means that nothing was accepted since.
+    `version` and `ident` identify the last change that the sender knows to be committed, and `digest` is a hash of the
+    resulting settings. `highest` is the highest version that it has accepted.
+
+    The `accepted_` fields describe a later proposal that the sender has accepted: its ring, its number in that ring,
+    the change, and the ring's members. An all-zero `accepted_ident` means an empty proposal; an `accepted_seq` of 0
+    means that there is none.
     """
 
     ring: RingId
@@ -235,7 +237,7 @@ def _encode(message: ChangesMessage) -> tuple[ChangesFunction, bytes]:
 
 def _sized(data: bytes, size_max: int) -> bytes:
     if len(data) > size_max:
-        raise ValueError(f"{len(data)} bytes in a field that takes {size_max}")
+        raise ValueError(f"field of a configuration change message is too long: {len(data)} bytes, at most {size_max}")
     return data
 
 
@@ -275,11 +277,13 @@ def decode_changes(function: int, message: bytes) -> ChangesMessage:
 def _decode_state(reader: "_Reader") -> State:
     rep, seq, version, ident, digest, flags, highest, *accepted, count = reader.take(_STATE)
     if count > PROCESSOR_COUNT_MAX:
-        raise BadPacket("changes members", f"{count} of them")
+        raise BadPacket("changes members", f"{count} members, expected at most {PROCESSOR_COUNT_MAX}")
     members = reader.take(Struct(f"<{count}I"))
     accepted_seq, number, accepted_version, accepted_ident = accepted
     if max(version, highest, accepted_version) >= VERSION_LIMIT:
-        raise BadPacket("changes absurd version", f"{max(version, highest, accepted_version)}")
+        raise BadPacket(
+            "changes absurd version", f"{max(version, highest, accepted_version)}, expected below {VERSION_LIMIT}"
+        )
     known = (version, ident, digest, flags, highest)
     return State(RingId(rep, seq), *known, accepted_seq, number, accepted_version, accepted_ident, members)
 
@@ -291,7 +295,9 @@ class _Reader:
 
     def take(self, struct: Struct) -> tuple[Any, ...]:
         if len(self._message) < self._at + struct.size:
-            raise BadPacket("changes message truncated", f"{len(self._message)} bytes")
+            raise BadPacket(
+                "changes message truncated", f"{len(self._message)} bytes, expected at least {self._at + struct.size}"
+            )
         fields = struct.unpack_from(self._message, self._at)
         self._at += struct.size
         return fields

@@ -69,7 +69,7 @@ def encode_cmap_values(values: CmapValues) -> bytes:
 def decode_cmap_values(data: bytes) -> CmapValues:
     """Decode a message with cmap values. Raise BadPacket if it is malformed."""
     if len(data) < _HEADER.size:
-        raise BadPacket("cmap message truncated", f"{len(data)} bytes")
+        raise BadPacket("cmap message truncated", f"{len(data)} bytes, expected at least {_HEADER.size}")
     _, _, reason, count = _HEADER.unpack_from(data)
     items = []
     offset = _HEADER.size
@@ -85,9 +85,9 @@ def _decode_item(data: bytes, offset: int) -> tuple[CmapItem, int]:
         raise BadPacket("cmap item truncated", f"{len(data)} bytes")
     length, name, kind, size = _ITEM.unpack_from(data, offset)
     if length > CMAP_KEY_MAX:
-        raise BadPacket("cmap key too long", f"{length} bytes")
+        raise BadPacket("cmap key too long", f"{length} bytes, expected at most {CMAP_KEY_MAX}")
     if size > CMAP_VALUE_MAX:
-        raise BadPacket("cmap value too long", f"{size} bytes")
+        raise BadPacket("cmap value too long", f"{size} bytes, expected at most {CMAP_VALUE_MAX}")
     end = start + size
     if end + _padding(size) > len(data):
         raise BadPacket("cmap value truncated", f"{len(data)} bytes")
@@ -113,6 +113,6 @@ def config_version_of(values: CmapValues) -> int | None:
             if item.type == _TYPE_NONE:
                 return 0
             if item.type != _TYPE_U64 or len(item.value) != 8:
-                raise BadPacket("cmap config version", f"type {item.type}, {len(item.value)} bytes")
+                raise BadPacket("cmap config version", f"type {item.type}, {len(item.value)} bytes, expected a u64")
             return int.from_bytes(item.value, "little")
     return None

@@ -126,7 +126,7 @@ _MCAST_IDENT: Final = (_SERVICE | 3).to_bytes(4, "little")
 
 def _name(length: int, padded: bytes) -> bytes:
     if length > CPG_NAME_MAX:
-        raise BadPacket("cpg group name too long", f"{length} bytes")
+        raise BadPacket("cpg group name too long", f"{length} bytes, expected at most {CPG_NAME_MAX}")
     return padded[:length]
 
 
@@ -138,7 +138,7 @@ def _encode_proc_change(function: int, change: ProcChange) -> bytes:
 
 def _decode_proc_change(data: bytes) -> ProcChange:
     if len(data) < _PROC_CHANGE.size:
-        raise BadPacket("cpg process change truncated", f"{len(data)} bytes")
+        raise BadPacket("cpg process change truncated", f"{len(data)} bytes, expected at least {_PROC_CHANGE.size}")
     _, _, length, name, pid, reason = _PROC_CHANGE.unpack_from(data)
     return ProcChange(_name(length, name), pid, reason)
 
@@ -174,13 +174,13 @@ def encode_join_list(joins: JoinList) -> bytes:
 def decode_join_list(data: bytes) -> JoinList:
     """Decode a join list, whose entry count follows from the header's size. Raise BadPacket if it is malformed."""
     if len(data) < _JOIN_LIST_HEADER.size:
-        raise BadPacket("cpg join list truncated", f"{len(data)} bytes")
+        raise BadPacket("cpg join list truncated", f"{len(data)} bytes, expected at least {_JOIN_LIST_HEADER.size}")
     _, size = _JOIN_LIST_HEADER.unpack_from(data)
     if not _JOIN_LIST_HEADER.size <= size <= len(data):
         raise BadPacket("cpg join list truncated", f"{len(data)} bytes of {size}")
     body = memoryview(data)[_JOIN_LIST_HEADER.size : size]
     if len(body) % _JOIN_LIST_ENTRY.size:
-        raise BadPacket("cpg join list size", f"{size} bytes")
+        raise BadPacket("cpg join list size", f"a join list of {size} bytes ends in the middle of an entry")
     return JoinList(
         tuple(JoinListEntry(pid, _name(length, name)) for pid, length, name in _JOIN_LIST_ENTRY.iter_unpack(body))
     )
@@ -195,10 +195,10 @@ def encode_down_list(down: DownList) -> bytes:
 def decode_down_list(data: bytes) -> DownList:
     """Decode a down list. Raise BadPacket if it is malformed."""
     if len(data) < _DOWN_LIST_SIZE:
-        raise BadPacket("cpg down list truncated", f"{len(data)} bytes")
+        raise BadPacket("cpg down list truncated", f"{len(data)} bytes, expected at least {_DOWN_LIST_SIZE}")
     _, _, old_members, count = _DOWN_LIST_HEADER.unpack_from(data)
     if count > PROCESSOR_COUNT_MAX:
-        raise BadPacket("cpg down list count", str(count))
+        raise BadPacket("cpg down list count", f"{count} nodes, expected at most {PROCESSOR_COUNT_MAX}")
     left = Struct(f"<{count}I").unpack_from(data, _DOWN_LIST_HEADER.size)
     return DownList(old_members, left)
 
@@ -206,7 +206,7 @@ def decode_down_list(data: bytes) -> DownList:
 def decode_down_list_old(data: bytes) -> None:
     """Check a down list from corosync before 3.0, whose content is unused. Raise BadPacket if it is truncated."""
     if len(data) < _DOWN_LIST_OLD_SIZE:
-        raise BadPacket("cpg old down list truncated", f"{len(data)} bytes")
+        raise BadPacket("cpg old down list truncated", f"{len(data)} bytes, expected at least {_DOWN_LIST_OLD_SIZE}")
 
 
 def encode_mcast(message: Mcast) -> bytes:
@@ -231,13 +231,13 @@ def encode_mcast(message: Mcast) -> bytes:
 def decode_mcast(data: bytes) -> Mcast:
     """Decode a client's message. Raise BadPacket if it is malformed."""
     if len(data) < MCAST_OVERHEAD:
-        raise BadPacket("cpg mcast truncated", f"{len(data)} bytes")
+        raise BadPacket("cpg mcast truncated", f"{len(data)} bytes, expected at least {MCAST_OVERHEAD}")
     _, _, length, name, size, pid, nodeid, cookie = _MCAST.unpack_from(data)
     end = MCAST_OVERHEAD + size
     if end > len(data):
         raise BadPacket("cpg mcast truncated", f"{len(data)} bytes of {end}")
     if length > CPG_NAME_MAX:
-        raise BadPacket("cpg group name too long", f"{length} bytes")
+        raise BadPacket("cpg group name too long", f"{length} bytes, expected at most {CPG_NAME_MAX}")
     return Mcast(name[:length], pid, nodeid, cookie, data[MCAST_OVERHEAD:end])
 
 
@@ -254,7 +254,7 @@ def encode_mcast_head(group: bytes, pid: int, nodeid: NodeId, size: int) -> byte
 def read_mcast_head(head: bytes) -> tuple[bytes, int, int]:
     """Return the group, pid and payload size from an mcast's headers. Raise BadPacket if they are malformed."""
     if len(head) < MCAST_OVERHEAD:
-        raise BadPacket("cpg mcast truncated", f"{len(head)} bytes")
+        raise BadPacket("cpg mcast truncated", f"{len(head)} bytes, expected at least {MCAST_OVERHEAD}")
     _, _, length, name, size, pid, _, _ = _MCAST.unpack_from(head)
     return _name(length, name), pid, size
 
@@ -282,13 +282,13 @@ def encode_partial_mcast(message: PartialMcast) -> bytes:
 def decode_partial_mcast(data: bytes) -> PartialMcast:
     """Decode a fragment of a client's message. Raise BadPacket if it is malformed."""
     if len(data) < PARTIAL_MCAST_OVERHEAD:
-        raise BadPacket("cpg partial mcast truncated", f"{len(data)} bytes")
+        raise BadPacket("cpg partial mcast truncated", f"{len(data)} bytes, expected at least {PARTIAL_MCAST_OVERHEAD}")
     _, _, length, name, total, size, pid, kind, nodeid, cookie = _PARTIAL.unpack_from(data)
     end = PARTIAL_MCAST_OVERHEAD + size
     if end > len(data):
         raise BadPacket("cpg partial mcast truncated", f"{len(data)} bytes of {end}")
     if not CpgFragment.FIRST <= kind <= CpgFragment.LAST:
-        raise BadPacket("cpg partial mcast kind", str(kind))
+        raise BadPacket("cpg partial mcast kind", f"invalid fragment type {kind}, expected 1 to 3")
     return PartialMcast(_name(length, name), pid, kind, total, nodeid, cookie, data[PARTIAL_MCAST_OVERHEAD:end])
 
 

@@ -57,7 +57,7 @@ def decode_group_packet(payload: bytes) -> GroupPacket:
     """Decode the payload of an mcast. Raise BadPacket unless the piece lengths add up to exactly its size."""
     size = len(payload)
     if size < GROUP_PACKET_HEADER_SIZE:
-        raise BadPacket("group packet truncated", f"{size} bytes")
+        raise BadPacket("group packet truncated", f"{size} bytes, expected at least {GROUP_PACKET_HEADER_SIZE}")
     _, _, fragmented, continuation, count = _HEADER.unpack_from(payload)
     start = GROUP_PACKET_HEADER_SIZE + PIECE_OVERHEAD * count
     if size < start:
@@ -71,7 +71,7 @@ def decode_group_packet(payload: bytes) -> GroupPacket:
         pieces.append(payload[start:end])
         start = end
     if start != size:
-        raise BadPacket("group packet length", f"{size} bytes, its pieces say {start}")
+        raise BadPacket("group packet length", f"the packet has {size} bytes, but its length fields add up to {start}")
     return GroupPacket(fragmented, continuation, pieces)
 
 
@@ -145,10 +145,10 @@ def decode_group_message(message: bytes) -> tuple[tuple[bytes, ...], bytes]:
     """Split a message into its destination groups and its body. Raise BadPacket if the group header is malformed."""
     size = len(message)
     if size < _U16.size:
-        raise BadPacket("group header truncated", f"{size} bytes")
+        raise BadPacket("group header truncated", f"{size} bytes, expected at least {_U16.size}")
     (count,) = _U16.unpack_from(message)
     if not 1 <= count <= GROUP_NAMES_MAX:
-        raise BadPacket("group header count", f"{count} groups")
+        raise BadPacket("group header count", f"{count} groups, expected 1 to {GROUP_NAMES_MAX}")
     start = _U16.size + PIECE_OVERHEAD * count
     if size < start:
         raise BadPacket("group header truncated", f"{size} bytes for {count} groups")
@@ -157,5 +157,5 @@ def decode_group_message(message: bytes) -> tuple[tuple[bytes, ...], bytes]:
         names.append(message[start : start + length])
         start += length
     if size < start:
-        raise BadPacket("group header truncated", f"{size} bytes, its names end at {start}")
+        raise BadPacket("group header truncated", f"the message has {size} bytes, but its group names need {start}")
     return tuple(names), message[start:]

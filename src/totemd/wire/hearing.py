@@ -1,7 +1,7 @@
-"""Lists of nodes that are appended to merge detects and joins (protocol/, chapter "Partial connectivity").
+"""Reachability data that is appended to merge detects and joins (protocol/, chapter "Partial connectivity").
 
-The roll call appends the members that a node hears. Older versions also append a reachability table to their joins,
-which is skipped.
+A merge detect may list the members whose packets the sender receives. Older versions also append a reachability table
+to their joins, which is skipped.
 """
 
 from collections.abc import Collection

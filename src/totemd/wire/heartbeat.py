@@ -21,8 +21,9 @@ OPERATIONAL: Final = 4
 STALLED: Final = 8
 """The sender's ring makes no progress."""
 SHORTENS: Final = 16
-"""Heartbeat flag: an announced pause ended early, so the sender relies on the extended quorum leases that it received
-for at most one more normal lease duration."""
+"""Heartbeat flag: a planned pause has ended early, so the sender cuts its extended quorum leases back to the normal
+duration.
+"""
 RENOUNCES: Final = 32
 """Heartbeat flag: the sender no longer relies on any quorum lease from this ring, because it was removed from the
 nodelist."""
@@ -31,7 +32,7 @@ nodelist."""
 PROBING: Final = 1
 """The sender sends probes to the peer, and wants probes from it."""
 PROBED: Final = 2
-"""Small and full-size probes from the peer arrive."""
+"""Flag in a report on a peer: the sender receives both small and full-size test packets from that peer."""
 OBJECTS: Final = 4
 """Flag in a report on a peer: the sender itself wants that peer to stay out of the ring for now. The other members of
 the sender's ring read this flag."""
@@ -86,7 +87,9 @@ class PeerReport(NamedTuple):
 
 @record
 class Heartbeat:
-    """A packet that renews leases and reports on links, sent while a ring is stalled or a node is on probation."""
+    """A packet that renews quorum leases and reports on links. It is sent while a ring is stalled, or while an
+    excluded node's links are tested.
+    """
 
     sender: NodeId
     flags: int
@@ -123,7 +126,7 @@ def pack_heartbeat(heartbeat: Heartbeat) -> bytes:
 def unpack_heartbeat(sender: NodeId, flags: int, body: bytes) -> Heartbeat:
     """Decode the body of a heartbeat. Raise BadPacket if it is malformed."""
     if len(body) < _HEAD.size:
-        raise BadPacket("heartbeat truncated", f"{len(body)} bytes after the header")
+        raise BadPacket("heartbeat truncated", f"body of {len(body)} bytes, expected at least {_HEAD.size}")
     rep, seq, number, count = _HEAD.unpack_from(body)
     end = _HEAD.size + count * _REPORT.size
     if count > PROCESSOR_COUNT_MAX or len(body) < end:
@@ -140,7 +143,7 @@ def pack_probe(probe: Probe) -> bytes:
 def unpack_probe(sender: NodeId, body: bytes) -> Probe:
     """Decode the body of a probe. Raise BadPacket if it is truncated."""
     if len(body) < _PROBE.size:
-        raise BadPacket("probe truncated", f"{len(body)} bytes after the header")
+        raise BadPacket("probe truncated", f"body of {len(body)} bytes, expected at least {_PROBE.size}")
     return Probe(sender, _PROBE.unpack_from(body)[0], len(body) - _PROBE.size)
 
 

@@ -67,8 +67,9 @@ class Nodelist:
     ring: int = 0
     """The low bits (`RING_MASK`) of the ring's sequence number, if this is the nodelist that a ring uses."""
     unconfirmed: bool = False
-    """Whether some node in the sender's configuration file has yet to confirm the file's current nodelist and quorum
-    options, by advertising the same digest."""
+    """Whether some node listed in the sender's configuration file has not yet advertised the same nodelist and
+    quorum options as that file.
+    """
 
     def stated(self, *, unconfirmed: bool) -> "Nodelist":
         """Return a copy with `unconfirmed` set as given."""
@@ -108,10 +109,12 @@ def encode_nodelist(nodelist: Nodelist) -> bytes:
 def decode_nodelist(data: bytes) -> Nodelist:
     """Decode the nodelist at the start of `data`. Raise BadPacket if it is missing or malformed."""
     if len(data) < _HEAD.size or data[0] != FORMAT:
-        raise BadPacket("nodelist of an unknown form", f"{len(data)} bytes")
+        raise BadPacket(
+            "nodelist of an unknown form", f"{len(data)} bytes, expected format {FORMAT} and at least {_HEAD.size}"
+        )
     _, flags, transport, count, ring, version, digest = _HEAD.unpack_from(data)
     if not 1 <= count <= PROCESSOR_COUNT_MAX:
-        raise BadPacket("nodelist too long", f"{count} nodes")
+        raise BadPacket("nodelist too long", f"{count} nodes, expected 1 to {PROCESSOR_COUNT_MAX}")
     nodes: list[StatedNode] = []
     at = _HEAD.size
     for _ in range(count):
@@ -137,5 +140,5 @@ def encode_statement(nodelist: Nodelist) -> bytes:
 
 
 def decode_statement(message: bytes) -> Nodelist:
-    """Decode the nodelist in a statement message. Raise BadPacket if it is missing or malformed."""
+    """Decode the service message in which a node advertises its nodelist. Raise BadPacket if it is malformed."""
     return decode_nodelist(message[SERVICE_HEADER_SIZE:])

@@ -87,7 +87,7 @@ FEATURE_LAST_WILL: Final = 8
 FEATURE_HISTORY: Final = 16
 """The sender takes part in the cluster's history (`services.history`)."""
 FEATURE_BEATS: Final = 32
-"""The sender understands beats (link statistics) and whispers (unordered unicasts)."""
+"""Feature bit: the sender understands periodic link statistics (`Beat`) and unordered unicasts (`Whisper`)."""
 FEATURE_AT_ONCE: Final = 64
 """Feature bit: after a membership change, the sender can synchronize all services together instead of one after
 another."""
@@ -364,14 +364,16 @@ Packet: TypeAlias = (
 
 def _decode_token(data: bytes) -> OrfToken:
     if len(data) < _TOKEN.size:
-        raise BadPacket("token truncated", f"{len(data)} bytes")
+        raise BadPacket("token truncated", f"{len(data)} bytes, expected at least {_TOKEN.size}")
     fields = _TOKEN.unpack_from(data)
     (_, _, _, _, sender, target, seq, token_seq, aru, aru_addr, rep, ring_seq, backlog, fcc, retrans, count) = fields
     if count == 0:
         rtr: tuple[tuple[RingId, int], ...] = ()
     else:
         if not 0 <= count <= RETRANSMIT_ENTRIES_MAX:
-            raise BadPacket("token retransmit list too long", str(count))
+            raise BadPacket(
+                "token retransmit list too long", f"{count} entries, expected 0 to {RETRANSMIT_ENTRIES_MAX}"
+            )
         if len(data) < _TOKEN.size + count * _RTR_ITEM.size:
             raise BadPacket("token truncated", f"{len(data)} bytes, {count} retransmit entries")
         end = _TOKEN.size + count * _RTR_ITEM.size
@@ -442,7 +444,7 @@ def unpack_mcast_numbers(data: bytes) -> tuple[int, int]:
 
 def _decode_mcast(data: bytes) -> Mcast:
     if len(data) < MCAST_HEADER_SIZE:
-        raise BadPacket("mcast truncated", f"{len(data)} bytes")
+        raise BadPacket("mcast truncated", f"{len(data)} bytes, expected at least {MCAST_HEADER_SIZE}")
     fields = _MCAST.unpack_from(data)
     (_, _, _, encapsulated, sender, _, system_from, seq, this_seqno, rep, ring_seq, _, guarantee) = fields
     return Mcast(sender, encapsulated, system_from, seq, this_seqno, RingId(rep, ring_seq), guarantee, data)
@@ -462,7 +464,7 @@ def encode_mcast(
 
 def _decode_merge_detect(data: bytes) -> MergeDetect:
     if len(data) < _MERGE.size:
-        raise BadPacket("merge detect truncated", f"{len(data)} bytes")
+        raise BadPacket("merge detect truncated", f"{len(data)} bytes, expected at least {_MERGE.size}")
     (_, _, _, _, sender, _, system_from, rep, seq) = _MERGE.unpack_from(data)
     _, nodelist, heard = _decode_tail(data, _MERGE.size, None)
     return MergeDetect(sender, system_from, RingId(rep, seq), nodelist, heard)
@@ -477,7 +479,7 @@ def encode_merge_detect(packet: MergeDetect) -> bytes:
 
 def _decode_hold_cancel(data: bytes) -> HoldCancel:
     if len(data) < _HOLD_CANCEL.size:
-        raise BadPacket("hold cancel truncated", f"{len(data)} bytes")
+        raise BadPacket("hold cancel truncated", f"{len(data)} bytes, expected at least {_HOLD_CANCEL.size}")
     (_, _, _, _, sender, _, rep, seq) = _HOLD_CANCEL.unpack_from(data)
     return HoldCancel(sender, RingId(rep, seq))
 
@@ -489,10 +491,10 @@ def encode_hold_cancel(packet: HoldCancel) -> bytes:
 
 def _decode_join(data: bytes) -> Join:
     if len(data) < _JOIN.size:
-        raise BadPacket("join truncated", f"{len(data)} bytes")
+        raise BadPacket("join truncated", f"{len(data)} bytes, expected at least {_JOIN.size}")
     (_, _, _, flags, sender, _, system_from, procs, failed, ring_seq) = _JOIN.unpack_from(data)
     if procs > PROCESSOR_COUNT_MAX or failed > PROCESSOR_COUNT_MAX:
-        raise BadPacket("join lists too long", f"{procs} and {failed}")
+        raise BadPacket("join lists too long", f"{procs} known and {failed} failed nodes, limit {PROCESSOR_COUNT_MAX}")
     end = _JOIN.size + 4 * (procs + failed)
     if len(data) < end:
         raise BadPacket("join truncated", f"{len(data)} bytes, {procs} and {failed} entries")
@@ -533,7 +535,7 @@ def decode_announcement(data: bytes) -> int:
     Raise BadPacket if it is too short.
     """
     if len(data) < _FEATURES.size:
-        raise BadPacket("announcement truncated", f"{len(data)} bytes")
+        raise BadPacket("announcement truncated", f"{len(data)} bytes, expected at least {_FEATURES.size}")
     magic, version, features = _FEATURES.unpack_from(data)
     return features if magic == FEATURES_MAGIC and version == FEATURES_VERSION else 0
 
@@ -555,10 +557,10 @@ def encode_join(join: Join) -> bytes:
 
 def _decode_commit_token(data: bytes) -> CommitToken:
     if len(data) < _COMMIT.size:
-        raise BadPacket("commit token truncated", f"{len(data)} bytes")
+        raise BadPacket("commit token truncated", f"{len(data)} bytes, expected at least {_COMMIT.size}")
     (_, _, _, _, sender, _, token_seq, rep, seq, _, memb_index, count) = _COMMIT.unpack_from(data)
     if not 1 <= count <= PROCESSOR_COUNT_MAX or not 0 <= memb_index <= count:
-        raise BadPacket("commit token counts", f"index {memb_index} of {count}")
+        raise BadPacket("commit token counts", f"invalid member index {memb_index} or member count {count}")
     addresses_end = _COMMIT.size + 4 * count
     end = addresses_end + _COMMIT_ENTRY.size * count
     if len(data) < end:
@@ -593,7 +595,7 @@ def encode_commit_token(token: CommitToken) -> bytes:
 
 def _decode_ask(data: bytes) -> TokenAsk:
     if len(data) < _ASK.size:
-        raise BadPacket("ask truncated", f"{len(data)} bytes")
+        raise BadPacket("ask truncated", f"{len(data)} bytes, expected at least {_ASK.size}")
     (_, _, _, _, sender, _, rep, seq, asker, token_seq, hops) = _ASK.unpack_from(data)
     return TokenAsk(sender, RingId(rep, seq), asker, token_seq, hops)
 
@@ -608,10 +610,10 @@ def encode_token_ask(ask: TokenAsk) -> bytes:
 
 def _decode_loan(data: bytes) -> TokenLoan:
     if len(data) < _LOAN.size:
-        raise BadPacket("loan truncated", f"{len(data)} bytes")
+        raise BadPacket("loan truncated", f"{len(data)} bytes, expected at least {_LOAN.size}")
     (_, _, _, _, sender, _, rep, ring_seq, token_seq, seq, base, age_us, lap) = _LOAN.unpack_from(data)
     if lap > Lap.BUSY:
-        raise BadPacket("loan with an unknown wish", str(lap))
+        raise BadPacket("loan with an unknown wish", f"invalid rotation request {lap} in a token loan, expected 0 to 2")
     return TokenLoan(sender, RingId(rep, ring_seq), token_seq, seq, base, age_us, Lap(lap))
 
 
@@ -626,7 +628,7 @@ def encode_token_loan(loan: TokenLoan) -> bytes:
 
 def _decode_taken(data: bytes) -> TokenTaken:
     if len(data) < _TAKEN.size:
-        raise BadPacket("taken truncated", f"{len(data)} bytes")
+        raise BadPacket("taken truncated", f"{len(data)} bytes, expected at least {_TAKEN.size}")
     (_, _, _, _, sender, _, rep, seq, token_seq) = _TAKEN.unpack_from(data)
     return TokenTaken(sender, RingId(rep, seq), token_seq)
 
@@ -639,7 +641,7 @@ def encode_token_taken(taken: TokenTaken) -> bytes:
 
 def _decode_gap(data: bytes) -> Gap:
     if len(data) < _GAP.size:
-        raise BadPacket("gap truncated", f"{len(data)} bytes")
+        raise BadPacket("gap truncated", f"{len(data)} bytes, expected at least {_GAP.size}")
     (_, _, _, _, sender, _, rep, seq, first, count) = _GAP.unpack_from(data)
     return Gap(sender, RingId(rep, seq), first, count)
 
@@ -651,7 +653,7 @@ def encode_gap(gap: Gap) -> bytes:
 
 def _decode_alive(data: bytes) -> Alive:
     if len(data) < _ALIVE.size:
-        raise BadPacket("alive truncated", f"{len(data)} bytes")
+        raise BadPacket("alive truncated", f"{len(data)} bytes, expected at least {_ALIVE.size}")
     (_, _, _, _, sender, _, rep, seq, token_age_ms, asks, count) = _ALIVE.unpack_from(data)
     end = _ALIVE.size + count * _ALIVE_ENTRY.size
     if not 1 <= count <= PROCESSOR_COUNT_MAX or len(data) < end:
@@ -672,7 +674,7 @@ def encode_alive(alive: Alive) -> bytes:
 
 def _decode_beat(data: bytes) -> Beat:
     if len(data) < _BEAT.size:
-        raise BadPacket("beat truncated", f"{len(data)} bytes")
+        raise BadPacket("beat truncated", f"{len(data)} bytes, expected at least {_BEAT.size}")
     (_, _, _, _, sender, _, rep, seq, number, asked_again, count) = _BEAT.unpack_from(data)
     end = _BEAT.size + count * _BEAT_ENTRY.size
     if count > PROCESSOR_COUNT_MAX or len(data) < end:
@@ -692,11 +694,11 @@ def encode_beat(beat: Beat) -> bytes:
 
 def _decode_whisper(data: bytes) -> Whisper:
     if len(data) < _WHISPER.size:
-        raise BadPacket("whisper truncated", f"{len(data)} bytes")
+        raise BadPacket("whisper truncated", f"{len(data)} bytes, expected at least {_WHISPER.size}")
     (_, _, _, _, sender, _, rep, seq, pid, length) = _WHISPER.unpack_from(data)
     begin = _WHISPER.size + length
     if len(data) < begin:
-        raise BadPacket("whisper truncated", f"a name of {length} bytes in {len(data)}")
+        raise BadPacket("whisper truncated", f"a packet of {len(data)} bytes cannot hold its {length}-byte group name")
     return Whisper(sender, RingId(rep, seq), pid, data[_WHISPER.size : begin], data[begin:])
 
 
@@ -752,11 +754,11 @@ _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
 def decode_packet(data: bytes) -> Packet:
     """Decode one datagram. Raise BadPacket, with a stable reason label for counters, if it is malformed."""
     if len(data) < _HEADER.size:
-        raise BadPacket("shorter than a header", f"{len(data)} bytes")
+        raise BadPacket("shorter than a header", f"{len(data)} bytes, expected at least {_HEADER.size}")
     if data[0] != 0x70 or data[1] != 0xC0:
         raise BadPacket(*_explain_magic(data))
     if data[2] != VERSION:
-        raise BadPacket("wrong version", str(data[2]))
+        raise BadPacket("wrong version", f"{data[2]}, expected {VERSION}")
     decode = _DECODERS.get(data[3])
     if decode is None:
         raise BadPacket("unknown packet type", str(data[3]))

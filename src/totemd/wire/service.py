@@ -30,6 +30,6 @@ def encode_service_header(service: int, function: int, size: int) -> bytes:
 def decode_service_header(message: bytes) -> ServiceHeader:
     """Decode the header at the start of `message`. Raise BadPacket if the message is too short."""
     if len(message) < SERVICE_HEADER_SIZE:
-        raise BadPacket("service header truncated", f"{len(message)} bytes")
+        raise BadPacket("service header truncated", f"{len(message)} bytes, expected at least {SERVICE_HEADER_SIZE}")
     ident, size = _HEADER.unpack_from(message)
     return ServiceHeader((ident >> 16) & 0xFFFF, ident & 0xFFFF, size)

@@ -48,7 +48,7 @@ def encode_service_build(message: ServiceBuild) -> bytes:
     """Encode a SERVICE_BUILD. Raise ValueError if there are more services than the message can list."""
     count = len(message.services)
     if count > SYNC_SERVICES_MAX:
-        raise ValueError(f"{count} services in a message that lists at most {SYNC_SERVICES_MAX}")
+        raise ValueError(f"too many services for a SERVICE_BUILD message: {count}, at most {SYNC_SERVICES_MAX}")
     ring = message.ring
     unused = (0,) * (SYNC_SERVICES_MAX - count)
     head = _HEAD.pack(_SERVICE_BUILD_ID, SERVICE_BUILD_SIZE, ring.rep, ring.seq)
@@ -61,7 +61,7 @@ def decode_service_build(body: bytes) -> ServiceBuild:
     ring = _decode_head(body, _SERVICE_BUILD_ID, SERVICE_BUILD_SIZE)
     count, *services = _SERVICES.unpack_from(body, _HEAD.size)
     if not 0 <= count <= SYNC_SERVICES_MAX:
-        raise BadPacket("service build count", f"{count} services")
+        raise BadPacket("service build count", f"{count} services, expected 0 to {SYNC_SERVICES_MAX}")
     has_flags = len(body) >= SERVICE_BUILD_SIZE + _FLAGS.size
     flags = _FLAGS.unpack_from(body, SERVICE_BUILD_SIZE)[0] if has_flags else 0
     return ServiceBuild(ring, tuple(services[:count]), bool(flags & _AT_ONCE))
@@ -88,5 +88,5 @@ def _decode_head(body: bytes, ident: int, size: int) -> RingId:
         raise BadPacket("sync message truncated", f"{len(body)} bytes of {size}")
     found, _, rep, seq = _HEAD.unpack_from(body)
     if found != ident:
-        raise BadPacket("sync message id", f"{found}")
+        raise BadPacket("sync message id", f"{found}, expected {ident}")
     return RingId(rep, seq)

@@ -31,9 +31,11 @@ def encode_piece(service: int, function: int, piece: Piece) -> bytes:
 def decode_piece(message: bytes) -> Piece:
     """Decode a message with a chunk. Raise BadPacket if it is malformed."""
     if len(message) < _HEAD_SIZE:
-        raise BadPacket("transfer: piece truncated", f"{len(message)} bytes")
+        raise BadPacket("transfer: piece truncated", f"{len(message)} bytes, expected at least {_HEAD_SIZE}")
     digest, offset, size = _PIECE.unpack_from(message, SERVICE_HEADER_SIZE)
     data = message[_HEAD_SIZE:]
     if size > TRANSFER_BYTES_MAX or offset + len(data) > size or not data:
-        raise BadPacket("transfer: piece beyond the contents", f"{len(data)} bytes at {offset} of {size}")
+        raise BadPacket(
+            "transfer: piece beyond the contents", f"invalid chunk of {len(data)} bytes at offset {offset} of {size}"
+        )
     return Piece(digest, offset, size, data)

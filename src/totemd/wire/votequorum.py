@@ -151,7 +151,7 @@ def decode_qdevice_reconfigure(message: bytes) -> QdeviceReconfigure:
 def check_device_name(name: bytes) -> bytes:
     """Return `name` if it fits a name field; otherwise raise ValueError."""
     if len(name) >= DEVICE_NAME_SIZE or b"\0" in name:
-        raise ValueError(f"a quorum device's name has at most {DEVICE_NAME_SIZE - 1} bytes and no NUL")
+        raise ValueError(f"invalid quorum device name: expected at most {DEVICE_NAME_SIZE - 1} bytes and no NUL")
     return name
 
 
@@ -161,11 +161,13 @@ def _header(function: int, body: Struct) -> bytes:
 
 def _check(message: bytes, body: Struct, what: str) -> None:
     if len(message) < SERVICE_HEADER_SIZE + body.size:
-        raise BadPacket(f"votequorum {what} truncated", f"{len(message)} bytes")
+        raise BadPacket(
+            f"votequorum {what} truncated", f"{len(message)} bytes, expected at least {SERVICE_HEADER_SIZE + body.size}"
+        )
 
 
 def _name(field: bytes) -> bytes:
     name, end, _ = field.partition(b"\0")
     if not end:
-        raise BadPacket("votequorum name without end")
+        raise BadPacket("votequorum name without end", "the quorum device name is not NUL-terminated")
     return name

@@ -1,7 +1,7 @@
-"""Admission control: which nodes stay excluded, and when they may return (protocol/, chapter "Quarantine").
+"""Admission control: when a node that was evicted for bad links may rejoin (protocol/, chapter "Quarantine").
 
-After a partition, each side keeps a quarantine case for every node of the other side. Neither side starts a gather
-while any node objects.
+After a partition, each side keeps a quarantine record for every node of the other side. The sides merge only when no
+node on either side objects.
 """
 
 from collections.abc import Collection
@@ -76,7 +76,7 @@ def bars(core: Core, nodeid: NodeId) -> bool:
 
 
 def objects(core: Core, nodeid: NodeId) -> bool:
-    """Return whether this node has its own reason to keep a node excluded."""
+    """Return whether this node itself, regardless of the other members, opposes a quarantined node's return."""
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted or core.now < case.passed_until:
         return False
@@ -193,9 +193,9 @@ def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Meas
 
 
 def ready_to_return(core: Core) -> list[NodeId]:
-    """Admit and return the excluded nodes to which no node objects.
+    """Return the quarantined nodes that have passed their link test and that no node opposes, and mark them admitted.
 
-    Wait for nodes that are about to pass probation, so that a whole partition returns in one membership change.
+    Wait for nodes that are about to pass the test, so that a whole partition rejoins in one membership change.
     """
     now, timing, cases = core.now, core.detector.timing, core.detector.quarantine.cases
     ready = [nodeid for nodeid, case in cases.items() if now < case.passed_until and _both_sides_accept(core, nodeid)]

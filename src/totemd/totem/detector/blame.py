@@ -26,7 +26,9 @@ class Measurement:
     loss: float
     round_trip_s: float
     strain: float
-    """The greater of the loss rate and the round-trip time as a fraction of the slow-link threshold."""
+    """How bad the path is, from 0 to 1: the loss rate or, if greater, the round-trip time divided by the limit above
+    which a link counts as slow.
+    """
 
     @property
     def is_faulty(self) -> bool:

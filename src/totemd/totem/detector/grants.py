@@ -19,10 +19,9 @@ SHORTEN_HEARTBEATS: Final = 3
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
-    """After a restart, assume that every listed node may still count this node's vote under a quorum lease granted
-    before.
+    """After a restart, assume that all nodes still hold quorum leases that this node granted before it stopped.
 
-    `bound_s` is an upper bound on the previous incarnation's failure timeout plus announced pause.
+    `bound_s` limits their duration: it is the longest failure timeout, plus any announced pause, used back then.
     """
     listed = core.detector.voting.votes()
     until = core.now + Timing(bound_s, len(listed)).lease_s
@@ -70,8 +69,8 @@ def may_grant(core: Core, holder: NodeId) -> bool:
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
     """Return the duration of the quorum lease that this node grants to member `holder`.
 
-    The grant covers the holder's announced pause, and also this node's own pause if the others need its vote. It never
-    lasts longer than a restarted daemon would honour it.
+    The lease is extended if the holder has announced a pause (`totemctl pause`), or if this node has and the others
+    need its vote. The extension is capped by the limit on disk, so that a restarted daemon can still honour the lease.
     """
     detector = core.detector
     if not detector.pauses:
@@ -94,10 +93,11 @@ def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) ->
 
 
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
-    """Return the time until which this node delays forming a ring of `candidates`.
+    """Return the time until which this node delays a ring of `candidates`, to let excluded nodes' quorum leases expire.
 
-    Safety does not depend on the delay, because a vote that is still granted elsewhere is withheld. But by waiting, a
-    quorate node stays quorate, and the excluded side learns of the partition before the new ring is installed.
+    Safety does not depend on the delay, because this node's vote would not count in the new ring before then. But by
+    waiting, a quorate node stays quorate, and the excluded side learns of the partition before the new ring is
+    installed.
     """
     detector = core.detector
     until = detector.lease.owes(candidates)
@@ -108,10 +108,10 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether this node may grant quorum leases for a failure timeout plus announced pause of `bound_s` seconds.
+    """Return whether this node could honour quorum leases of `bound_s` seconds even across a restart.
 
-    A restarted daemon must know how long to honour earlier leases. So if `bound_s` exceeds both the configured timeout
-    and the value on disk, first ask for it to be stored.
+    `bound_s` is a failure timeout plus any announced pause. If it exceeds both the configured timeout and the limit on
+    disk, first request that it be stored.
     """
     if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
         core.detector.voting.store_bound(bound_s)
@@ -119,8 +119,10 @@ def is_covered(core: Core, bound_s: float) -> bool:
 
 
 def needed_bound_s(core: Core) -> float:
-    """Return the duration to keep on disk so that a restarted daemon honours all quorum leases that this node has
-    granted or can grant now. It is expressed as a failure timeout plus announced pause."""
+    """Return the duration to store on disk, so that after a restart this node can wait out its quorum leases.
+
+    It covers the leases already granted and those that can be granted now, as a failure timeout plus announced pause.
+    """
     detector = core.detector
     timing = detector.timing
     pause_s = max(0.0, max(detector.pauses.values(), default=0.0) - core.now)
@@ -130,8 +132,7 @@ def needed_bound_s(core: Core) -> float:
 
 
 def bound_stored(core: Core, seconds: float) -> None:
-    """Record that `seconds` is now on disk as the failure timeout plus pause for which a restarted daemon would honour
-    the quorum leases granted before."""
+    """Record that the limit on the duration of this node's quorum leases, `seconds`, has been written to disk."""
     core.detector.stored_bound_s = seconds
     if core.detector.pauses:
         _exchange_longer_grants(core)
@@ -157,9 +158,9 @@ def _exchange_longer_grants(core: Core) -> None:
 
 
 def pause_is_granted(core: Core) -> bool:
-    """Return whether this node can pause now without loss of quorum.
+    """Return whether this node can begin its planned pause (`totemctl pause`) without loss of quorum.
 
-    It must hold grants that last until the end of the pause, and all members must have received its own grants.
+    Its quorum leases must last until the pause ends, and all members must have received extended leases from it.
     """
     detector = core.detector
     until = detector.pauses.get(core.me, -inf)

@@ -51,7 +51,7 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
 
 
 def renounce_all(core: Core) -> None:
-    """Stop counting the other members' grants for the rest of this ring, and notify them."""
+    """Stop counting the other members' votes towards quorum until the next ring, and tell them in a heartbeat."""
     if core.detector.guards:
         for nodeid in core.detector.lease.members:
             core.detector.lease.renounce(nodeid)
@@ -95,7 +95,7 @@ def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
 
 
 def receive(core: Core, heartbeat: Heartbeat) -> None:
-    """Record the measurements and grants in a received heartbeat."""
+    """Record the link measurements and quorum lease renewals in a received heartbeat."""
     detector, now, sender = core.detector, core.now, heartbeat.sender
     link = detector.link(sender, now)
     if now - link.heartbeat_at > detector.timing.lease_s:

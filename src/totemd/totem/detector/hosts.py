@@ -48,7 +48,7 @@ class Hosts:
         self.survey_deadline = now + SURVEY_AFTER_S if survey else inf
 
     def survey(self, others: Collection[NodeId], now: float) -> tuple[NodeId, ...]:
-        """Return the hosts to probe now, and schedule the next round."""
+        """Return the hosts that are due for a routine ICMP probe, and schedule the next probes."""
         if now >= self._next_survey_at:
             self._next_survey_at = now + SURVEY_EVERY_S
             self._survey_times, self._surveyed = 0, set()

@@ -37,18 +37,23 @@ class Lease:
         self.members: tuple[NodeId, ...] = ()
         """The members of the installed ring; empty if that ring has no lease."""
         self.withheld: set[NodeId] = set()
-        """Members whose votes do not count yet: when the ring formed, their votes were still promised to a node outside
-        it, and they have not granted a lease since."""
+        """Members whose votes do not count towards quorum yet, because a node outside the ring could still count
+        them when the ring formed. A member is removed once it grants a lease in this ring.
+        """
         self.forfeited = False
         """Whether this node has given up its claim to quorum, so that no member's vote counts until the next ring."""
         self._ring_seq = 0
         self._held: dict[NodeId, float] = {}
         self._together_since: dict[NodeId, int] = {}
-        """For each member, the ring number since which it has been in a ring with this node. Its older grants may have
-        been released. Members that this node has given up are omitted."""
+        """For each member not declared failed, the number of the ring since which it has stayed with this node.
+
+        Leases that it granted in older rings are ignored, because they may have been cancelled.
+        """
         self._truncated_at = self._truncated_to = -inf
         self._given: dict[NodeId, tuple[float, int]] = {}
-        """For each holder, the expiry of this node's grant and the number of the newest ring in which it was made."""
+        """For each node to which this node has granted a quorum lease: the expiry time, and the number of the newest
+        ring in which the lease was renewed.
+        """
         # The ring whose token circulates: the installed one, or one in recovery.
         self._token_members: tuple[NodeId, ...] = ()
         self._token_ring_seq = 0
@@ -57,7 +62,7 @@ class Lease:
         self._visited_at = -inf
         self._rested_s = 0.0
         self.lap_begun_at = -inf
-        """A time since which every member has handled the token."""
+        """The start of the last complete token rotation. Every member has handled the token since then."""
 
     def check(self) -> None:
         """Assert the invariants."""
@@ -75,13 +80,15 @@ class Lease:
         self._passed_at = self.lap_begun_at = -inf
 
     def token_arrived(self, now: float, rested_s: float) -> None:
-        """Note a visit of the rotating token, which has rested at the representative for at least `rested_s`."""
+        """Record a token visit, which renews the quorum leases. Before this rotation, the representative held the
+        idle token for at least `rested_s`.
+        """
         self.lap_begun_at = self._passed_at
         self._passed_at = self._visited_at = now
         self._rested_s = rested_s
 
     def token_released(self, now: float) -> None:
-        """Record that the token leaves now, after resting here."""
+        """Record that this node forwards the token now, after holding it while the ring was idle."""
         self._passed_at = now
 
     def _record_token(self) -> None:
@@ -137,9 +144,9 @@ class Lease:
         return max([until for holder, (until, _) in self._given.items() if holder not in ring], default=-inf)
 
     def release(self, holder: NodeId, ring_seq: int) -> bool:
-        """End the grant to a holder that said, in ring `ring_seq`, that it no longer counts this node's vote.
+        """Cancel the quorum lease of node `holder`, which reported in ring `ring_seq` that it no longer relies on it.
 
-        Return False, and keep the grant, if that statement is older than the grant.
+        Return False, and keep the lease, if it has been renewed in a later ring.
         """
         self._record_promises()
         if holder in self._given and ring_seq < self._given[holder][1]:
@@ -157,9 +164,9 @@ class Lease:
             self._given[holder] = min(until, self._given[holder][0]), ring_seq
 
     def release_outsiders(self) -> None:
-        """End all grants to nodes outside the ring.
+        """Cancel the quorum leases that this node has granted to nodes outside the ring.
 
-        This is allowed when the other members' grants alone form a majority, which proves that no outside node has one.
+        This is safe once the other members' leases alone form a majority, because then no outside node can have quorum.
         """
         self._record_token()
         self._given = {holder: promise for holder, promise in self._given.items() if holder in self.members}
@@ -181,7 +188,9 @@ class Lease:
         self.forfeited = False
 
     def receive_grant(self, grantor: NodeId, ring_seq: int, asked_at: float, length_s: float) -> None:
-        """Record a grant, made in ring `ring_seq`, in reply to the heartbeat that this node sent at `asked_at`."""
+        """Record a quorum lease that `grantor` sent in ring `ring_seq`, in reply to our heartbeat of time
+        `asked_at`.
+        """
         if grantor in self._together_since and ring_seq >= self._together_since[grantor]:
             self._hold(grantor, asked_at, length_s)
             if ring_seq >= self._ring_seq:
@@ -194,7 +203,7 @@ class Lease:
         self._held[grantor] = max(until, self._held.get(grantor, -inf))
 
     def truncate(self, now: float, length_s: float) -> None:
-        """Make every grant requested before `now` expire at most `length_s` from now."""
+        """Make every quorum lease that this node requested before `now` expire at most `length_s` from now."""
         self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
 
@@ -204,8 +213,7 @@ class Lease:
         self._held.pop(grantor, None)
 
     def held_until(self) -> dict[NodeId, float]:
-        """Return, for each other member, when the lease that it granted to this node expires, even if its vote is
-        withheld."""
+        """Return the expiry time of the quorum lease from each other member, whether or not its vote counts yet."""
         self._record_token()
         return {nodeid: self._held.get(nodeid, -inf) for nodeid in self.members if nodeid != self._me}
 

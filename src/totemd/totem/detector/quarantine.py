@@ -46,7 +46,7 @@ class Case:
     def __init__(self, reason: Reason, now: float) -> None:
         self.reason = reason
         self.evidence: dict[Cut, Measurement] = {}
-        """The node's faulty links: first those at its eviction, later those that fail its probation."""
+        """The measurements of the node's faulty links: first from its eviction, later from failed link tests."""
         self.since = now
         self.strikes = 0
         self.not_before = now
@@ -70,11 +70,11 @@ class Case:
         return now - self.heard_at <= PRESENT_S
 
     def repeat_probation(self) -> None:
-        """Restart the probation of a node that was admitted but did not make it into the resulting ring."""
+        """Restart the link test of a quarantined node that was allowed to rejoin but did not end up in the new ring."""
         self.admitted, self.clean_since, self.passed_until = False, inf, -inf
 
     def probation_s(self, timing: Timing) -> float:
-        """Return how long the node's links must be free of faults."""
+        """Return how long the quarantined node's links must be free of faults before it may rejoin."""
         first_s = PROBATION_HEARTBEATS * timing.interval_s
         if self.strikes > 1 or (self.strikes and self.reason is Reason.FLAPPING):
             return max(first_s, LONG_PROBATION_S * min(1.0, timing.timeout_s))
@@ -91,7 +91,7 @@ class Quarantine:
         return."""
 
     def exclude(self, nodeid: NodeId, reason: Reason, now: float) -> Case:
-        """Exclude a node until it has passed a probation."""
+        """Keep a node out of the ring until its links have been tested and found healthy. Return its record."""
         case = Case(reason, now)
         if nodeid in self.cases:
             case.strikes = self.cases[nodeid].strikes

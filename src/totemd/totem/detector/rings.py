@@ -37,7 +37,7 @@ def recovery_begins(core: Core) -> None:
 
 
 def exclude_failed(core: Core) -> dict[NodeId, Departure]:
-    """Open a quarantine case for each node given up while forming the new ring. Return how each member departed."""
+    """Quarantine the failed nodes that stalled the ring or that a member refuses. Return how each member departed."""
     membership, detector, now = core.membership, core.detector, core.now
     quarantine = detector.quarantine
     departures = {nodeid: detector.hosts.departure(nodeid) for nodeid in membership.memb}

@@ -11,11 +11,12 @@ from totemd.ids import NodeId
 from totemd.totem.detector.blame import Cut
 
 INTERVAL_PER_MEMBER_S: Final = 10.0
-"""The ring sends one roll call packet every ten seconds, regardless of its size."""
+"""Interval between reachability reports in the ring. Members take turns, so the rate is independent of its size."""
 
 UNHEARD_AFTER: Final = 3.5
-"""Number of roll call intervals after which an unheard member is unreachable. Three packets in a row are not lost by
-chance."""
+"""Number of its reporting intervals after which a member that was not heard counts as unreachable. Three reports in
+a row are not lost by chance.
+"""
 
 
 class RollCall:
@@ -26,7 +27,7 @@ class RollCall:
         self.begin((), 0.0)
 
     def begin(self, members: tuple[NodeId, ...], now: float) -> None:
-        """Start the roll call of a newly installed ring, in which members take turns."""
+        """Reset the reachability data for a newly installed ring, and schedule this node's first report."""
         self._members = members
         self._begun_at = now
         self._interval_s = INTERVAL_PER_MEMBER_S * len(members)
@@ -37,8 +38,7 @@ class RollCall:
         self.deadline = now + first_s
 
     def speak(self, now: float) -> tuple[NodeId, ...] | None:
-        """Return the members that this node hears, for its periodic roll call packet, and schedule the next such
-        packet.
+        """Return the members that this node hears, for its periodic reachability report, and schedule the next report.
 
         Return None if the ring is too young to tell.
         """

@@ -32,9 +32,9 @@ class Voting(Protocol):
         None."""
 
     def store_bound(self, seconds: float) -> None:
-        """Store on disk that this node may grant quorum leases for a failure timeout plus announced pause of `seconds`.
+        """Store a limit on the duration of this node's quorum leases, so that a restarted daemon can wait them out.
 
-        Call `Ring.bound_stored` when the write is durable.
+        `seconds` is a failure timeout plus any announced pause. Call `Ring.bound_stored` when the write is durable.
         """
 
 
@@ -54,7 +54,7 @@ class NoVoting:
         """Do nothing: no votes are counted."""
 
     def store_bound(self, seconds: float) -> None:
-        """Do nothing: no bound is stored."""
+        """Do nothing: without a quorum service, no lease duration needs to be stored."""
 
 
 class Detector:
@@ -75,12 +75,12 @@ class Detector:
         """The failure timeout that each member requests; empty in a ring without a lease."""
         self.timing = Timing(timeout_s, 1)
         self.enabled = timeout_s > 0
-        """Whether the detector reaches verdicts: in a ring with a lease, and while this node forms its first ring."""
+        """Whether nodes may be declared failed: in a ring with a quorum lease, and before this node's first ring."""
         self.guards = False
         """Whether the ring is guarded by the failure detector: it uses the quorum lease and has more than one
         member."""
         self.pauses: dict[NodeId, float] = {}
-        """The end of each member's announced pause."""
+        """For each member that has announced a pause (`totemctl pause`), the time at which the pause ends."""
         self.pause_granted_at = inf
         """The time since which the quorum leases that this node grants are long enough to cover the announced
         pauses."""
@@ -99,8 +99,10 @@ class Detector:
         self.lease_deadline = inf
         """A lower bound on the time at which the first quorum lease that this node relies on expires."""
         self.stored_bound_s = 0.0
-        """The failure timeout plus announced pause, as stored on disk, for which a restarted daemon would honour
-        earlier leases."""
+        """The limit on disk for the duration of this node's quorum leases (failure timeout plus announced pause).
+
+        It tells a restarted daemon how long earlier leases may remain valid.
+        """
         # Progress
         self.progress_at = 0.0
         """When the token last showed that the ring works."""
@@ -114,7 +116,7 @@ class Detector:
         self.assessed_at = -inf
         """When the cause of a stall was last assessed."""
         self.judge_evidence_at = -inf
-        """When the evidence against excluded nodes is updated next."""
+        """When the recorded link faults of quarantined nodes are next refreshed from the measurements."""
         self.marks: dict[NodeId, list[tuple[float, bool]]] = {}
         """For each node, the times at which it was blamed for a stall, and whether it was silent then."""
         self.suspects: list[NodeId] = []

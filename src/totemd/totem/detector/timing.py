@@ -9,10 +9,14 @@ REST_MAX_S: Final = 0.25
 leases."""
 INTERVAL_MAX_S: Final = 0.1
 NODES_PER_INTERVAL_STEP: Final = 16
-"""The heartbeat interval grows by one step for every CROWD nodes, because nodes of all rings receive each heartbeat."""
+"""Number of nodes for which the heartbeat interval grows by its base value. Every heartbeat reaches all nodes, even
+those in other rings, so large clusters must send less often.
+"""
 RENEWAL_S: Final = 0.06
 RENEWAL_PER_MEMBER_S: Final = 0.002
-"""The time that a node has to renew its lease after an outage as long as the failure timeout."""
+"""Time added to a quorum lease for each member, on top of RENEWAL_S, so that a node can still renew the lease after
+an outage as long as the failure timeout.
+"""
 SAFE_LAPS_MARGIN_S: Final = 0.75
 SLOW_PER_MEMBER_S: Final = 0.005
 """Time added per member to the threshold above which a token rotation counts as slow.

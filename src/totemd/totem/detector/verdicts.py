@@ -24,7 +24,7 @@ from totemd.wire.heartbeat import Condition
 from totemd.wire.packets import JOIN_UNILATERAL
 
 STALLS_BEFORE_EVICTION: Final = 3
-"""Number of times a node must be blamed for a ring stall before it is evicted as sick.
+"""Number of times a running node must be blamed for a ring stall before it is evicted.
 
 During one stall, a node is blamed at most every half failure timeout, so a single outage shorter than the failure
 timeout is never enough.
@@ -32,14 +32,15 @@ timeout is never enough.
 MEASURE_TIMEOUTS: Final = 5
 """Links are measured for this many failure timeouts after a stall."""
 POSTPONE_LEASES: Final = 3
-"""Maximum time, in lease durations, by which the detector postpones the token and consensus timeouts beyond the longest
-wait for a silent node."""
+"""Extra time, in quorum lease durations, that the failure detector gets to resolve a stall before Totem's token and
+consensus timeouts take over. It is added to the longest wait for a silent node.
+"""
 
 
 def _contacts(core: Core) -> dict[NodeId, float]:
-    """Return, for each member not declared failed, the time until which this node counts as in contact with it.
+    """Return, for each member not declared failed, the time until which it counts as reachable.
 
-    Contact lasts as long as a quorum lease, whether the member granted one or withholds its vote.
+    A reply counts for the duration of a quorum lease, even if it did not grant one.
     """
     detector = core.detector
     length_s = detector.timing.lease_s * (1 - DRIFT)
@@ -60,7 +61,7 @@ def loses_quorum_by(core: Core, time: float) -> bool:
 
 
 def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
-    """Start a new ring without the peers that are found to be down, sick or unreachable. Return when to check again."""
+    """Start a new ring without the peers that are down, unreachable or keep stalling it. Return when to check again."""
     detector, now = core.detector, core.now
     answering = evidence.responsive(core, peers)
     lost = [nodeid for nodeid in peers if nodeid not in answering]
@@ -117,10 +118,10 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
 
 
 def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) -> bool:
-    """Give up one side if a candidate from another ring has declared other candidates failed. Return whether it has.
+    """Resolve a gather in which a node from another ring lists other candidates as failed, by dropping it or them.
 
-    Totem ignores a non-member's failed list, and that list never shrinks during a gather, so only the consensus timeout
-    would end it. No member of this node's ring is given up here.
+    Return whether any node was dropped; members of this node's ring never are. Totem ignores a non-member's failed
+    list, and that list never shrinks during a gather, so otherwise only the consensus timeout would end the gather.
     """
     membership = core.membership
     for accuser, join in membership.latest_joins.items():
@@ -147,7 +148,7 @@ def _stalled_daemon_s(core: Core) -> float:
 
 
 def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
-    """Find the nodes that cause the stall, and give up those that have done so too often."""
+    """Find the nodes that cause the current ring stall, and evict those that have done so too often."""
     detector, now, timing = core.detector, core.now, core.detector.timing
     measured = {} if silent else evidence.paths(core, peers)
     votes = detector.voting.votes()
@@ -218,9 +219,9 @@ def postpones(core: Core) -> bool:
 
 
 def blames_another(core: Core) -> bool:
-    """Return whether this node should stay in the ring although it misses messages: the sender may be at fault.
+    """Return whether to defer "FAILED TO RECEIVE", because this node's missing messages may be another node's fault.
 
-    With a long failure timeout, Totem's rotation count would otherwise run out before the detector reaches a verdict.
+    With a long failure timeout, `fail_recv_const` would otherwise expire before the failure detector finds the cause.
     """
     detector = core.detector
     measuring = detector.guards and core.now < detector.progress_at + POSTPONE_LEASES * detector.timing.lease_s

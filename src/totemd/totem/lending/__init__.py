@@ -1,1 +1,3 @@
-"""The direct token: an idle token rests, and is lent to the node that wants to send (protocol/, "The direct token")."""
+"""Token lending: the token of an idle ring stops rotating, and is passed directly to a node that wants to send
+(protocol/, "The direct token").
+"""

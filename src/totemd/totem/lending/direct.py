@@ -32,11 +32,12 @@ from totemd.wire.packets import (
 )
 
 PACKETS_MAX: Final = 512
-"""Maximum number of packets multicast with the resting token before it must make a full rotation."""
+"""Maximum number of packets multicast while the token is held or lent, before it must make a full rotation."""
 
 BYTES_MAX: Final = 1 << 20
-"""Maximum bytes multicast with the resting token before it must make a full rotation. Every receiver's buffer holds
-this much."""
+"""Maximum bytes multicast while the token is held or lent, before it must make a full rotation. Every receiver's
+buffer holds this much.
+"""
 
 ASKS_MAX: Final = 3
 """Number of unanswered requests to borrow the idle token after which a node forces a full token rotation."""
@@ -61,7 +62,7 @@ def want_token(core: Core) -> None:
 
 
 def cancel_hold(core: Core) -> None:
-    """Make a resting token rotate, by sending a hold cancel."""
+    """Send a hold cancel, so that the token of an idle ring starts rotating again."""
     lending = core.lending
     if not lending.held:
         return
@@ -79,7 +80,7 @@ def handle_hold_cancel(core: Core, packet: HoldCancel) -> None:
 
 
 def use_token(core: Core) -> None:
-    """Use the token if it rests here; otherwise request it if this node needs it."""
+    """Send queued packets if this node holds the idle token; otherwise request the token if it is needed."""
     ordering, lending = core.ordering, core.lending
     lending.wanted = False
     if core.membership.state is not State.OPERATIONAL or ordering.token_deadline <= core.now:
@@ -164,9 +165,9 @@ def _send(core: Core) -> int:
 
 
 def _account(core: Core, seq: int) -> None:
-    """Count the mcasts up to `seq` as part of the parked token's current visit.
+    """Add the mcasts up to `seq`, sent while the token was not rotating, to its flow control count (fcc).
 
-    The token's fcc is capped at the window size, because a larger value would block all senders for one rotation.
+    The count is capped at the window size, because a larger value would block all senders for one rotation.
     """
     lending = core.lending
     window = window_packets(core.parameters, wide=lending.in_ring)
@@ -187,7 +188,7 @@ def rest_ends(core: Core) -> None:
 
 
 def request_lap(core: Core) -> None:
-    """Request one more rotation: after the current one, or as soon as the resting token can start it."""
+    """Request one more token rotation: after the current one or, if the token is being held, as soon as possible."""
     lending = core.lending
     lending.cancelled = True
     if lending.parked:
@@ -215,7 +216,7 @@ def _rotate(core: Core) -> None:
 
 
 def _give(core: Core, nodeid: NodeId) -> None:
-    """Send the resting token to a node: as a loan, as a handover, or back to the representative."""
+    """Send the idle token directly to `nodeid`: a member that wants to send, or the representative that lent it."""
     lending = core.lending
     token_seq = (core.ordering.my_token_seq + 1) & MASK
     rested_s = core.now + core.rest_s - lending.rest_end
@@ -356,7 +357,7 @@ def ask_again(core: Core) -> None:
 
 
 def handle_ask(core: Core, ask: TokenAsk) -> None:
-    """Handle a request for the resting token."""
+    """Handle a member's request to borrow the idle token."""
     membership, lending = core.membership, core.lending
     core.stats.token_ask_rx += 1
     if ask.ring != membership.ring or membership.state is not State.OPERATIONAL or ask.asker == core.me:

@@ -1,7 +1,7 @@
-"""The representative's side of the direct token: parking and releasing it (protocol/, chapter "The direct token").
+"""Holding and releasing the token of an idle ring at the representative (protocol/, chapter "The direct token").
 
-The token of an idle ring rests at the representative after one rotation without new messages. When it is released, it
-accounts for everything sent in the meantime as if the representative had sent it.
+The representative holds the token (it "rests") after one rotation without new messages, and lends it to senders. On
+release, the token accounts for everything sent in the meantime as if the representative had sent it.
 """
 
 from math import inf
@@ -24,43 +24,43 @@ from totemd.wire.packets import DIRECT_LAP, PLAIN_TOKEN_SIZE, Lap, pack_plain_to
 US_PER_S: Final = 1_000_000
 
 QUIET_S: Final = 0.005
-"""Time that the resting token waits for further messages before it rotates to confirm those already sent."""
+"""Time that a node holds the token after sending, in case more follows, before a rotation confirms the messages."""
 
 RARE_QUIET_S: Final = 0.001
-"""Time that the resting token waits before it rotates to confirm the first messages after an idle period.
+"""Time that a node holds the token after sending the first messages after an idle period.
 
-It replaces QUIET_S if the ring was idle for at least QUIET_S - RARE_QUIET_S. Such infrequent messages each get their
-own rotation anyway, and the rotation is what recovers a lost one.
+It replaces the longer QUIET_S if the ring was idle for at least QUIET_S - RARE_QUIET_S. Such infrequent messages each
+get their own token rotation anyway, and the rotation is what recovers a lost one.
 """
 
 QUIET_MEMBERS: Final = 16
 QUIET_PER_MEMBER_S: Final = 0.003
-"""Time per member beyond QUIET_MEMBERS that the resting token waits before it rotates to confirm sent messages.
+"""Time that a node of a large ring holds the token after sending, for each member beyond QUIET_MEMBERS.
 
 In a ring that large, a rotation takes as long as QUIET_S, and a rotation after every message would leave no CPU time
 for the messages.
 """
 
 RESTING_SEQ_MAX: Final = 0x70000000 - 2 * SEQUENCE_WINDOW
-"""Above this sequence number the token never rests, so that a regular visit renews the ring before numbers run out."""
+"""The message number above which the token is no longer held for lending. It keeps rotating, so that normal token
+handling forms a new ring before the numbers run out.
+"""
 
 BUSY_LAPS: Final = 4
-"""Number of consecutive rotations with little traffic after which the token of a busy ring may rest again."""
+"""Number of consecutive rotations with little traffic after which the representative may hold the token again."""
 
 HURRIED_LAPS: Final = 2
-"""Number of rotations that the token makes without resting after it was delayed. Renewing the quorum leases takes
-two."""
+"""Number of back-to-back token rotations after a slow one. Renewing the quorum leases takes two."""
 
 VISITS_PER_LOAN: Final = 4
-"""Approximate cost of borrowing the idle token, in token visits.
+"""Approximate cost of passing the idle token directly to a sender, measured in ordinary token hops.
 
-Keeping the token rotating is worthwhile if several nodes sent in a rotation, and it carried more packets than borrowing
-would have at the same cost.
+If several nodes send and a rotation costs less per packet than that, the token keeps rotating instead.
 """
 
 
 def in_force(core: Core) -> bool:
-    """Return whether this node may use the direct token: all members support it, and synchronization is done here."""
+    """Return whether the idle token may be lent to senders: all members support that, and synchronization is done."""
     return (
         core.lending.in_ring
         and core.parameters.direct_token
@@ -71,12 +71,15 @@ def in_force(core: Core) -> bool:
 
 
 def is_busy(core: Core) -> bool:
-    """Return whether the token could rest but keeps rotating, because several members are sending."""
+    """Return whether token lending is enabled but suspended, because several members are sending."""
     return not core.lending.called and in_force(core)
 
 
 def note_visit(core: Core, target: int) -> int:
-    """Record a completed visit of the rotating token. Take its `target` field and return the value to forward."""
+    """Update the lending state after a token visit, and return the token's `target` field to forward.
+
+    The representative uses that field to announce that it will hold the token after this rotation.
+    """
     membership, lending = core.membership, core.lending
     if membership.state is not State.OPERATIONAL:
         return target
@@ -126,7 +129,7 @@ def _must_renew_leases(core: Core) -> bool:
 
 
 def _stays(core: Core, seq: int, aru: int) -> bool:
-    """Return whether the token can rest instead of starting another rotation.
+    """Return whether the representative can hold the token instead of starting another rotation.
 
     All members must have the messages sent before the last rotation began, all SAFE messages must be safe everywhere,
     and at most one node may have more to send.
@@ -184,7 +187,7 @@ def _start_lap(core: Core, data: bytes, seq: int) -> None:
 
 
 def release(core: Core) -> None:
-    """Send the parked token on a rotation, which ends the representative's visit."""
+    """Forward the token that the representative has been holding, which starts a rotation."""
     lending = core.lending
     if core.ordering.token_copy is None:
         return
@@ -235,7 +238,7 @@ def has_rested(core: Core) -> bool:
 
 
 def set_rest_timer(core: Core, *, is_rare: bool = False) -> None:
-    """Set the deadline by which the resting token must rotate."""
+    """Set the deadline by which the token that this node holds must rotate again."""
     lending = core.lending
     quiet_s = max(
         RARE_QUIET_S if is_rare else QUIET_S, QUIET_PER_MEMBER_S * (len(core.membership.memb) - QUIET_MEMBERS)

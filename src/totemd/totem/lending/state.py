@@ -1,4 +1,4 @@
-"""The state of the resting and the lent token, with its invariants."""
+"""The state of an idle ring's token while it is held or lent to a sender, with its invariants."""
 
 from collections.abc import Collection
 from math import inf
@@ -8,7 +8,7 @@ from totemd.wire.packets import Lap
 
 
 class Lending:
-    """The resting token, its holder and the pending requests for it. Only `unreached` outlives a ring."""
+    """The token of an idle ring, its holder and the requests to borrow it. Only `unreached` outlives a ring."""
 
     def __init__(self) -> None:
         self.unreached: set[NodeId] = set()
@@ -16,9 +16,9 @@ class Lending:
         lent token or stopped responding, and have not responded since."""
         self.hurried_laps = 0
         self.held = False
-        """Whether the token of an idle ring rests, as far as this node knows."""
+        """Whether the token has stopped rotating because the ring is idle, as far as this node knows."""
         self.parked = False
-        """Whether the token rests at this node, which is the representative."""
+        """Whether this node, as the representative, is holding the token of an idle ring."""
         self.wanted = False
         """Whether this node has needed the token since it last used it."""
         self.hold_deadline = inf
@@ -34,21 +34,23 @@ class Lending:
     def reset(self, *, in_ring: bool = False) -> None:
         """Reset the token state when a ring ends or begins."""
         self.in_ring = in_ring
-        """Whether all members of the ring support the direct token."""
+        """Whether all members support passing the idle token directly to a node that wants to send."""
         self.called = False
-        """Whether the token rests after the current or most recent rotation, so that senders must request it."""
+        """Whether the representative has announced that it holds the token after the latest rotation, so that
+        senders must request it.
+        """
         self.cancelled = False
         """Whether a node has requested one more token rotation since the current or most recent one began."""
         # The token that rests here or, at the representative, the token that it has lent out
         self.holding = False
         """Whether this node holds the token on loan."""
         self.lent = False
-        """Whether this node, as the representative, has lent out its resting token."""
+        """Whether this node, as the representative, has lent the idle token to another member."""
         self.restable = False
         """Whether the parked token has no retransmit requests, so that it can be rebuilt from its saved header
         fields."""
         self.seq = 0
-        """The seq field of the resting token."""
+        """The highest message number (seq) of the token while it is held or lent."""
         self.base = 0
         """The highest sequence number up to which a rotation has confirmed that all members have every message."""
         self.kept_at = inf
@@ -68,7 +70,7 @@ class Lending:
         """The nodes that have asked this node to lend them the token, each with the token_seq of the last visit that it
         saw."""
         self.holder = 0
-        """The holder of the resting token, as far as this node knows."""
+        """The node that holds the idle token, as far as this node knows."""
         self.ask_deadline = inf
         self.asks_sent = 0
         # The most recent loan sent by this node
@@ -80,14 +82,14 @@ class Lending:
         self.given_token_seq = 0
         # The representative's view of the last rotation
         self.favourite = 0
-        """The only sender since the previous rotation, which is lent the resting token without asking."""
+        """The only node that has sent since the previous rotation. It is lent the idle token without asking."""
         self.lap_base = 0
         """The token's seq at the start of the rotation."""
         self.lap_token_seq = 0
         self.senders: set[NodeId] = set()
         """The nodes that have multicast since the start of the rotation."""
         self.busy_laps = 0
-        """Rotations left before the token may rest, after several nodes wanted to send."""
+        """Rotations left before the representative may hold the token again, after several nodes wanted to send."""
         self.safe_high = 0
         """The highest number of a SAFE message."""
         self.safe_laps = 0
@@ -100,7 +102,7 @@ class Lending:
         self.reset()
 
     def note_idleness(self, *, held: bool) -> None:
-        """Record whether the ring has been idle long enough for the token to rest."""
+        """Record whether the ring has been idle long enough for the representative to hold the token."""
         self.held = held
 
     def note_traffic(self) -> None:

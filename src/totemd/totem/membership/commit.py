@@ -120,10 +120,10 @@ def is_complete(core: Core, token: CommitToken) -> bool:
 
 
 def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
-    """Return the commit token's lease entries, with this node's failure timeout and whether it withholds its vote
-    added.
+    """Return the commit token's quorum lease entries with this node's entry filled in.
 
-    Return no entries, which disables the quorum lease for the ring, if this or an earlier node has no failure timeout.
+    An entry holds the failure timeout, and a flag if a node outside the new ring may still count this node's vote.
+    Return no entries, which disables the lease for the ring, if this or an earlier node has no failure timeout.
     """
     if not token.leases or not core.parameters.silence_s:
         return ()
@@ -134,7 +134,7 @@ def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
 
 
 def timeouts_of(token: CommitToken) -> tuple[float, ...]:
-    """Return the failure timeout of each member of a complete token, in seconds."""
+    """Return each member's failure timeout in seconds, from a commit token that all members have filled in."""
     timeouts = tuple([min((lease & ~LEASE_WITHHELD) / 1000, FAILURE_TIMEOUT_MAX_S) for lease in token.leases])
     return timeouts if all(timeouts) else ()
 

@@ -27,7 +27,7 @@ JOIN_CROWD: Final = 8
 
 
 def start(core: Core) -> None:
-    """Begin a new incarnation by looking for other nodes."""
+    """Enter GATHER for the first time after the daemon has started."""
     core.membership.look_around_until = core.now + core.parameters.join_timeout_s
     stored_number.begin(core)
     rings.node_starts(core)
@@ -136,7 +136,10 @@ def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
 
 
 def _overtake_proposal(core: Core) -> None:
-    """Raise the ring number in our joins to that of a possibly lost proposal, whose recipients ignore older joins."""
+    """Raise the ring number in our joins to that of a commit token that may have been lost on its way here.
+
+    Nodes that have already accepted that commit token ignore joins with a lower number.
+    """
     membership = core.membership
     membership.refused_ring_seq = max(membership.refused_ring_seq, membership.token_ring_seq + commit.RING_SEQ_STEP)
 
@@ -414,7 +417,7 @@ def _merge(core: Core, join: Join) -> None:
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Return whether to treat the sender of `join` as failed instead of the nodes that it declared failed on its own.
+    """Return whether to drop the sender of `join` instead of the nodes in its failed list.
 
     That is the case if this node still reaches some of those nodes, and a majority remains without the sender.
     """

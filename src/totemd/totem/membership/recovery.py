@@ -70,7 +70,7 @@ def _plan(core: Core, entries: dict[int, CommitEntry]) -> None:
     if membership.recovery.queue:
         core.log(
             "notice",
-            f"re-sending {len(membership.recovery.queue)} messages of ring {membership.old_ring} to its survivors",
+            f"recovery: resending {len(membership.recovery.queue)} messages of the previous ring {membership.old_ring}",
         )
 
 

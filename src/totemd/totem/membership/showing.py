@@ -1,4 +1,4 @@
-"""Merge detects, which let rings discover each other and carry the roll call (protocol/, chapter "Membership")."""
+"""Merge detects, which let rings discover each other and carry reachability reports (protocol/, "Membership")."""
 
 from typing import Final
 
@@ -34,7 +34,7 @@ def announce_idle_ring(core: Core) -> None:
 
 
 def answer_roll_call(core: Core) -> None:
-    """Take this node's turn in the roll call: multicast the list of members that it hears."""
+    """Multicast this node's periodic reachability report: the list of members that it hears."""
     heard = core.detector.roll_call.speak(core.now)
     if core.membership.state is State.OPERATIONAL:
         core.broadcast(merge_detect(core, b"" if heard is None else encode_heard(ROLL, heard)), to_self=False)

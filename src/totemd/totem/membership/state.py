@@ -16,7 +16,9 @@ RING_SEQ_USUAL: Final = 1 << 48
 """A ring number that no cluster reaches in practice, since a membership change uses four numbers."""
 
 RING_SEQ_STRIDE: Final = 1 << 32
-"""Maximum jump of a ring number beyond RING_SEQ_USUAL. It takes 2**30 such jumps to exhaust the numbers."""
+"""Maximum increase of the ring sequence number that is accepted from a peer once it exceeds RING_SEQ_USUAL. It takes
+2**30 such increases to exhaust the numbers.
+"""
 
 RING_SEQ_MAX: Final = 1 << 62
 """The upper limit of ring numbers. No legitimate number comes close, and accepting one would exhaust them for good."""
@@ -104,7 +106,7 @@ class Membership:
         self.over: tuple[RingId, float] = NO_RING, 0.0
         """The previous ring, and until when its packets may still be in flight."""
         self.newcomers: dict[NodeId, Cause] = {}
-        """Nodes heard in other rings before this one settled, with the cause to report."""
+        """Nodes of other rings to merge with once all members have installed this ring, with the cause to report."""
         # Gather. Sets that go on the wire are dict keys, to keep their order of arrival.
         self.proc: dict[NodeId, None] = {}
         self.failed: dict[NodeId, None] = {}
@@ -113,15 +115,13 @@ class Membership:
         """The last join of each node in `proc` since this node last entered GATHER."""
         self.leavers: set[NodeId] = set()
         self.crashed: set[NodeId] = set()
-        """Nodes whose last will was heard since the last installation."""
+        """Nodes whose crash notice (last will) has arrived since the last ring was installed."""
         self.look_around_until = 0.0
         """A newly started node forms no single-node ring before this time, to let other nodes reply."""
         self.waiting = False
-        """Whether this node's last join said that it delays the new ring until a quorum lease that it granted
-        expires."""
+        """Whether this node's last join asked the others to wait until an excluded node's quorum lease expires."""
         self.waited_at = -inf
-        """When another node's join last said that it delays the new ring until a quorum lease that it granted
-        expires."""
+        """When another node's join last asked to wait until an excluded node's quorum lease expires."""
         self.unilateral = False
         """Whether this node has declared nodes failed without a majority's backing, since the last ring was
         installed."""
@@ -137,11 +137,11 @@ class Membership:
         self.shown_seqs: dict[NodeId, int] = {}
         """The ring number in each node's last join."""
         self.wills: dict[NodeId, int] = {}
-        """The ring number in each node's last will."""
+        """The ring number in the most recent crash notice (last will) of each node."""
         self.farewells: dict[NodeId, tuple[int, float]] = {}
         """The ring number in each node's last leave, and until when an older packet from it counts as late."""
         self.installed_seqs: dict[NodeId, tuple[int, float]] = {}
-        """The number of another ring that each node has installed, and until when its earlier joins may arrive."""
+        """For each node heard in another ring: that ring's number, and until when older joins count as stale."""
         # Information sent by this node
         self.nodelist = b""
         """The nodelist that is appended to joins."""
@@ -150,7 +150,7 @@ class Membership:
         self.silent = False
         """Whether multicasts are suppressed, so that peers do not gather with a node that cannot join them."""
         self.will: LastWill | None = None
-        """The last will that the crash notifier holds."""
+        """The leave message that a helper process will send if this daemon crashes."""
         # Ring numbers
         self.token_ring_seq = self.ring.seq
         self.refused_ring_seq = 0
@@ -225,7 +225,7 @@ class Membership:
     def change_state(self, state: State) -> None:
         """Enter membership state `state`. Raise AssertionError if TRANSITIONS does not allow the change."""
         if state not in TRANSITIONS[self.state]:
-            raise AssertionError(f"no transition from {self.state.value} to {state.value}")
+            raise AssertionError(f"invalid membership state transition from {self.state.value} to {state.value}")
         self.state = state
 
     def stop(self) -> None:

@@ -42,10 +42,9 @@ def claim(core: Core, seq: int) -> None:
 
 
 def renew(core: Core, *, lost_members: bool) -> None:
-    """Refill the reserve of ring numbers on disk after a ring is installed. This also checks that the disk is writable.
+    """Reserve more ring sequence numbers on disk after a ring is installed. This also checks that the disk is writable.
 
-    If members were lost, reserve twice as many: they may return with their stored number, which is one reserve above
-    the ring's.
+    If members were lost, reserve twice as many: after a restart, they continue from the end of their own reservation.
     """
     _store_ahead(
         core, _ahead(core.membership.token_ring_seq, core.membership.stored.margin * (2 if lost_members else 1))

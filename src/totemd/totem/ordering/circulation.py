@@ -1,4 +1,4 @@
-"""Sending the token, its timers, and the search for a lost token (protocol/, chapter "Ordering", [ORD-34])."""
+"""Sending the token, its timers, and its retransmission when it is lost (protocol/, chapter "Ordering", [ORD-34])."""
 
 from math import inf
 from typing import Final

@@ -8,14 +8,16 @@ BURST_PACKETS: Final = 44
 """Number of packets of the usual size that fit into one system call, and so are sent as one burst."""
 
 WIDE_WINDOW_PACKETS: Final = 4 * BURST_PACKETS
-"""Packets per rotation if all members support the direct token. WIDE_WINDOW_BYTES lowers it for large packets."""
+"""The enlarged flow control window, in packets per token rotation, if all members support totemd's token lending.
+WIDE_WINDOW_BYTES lowers it for large packets.
+"""
 
 WIDE_WINDOW_BYTES: Final = 1 << 19
-"""Bytes per rotation if all members support the direct token: half of each receiver's buffer."""
+"""The limit of the enlarged flow control window, in bytes per token rotation: half of each receiver's buffer."""
 
 
 def visit_packets(parameters: TotemParameters, *, wide: bool) -> int:
-    """Return the maximum packets per visit. `wide` means that all members support the direct token ([DIR-22])."""
+    """Return the maximum packets per token visit. `wide` raises it if all members support token lending ([DIR-22])."""
     return max(parameters.max_messages_packets, BURST_PACKETS) if wide else parameters.max_messages_packets
 
 

@@ -13,8 +13,11 @@ from totemd.totem.ordering.flow import BURST_PACKETS
 from totemd.wire.packets import FEATURE_GAPS, Gap, encode_gap
 
 PACKETS_MAX: Final = BURST_PACKETS
-"""The largest gap that is requested directly: one burst, which may be lost as a whole. A node that misses more cannot
-keep up, and the token's flow control must learn of that."""
+"""Maximum number of missing messages that a node requests by unicast instead of through the token.
+
+It equals one send burst, which may be lost as a whole. A node that misses more cannot keep up, and the token's flow
+control must learn of that.
+"""
 
 ANSWER_S: Final = 0.005
 """Time to wait for the retransmission before forcing a rotation."""

@@ -83,7 +83,7 @@ def take_in_order(
 
 
 def room_in_a_row(core: Core) -> int:
-    """Return how many consecutive messages `take_next` would accept with no effect other than their delivery.
+    """Return how many more in-sequence messages the fast path can deliver without any other protocol processing.
 
     The result is valid until any other input arrives.
     """

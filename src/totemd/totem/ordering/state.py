@@ -176,7 +176,7 @@ class Ordering:
         self.retransmit_deadline = deadline
 
     def keep_token(self, successor: NodeId, data: bytes) -> None:
-        """Store the token without sending it, because it rests at this node."""
+        """Store the token without sending it, because this node holds it while the ring is idle."""
         self.token_copy = successor, data
         self.heartbeat_deadline = inf
 
@@ -189,6 +189,6 @@ class Ordering:
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:
-        """Count packets that were sent with the resting token as part of this node's visit."""
+        """Add packets that were sent while the token was held or lent to this node's flow control count."""
         self.trc += packets
         self.passed_seq = seq

@@ -123,10 +123,10 @@ def handle_token(core: Core, token: OrfToken) -> None:
 
 
 def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
-    """Report a visit to the failure detector, and return the retrans_flg to forward.
+    """Report a token visit to the failure detector, and return the token's retrans_flg to forward.
 
-    In a settled ring with a lease, that field holds the microseconds for which the token rested at the representative
-    before this rotation.
+    Once all members have installed a ring with a quorum lease, that field is reused: it holds the microseconds for
+    which the representative held the token before this rotation.
     """
     membership, detector = core.membership, core.detector
     if membership.state is not State.OPERATIONAL or not membership.settled or not detector.guards:
