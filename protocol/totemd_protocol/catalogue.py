@@ -1,7 +1,7 @@
-"""Every definition by name, and the form of golden vectors (protocol/vectors/, one file for each kind).
+"""All packet definitions by name, and the format of the golden vectors (protocol/vectors/, one file per kind).
 
-A vector has the bytes (`hex`), the `fields` that the definition sees in them, `provenance`, and the ranges `ignored`
-([offset, size]): bytes that carry nothing and that real senders fill with whatever their memory held.
+A vector has the bytes (`hex`), the decoded `fields`, its `provenance`, and the `ignored` ranges ([offset, size]):
+unused bytes that corosync leaves uninitialized.
 """
 
 from typing import Any
@@ -26,7 +26,7 @@ DEFINITIONS: dict[str, Construct] = {
 
 
 def to_json(value: Any) -> Any:
-    """`value` with every bytes object as {"hex": ...}."""
+    """Return `value` with every bytes object replaced by {"hex": ...}."""
     if isinstance(value, bytes):
         return {"hex": value.hex()}
     if isinstance(value, dict):
@@ -35,7 +35,7 @@ def to_json(value: Any) -> Any:
 
 
 def from_json(value: Any) -> Any:
-    """What `to_json` was given."""
+    """Return `value` with every {"hex": ...} replaced by its bytes. This is the inverse of `to_json`."""
     if isinstance(value, dict):
         if value.keys() == {"hex"}:
             return bytes.fromhex(value["hex"])

@@ -1,6 +1,7 @@
 """The messages of the replicated configuration, service 32 (chapter "Replicated configuration").
 
-All begin with the ring in which they were made. What `data` holds (a change, a record) is msgpack, see the chapter.
+Each begins with the id of the ring in which it was sent. The `data` field holds a proposed or committed change in
+msgpack, as the chapter describes.
 """
 
 from construct import Array, Bytes, Check, Construct, Int16ul, Int32ul, Int64ul, Rebuild, Struct, len_, this

@@ -1,4 +1,4 @@
-"""Shapes that several packets share (protocol/, chapter "Packets", notation and shared pieces). Little-endian."""
+"""Little-endian structures that several packets share (protocol/, chapter "Packets")."""
 
 from typing import Any
 
@@ -25,19 +25,19 @@ PROCESSOR_COUNT_MAX = 384
 RETRANSMIT_ENTRIES_MAX = 30
 
 RING_ID = Struct("rep" / Int32ul, "seq" / Int64ul)
-"""12 bytes, packed."""
+"""A ring id: 12 bytes, without padding."""
 
 SOURCE = Struct("nodeid" / Int32ul, Padding(4), "connection" / Int64ul)
-"""16 bytes: who asked, and a cookie that means something to that node only."""
+"""The origin of a request, in 16 bytes: a node id, and a client cookie that only that node interprets."""
 
 
 def aligned(field: Construct, size: int) -> tuple[Construct, Construct]:
-    """A field of `size` bytes on an 8-byte boundary, and the zero padding behind it."""
+    """Return a field of `size` bytes and the zero padding that extends it to 8 bytes."""
     return field, Padding(8 - size)
 
 
 def counted_name(length: Construct, capacity: int) -> Construct:
-    """A name: its length on 8 bytes, then `capacity` bytes of which only the first `length` mean something."""
+    """Define a name field: a length padded to 8 bytes, then `capacity` bytes that begin with the name."""
     shape = Struct(
         "length" / Rebuild(length, len_(this.value)),
         Padding(8 - length.sizeof()),
@@ -49,15 +49,15 @@ def counted_name(length: Construct, capacity: int) -> Construct:
 
 
 def c_string(capacity: int) -> Construct:
-    """Text that ends at its first NUL in a field of `capacity` bytes."""
+    """Define a NUL-terminated string in a field of `capacity` bytes."""
     return FixedSized(capacity, NullTerminated(GreedyBytes, require=False))
 
 
 CPG_NAME = counted_name(Int32ul, 128)
-"""136 bytes: a process group's name. Any bytes, NUL included."""
+"""The 136-byte field for a process group's name, which may contain any bytes, including NUL."""
 
 NAME = counted_name(Int16ul, 256)
-"""264 bytes: a cmap key or a reason for people."""
+"""The 264-byte field for a cmap key or the reason of a kill request."""
 
 
 def message_header(ident: int) -> tuple[Any, ...]:

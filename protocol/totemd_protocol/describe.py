@@ -1,7 +1,7 @@
-"""A datagram as nested fields, for people and for JSON.
+"""Decoding of a datagram into nested fields, for display and for JSON.
 
-Nothing is reassembled: a message that lies whole in one datagram is decoded down to its service, a piece of a longer
-one is shown as such. Hostile bytes end in an `error` entry that says what was wrong and how far the reading came.
+Nothing is reassembled: a complete message is decoded down to its service, and a fragment is shown as raw data.
+Malformed input yields an `error` entry at the layer where decoding failed.
 """
 
 from collections.abc import Sequence
@@ -17,13 +17,13 @@ _SWAPPED_MAGIC = int.from_bytes(totem.MAGIC.to_bytes(2, "little"), "big")
 
 
 class _Unreadable(Exception):
-    """What is wrong with the bytes, in words."""
+    """A decoding failure, with a human-readable reason."""
 
 
 def describe(datagram: bytes, keys: Sequence[bytes] = ()) -> Description:
-    """The packet as a dict: `kind`, the header's and the packet's fields, or `error` with a `reason`. Never raises.
+    """Decode a datagram into a dict with its `kind` and fields, or an `error` with a `reason`. Never raises.
 
-    `keys` are those of rings that knet encrypts.
+    `keys` are the knet keys to try if the datagram is encrypted.
     """
     try:
         uncovered = knet.uncover(datagram, keys)
@@ -41,7 +41,7 @@ def describe(datagram: bytes, keys: Sequence[bytes] = ()) -> Description:
 
 
 def jsonable(value: Any) -> Any:
-    """`value` with every bytes object made a JSON value: text where it is printable ASCII, else {"hex": ...}."""
+    """Return `value` with every bytes object replaced by a string if it is printable ASCII, else by {"hex": ...}."""
     if isinstance(value, bytes):
         return value.decode("ascii") if _is_printable(value) else {"hex": value.hex()}
     if isinstance(value, dict):
@@ -52,7 +52,7 @@ def jsonable(value: Any) -> Any:
 
 
 def plain(value: Any) -> Any:
-    """Parsed values without construct's own types and bookkeeping, and without what is not there."""
+    """Convert construct's parse result to dicts and lists, omitting private and absent fields."""
     if isinstance(value, Container):
         return {key: plain(item) for key, item in value.items() if not key.startswith("_") and item is not None}
     if isinstance(value, ListContainer):
@@ -77,13 +77,13 @@ def _parse(definition: Construct, data: bytes, what: str) -> Description:
 
 
 def _words(problem: BaseException) -> str:
-    """Construct's message without its path line, on one line."""
+    """Return construct's error message as one line, without the field path."""
     lines = [line for line in str(problem).splitlines() if line and not line.startswith("Error in path")]
     return "; ".join(lines) or type(problem).__name__
 
 
 def _sealed(data: bytes) -> Description:
-    """What a sealed datagram shows to who has no key: its header, and how much is in it."""
+    """Describe the cleartext header and the payload size of a datagram that totemd has encrypted."""
     fields = _parse(sealed.SEALED, data, "sealed datagram")
     size = len(fields.pop("sealed")) - sealed.TAG_SIZE
     del fields["magic"]
@@ -91,7 +91,7 @@ def _sealed(data: bytes) -> Description:
 
 
 def _clear_knet(data: bytes) -> Description:
-    """There may be an HMAC at the end, which shows only where the length of a packet matters."""
+    """Describe an unencrypted knet datagram. If its lengths do not add up, retry without a trailing HMAC."""
     described = _knet(data)
     for size in knet.HASHES.values():
         if "error" not in described.get("packet", {}).get("packed", {}):
@@ -101,9 +101,9 @@ def _clear_knet(data: bytes) -> Description:
 
 
 def _knet(data: bytes) -> Description:
-    """A datagram of knet, and the ring's packet if all of it is there."""
+    """Describe a knet datagram, including the Totem packet in it unless that is fragmented."""
     if not knet.is_clear(data):
-        raise _Unreadable("opened by the key, but nothing that knet sends")
+        raise _Unreadable("the key authenticates this datagram, but its content is not a knet packet")
     name, definition = knet.DATAGRAMS[data[1]]
     fields = _parse(definition, data, name)
     del fields["version"], fields["type"]
@@ -121,7 +121,7 @@ def _knet(data: bytes) -> Description:
         try:
             expanded = knet.expand(payload, fields["compression"])
         except ValueError as problem:
-            return {**described, "packet": _error(f"compressed, and damaged: {problem}", payload)}
+            return {**described, "packet": _error(f"cannot decompress the packet: {problem}", payload)}
         if expanded is None:
             return {**described, "size": len(payload), "data": payload}
         payload = expanded
@@ -132,11 +132,11 @@ def _knet(data: bytes) -> Description:
 
 
 def _check_whether_encrypted(data: bytes, keys: Sequence[bytes]) -> None:
-    """What knet encrypts looks like nothing at all."""
+    """Raise _Unreadable if `data` lacks the Totem magic number and has the length of an encrypted knet datagram."""
     magic = int.from_bytes(data[:2], "little")
     if magic not in (totem.MAGIC, _SWAPPED_MAGIC) and knet.may_be_encrypted(data):
         missing = "none of the keys opens it" if keys else "its key is missing (--key FILE)"
-        raise _Unreadable(f"no packet of a ring, or encrypted by knet: {missing}")
+        raise _Unreadable(f"not a ring packet, or encrypted by knet: {missing}")
 
 
 def _packet(data: bytes, *, nested: bool) -> Description:
@@ -176,7 +176,7 @@ def _check_header(data: bytes) -> None:
 
 
 def _payload(payload: bytes, *, encapsulated: bool, nested: bool) -> Description:
-    """What an mcast carries: an old ring's mcast, or packed pieces of messages."""
+    """Describe an mcast's payload: an encapsulated mcast of the old ring, or packed messages and fragments."""
     if not encapsulated:
         try:
             return {"packed": _packed(payload)}

@@ -1,4 +1,4 @@
-"""What an mcast carries: packed pieces of messages, and the group header of each message (chapter "Groups")."""
+"""The payload of an mcast: packed messages and fragments, and each message's group header (chapter "Groups")."""
 
 from construct import (
     Array,

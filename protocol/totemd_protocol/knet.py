@@ -1,4 +1,4 @@
-"""knet's datagrams, and how they are opened (protocol/, chapter "knet"). Big-endian, but for the size of a probe."""
+"""knet's datagrams and their decryption (protocol/, chapter "knet"). Big-endian, except for the size of a probe."""
 
 import bz2
 import hmac
@@ -25,11 +25,11 @@ VERSION = 1
 DATA_TYPE, PING_TYPE, PONG_TYPE, PROBE_TYPE, PROBE_ANSWER_TYPE = 0, 0x81, 0x82, 0x83, 0x84
 PACKET_SIZE_MAX = 65536
 MEMORY_MAX = 128 * 1024 * 1024
-"""Bytes that a decompressor may take, whatever the data say."""
+"""Memory limit of a decompressor in bytes, regardless of what the compressed data requests."""
 
 
 def _head(kind: int) -> tuple[Any, ...]:
-    """The 6 bytes in front of everything."""
+    """Define the 6-byte header of every knet datagram."""
     return "version" / Const(VERSION, Int8ub), "type" / Const(kind, Int8ub), "nodeid" / Int16ub, Padding(2)
 
 
@@ -61,28 +61,30 @@ DATAGRAMS: dict[int, tuple[str, Construct]] = {
     PROBE_TYPE: ("knet_probe", PROBE),
     PROBE_ANSWER_TYPE: ("knet_probe_answer", PROBE_ANSWER),
 }
-"""By their second byte."""
+"""The name and definition of each knet datagram, by its type (the second byte)."""
 
 CIPHERS = {"aes128": 16, "aes192": 24, "aes256": 32}
-"""Bytes of the key that each uses."""
+"""Key size in bytes of each cipher."""
 HASHES = {"md5": 16, "sha1": 20, "sha256": 32, "sha384": 48, "sha512": 64}
-"""Bytes of each one's HMAC."""
+"""HMAC size in bytes of each hash."""
 BLOCK_SIZE = 16
 
 
 def is_clear(data: bytes) -> bool:
-    """Whether these bytes begin like a datagram of knet that is not encrypted."""
+    """Return whether `data` begins like an unencrypted knet datagram."""
     return len(data) > 5 and data[0] == VERSION and data[1] in DATAGRAMS and data[5] == 0
 
 
 def may_be_encrypted(data: bytes) -> bool:
-    """Whether a datagram that is nothing else has a length that encryption gives."""
+    """Return whether `data` has a length that knet's encryption can produce."""
     return len(data) >= 2 * BLOCK_SIZE + min(HASHES.values()) and len(data) % BLOCK_SIZE in (0, 4)
 
 
 def uncover(data: bytes, keys: Iterable[bytes]) -> tuple[str, str, bytes] | None:
-    """Cipher, hash and content of a datagram that was closed under one of `keys`; None if it was not. The daemon's code
-    has no part in it."""
+    """Return the cipher, hash and plaintext of a knet datagram, or None if none of `keys` authenticates it.
+
+    This implementation is independent of the daemon's.
+    """
     for key in keys:
         for name, size in HASHES.items():
             body = data[:-size]
@@ -93,7 +95,7 @@ def uncover(data: bytes, keys: Iterable[bytes]) -> tuple[str, str, bytes] | None
 
 
 def _decrypt(body: bytes, key: bytes) -> tuple[str, bytes]:
-    """What is in front of the HMAC: encrypted by one of the ciphers, or not."""
+    """Return the cipher name and plaintext of a datagram without its HMAC; "none" and `body` if no cipher fits."""
     from cryptography.hazmat.primitives.ciphers import Cipher
     from cryptography.hazmat.primitives.ciphers.algorithms import AES
     from cryptography.hazmat.primitives.ciphers.modes import CBC
@@ -109,7 +111,10 @@ def _decrypt(body: bytes, key: bytes) -> tuple[str, bytes]:
 
 
 def expand(data: bytes, compression: int) -> bytes | None:
-    """What was compressed; None if Python cannot do it by itself. ValueError: it is damaged, or too long."""
+    """Decompress a knet payload. Return None if the standard library lacks the algorithm.
+
+    Raise ValueError if the data is corrupt or the result is too long.
+    """
     running: Any
     if compression == 1:
         running = zlib.decompressobj()
@@ -124,5 +129,5 @@ def expand(data: bytes, compression: int) -> bytes | None:
     except (zlib.error, lzma.LZMAError, OSError, EOFError) as problem:
         raise ValueError(str(problem)) from problem
     if len(expanded) > PACKET_SIZE_MAX or not running.eof:
-        raise ValueError("cut off, or too long")
+        raise ValueError(f"the data is truncated or decompresses to more than {PACKET_SIZE_MAX} bytes")
     return expanded

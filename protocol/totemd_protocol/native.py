@@ -9,12 +9,12 @@ FRAME_SIZE_MAX = 1024 * 1024 + 65536
 
 
 class _MsgpackMap(Adapter):  # type: ignore[misc]  # construct has no types
-    """Bytes to the map that they encode, and back."""
+    """An adapter between msgpack bytes and a dict with string keys."""
 
     def _decode(self, obj: bytes, context: Any, path: str) -> dict[str, Any]:
         value = msgpack.unpackb(obj, raw=False, strict_map_key=True)
         if not isinstance(value, dict) or not all(isinstance(key, str) for key in value):
-            raise ValueError("a frame holds one map with text keys")
+            raise ValueError("invalid frame: expected one msgpack map with string keys")
         return value
 
     def _encode(self, obj: dict[str, Any], context: Any, path: str) -> bytes:
@@ -23,17 +23,17 @@ class _MsgpackMap(Adapter):  # type: ignore[misc]  # construct has no types
 
 
 FRAME = Struct("length" / Int32ub, Check(this.length <= FRAME_SIZE_MAX), "body" / _MsgpackMap(Bytes(this.length)))
-"""To build one without counting bytes use `build_frame`."""
+"""A length-prefixed frame. Building it requires the length; `build_frame` computes that."""
 
 
 def parse_frame(data: bytes) -> dict[str, Any]:
-    """The map in the first frame of `data`; raises construct's, msgpack's or ValueError on anything else."""
+    """Return the map in the first frame of `data`. Raise ValueError, or a construct or msgpack error, if invalid."""
     body: dict[str, Any] = FRAME.parse(data).body
     return body
 
 
 def build_frame(body: dict[str, Any]) -> bytes:
-    """The frame that carries `body`."""
+    """Encode `body` as a length-prefixed msgpack frame."""
     packed: bytes = msgpack.packb(body, use_bin_type=True)
     length: bytes = Int32ub.build(len(packed))
     return length + packed

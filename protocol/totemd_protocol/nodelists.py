@@ -1,4 +1,4 @@
-"""What nodes state of their nodelists (chapter "Nodelists")."""
+"""The nodelists that nodes advertise to each other (chapter "Nodelists")."""
 
 from construct import (
     Array,
@@ -41,7 +41,7 @@ NODELIST = Struct(
     "digest" / Bytes(8),
     "nodes" / Array(this.node_entries, LISTED_NODE),
 )
-"""Behind the announcement of a join or a merge detect, if that has feature 2."""
+"""The nodelist that is appended to a join or merge detect whose feature announcement has the flag 2."""
 
 STATEMENT = Struct(*message_header(NODELISTS << 16), "nodelist" / NODELIST)
 

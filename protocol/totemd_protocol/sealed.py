@@ -1,4 +1,4 @@
-"""Sealed datagrams and what is inside of the control ones (protocol/, chapter "Sealed datagrams")."""
+"""totemd's encrypted datagrams and their handshake messages (protocol/, chapter "Sealed datagrams")."""
 
 from construct import (
     Bytes,
@@ -37,7 +37,7 @@ SEALED = Struct(
 
 
 def _text(length: Construct) -> Construct:
-    """UTF-8 behind its length."""
+    """Define a length-prefixed UTF-8 string."""
     return FocusedSeq("value", "length" / Rebuild(length, len_(this.value)), "value" / Bytes(this.length))
 
 
@@ -72,7 +72,7 @@ MESSAGES: dict[int, tuple[str, Construct]] = {
     4: ("seal_ruling", RULING),
     5: ("seal_body", BODY),
 }
-"""By their first byte: the plaintext of datagrams with control content."""
+"""The name and definition of each control message, by the first byte of its plaintext."""
 
 SUITES = {"aes128": 16, "aes192": 24, "aes256": 32, "chacha20": 32}
 
@@ -81,7 +81,7 @@ def seal(
     suite: str, secret: bytes, cluster_id: bytes, content: int, nodeid: int, session: bytes, counter: int, data: bytes,
     receiver: int = 0,
 ) -> bytes:  # fmt: skip
-    """The datagram that carries `data`, made as the chapter says and without the daemon's code."""
+    """Encrypt `data` into a datagram as the specification says, independently of the daemon's code."""
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
     from cryptography.hazmat.primitives.hashes import SHA256
     from cryptography.hazmat.primitives.kdf.hkdf import HKDF

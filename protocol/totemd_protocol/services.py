@@ -32,7 +32,7 @@ from totemd_protocol.common import (
 
 CMAP, CFG, CPG, QUORUM, PLOAD, VOTEQUORUM = range(6)
 TRIALS = 34
-"""Its bodies are msgpack, see the chapter "Joining"."""
+"""The id of the service that tests links. Its messages are msgpack (chapter "Joining")."""
 
 SERVICE_NAMES = {
     CMAP: "cmap",
@@ -119,7 +119,7 @@ RELOAD_RESULT = Struct(
     Padding(5),
     "text" / Bytes(this.text_length),
 )
-"""What only totemd nodes send; real ones pass over services that they lack."""
+"""A node's result of a configuration reload. Only totemd sends it; corosync ignores the unknown service id."""
 
 CPG_DOWNLIST = Struct(
     *_header(CPG, 5),
@@ -185,4 +185,4 @@ MESSAGES: dict[tuple[int, int], tuple[str, Construct]] = {
     (nodelists.NODELISTS, 2): ("pause", PAUSE),
     (nodelists.NODELISTS, 3): ("readmit", READMIT),
 }
-"""By (service, function)."""
+"""The name and definition of each service message, by (service id, function code)."""

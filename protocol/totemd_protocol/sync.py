@@ -20,4 +20,4 @@ SERVICE_BUILD = Struct(
 )
 
 MESSAGES: dict[int, tuple[str, Construct]] = {0: ("barrier", BARRIER), 1: ("service_build", SERVICE_BUILD)}
-"""By the id of the message's header."""
+"""The name and definition of each synchronization message, by the id in its header."""

@@ -39,7 +39,7 @@ NOT_ENCAPSULATED = 2
 
 
 def header(kind: int) -> Construct:
-    """The 13 bytes in front of every packet."""
+    """Define the 13-byte header of a Totem packet of type `kind`."""
     return Struct(
         "magic" / Const(MAGIC, Int16ul),
         "version" / Const(VERSION, Int8ub),
@@ -85,11 +85,11 @@ ANNOUNCEMENT = Struct(
     "version" / Const(1, Int16ul),
     "features" / Int16ul,
 )
-"""What a totemd node appends to its joins."""
+"""The feature flags that a totemd node appends to its joins."""
 
 
 def _tail(hearing: Construct) -> tuple[Construct, Construct, Construct]:
-    """What may follow a packet: peers that know nothing of it do not read so far."""
+    """Define totemd's optional extensions after a join or merge detect. corosync ignores these trailing bytes."""
     heard = FocusedSeq("told", Check(_announces(TELLS_HEARING)), "told" / hearing)
     nodelist = FocusedSeq("list", Check(_announces(STATES_NODELIST)), "list" / NODELIST)
     return "announcement" / Optional(ANNOUNCEMENT), "hearing" / Optional(heard), "nodelist" / Optional(nodelist)
@@ -104,7 +104,7 @@ def _announces(feature: int) -> Callable[[Any], bool]:
 
 
 def _proc_entries(context: Any) -> int:
-    """Of the join that a table follows."""
+    """Return the length of the enclosing join's proc list, which sets the size of its reachability table."""
     while "proc_list_entries" not in context:
         context = context._
     return int(context["proc_list_entries"])
@@ -142,7 +142,7 @@ JOIN = Struct(
 COMMIT_ENTRY = Struct("ring" / RING_ID, "aru" / Int32ul, "high_delivered" / Int32ul, "received_flg" / Int32ul)
 
 LEASES = FocusedSeq("leases", Const(b"tot;"), "leases" / Array(this._.addr_entries, Int32ul))
-"""Each member's failure timeout in milliseconds; bit 31: it withholds its vote."""
+"""Each member's failure timeout in milliseconds. Bit 31 means that its vote does not count towards quorum yet."""
 
 COMMIT_TOKEN = Struct(
     "header" / header(COMMIT_TOKEN_TYPE),
@@ -226,7 +226,7 @@ HEARTBEAT = Struct(
     Check(this.count <= PROCESSOR_COUNT_MAX),
     "reports" / Array(this.count, PEER_REPORT),
 )
-"""`header.encapsulated` holds flags (chapter "Failure detection")."""
+"""The failure detector's heartbeat. `header.encapsulated` holds its flags (chapter "Failure detection")."""
 
 PROBE = Struct("header" / header(PROBE_TYPE), "number" / Int16ul, "padding" / GreedyBytes)
 
@@ -247,4 +247,4 @@ PACKETS: dict[int, tuple[str, Construct]] = {
     HEARTBEAT_TYPE: ("heartbeat", HEARTBEAT),
     PROBE_TYPE: ("probe", PROBE),
 }
-"""By the type byte of the header."""
+"""The name and definition of each Totem packet, by the type byte of its header."""

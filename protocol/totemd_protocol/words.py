@@ -1,5 +1,6 @@
-"""The words for numbers in packets, for people (protocol/, chapters "Packets", "Services", "Sealed datagrams" and
-"knet")."""
+"""Display names for the codes and flags in packets (protocol/, chapters "Packets", "Services", "Sealed datagrams"
+and "knet").
+"""
 
 _NUMBERS: dict[tuple[str, str], dict[int, str]] = {
     ("sealed", "content"): {1: "ring", 2: "control", 3: "ring, to one", 4: "control, to one"},
@@ -35,7 +36,7 @@ _FLAGS: dict[tuple[str, str], dict[int, str]] = {
 
 
 def words_for(kind: str, field: str, value: int) -> str | None:
-    """What `value` means in `field` of a packet or message of type `kind`; None where a number is just a number."""
+    """Return the display name of `value` in `field` of a packet or message of type `kind`, or None if it has none."""
     if flags := _FLAGS.get((kind, field)):
         return "+".join(word for bit, word in flags.items() if value & bit) or "none"
     return _NUMBERS.get((kind, field), {}).get(value)
