@@ -203,7 +203,7 @@ def check_bounds(node: Node) -> None:
     held = {
         "window": (len(core.ordering.window), SEQUENCE_WINDOW),
         "recovery window": (len(core.ordering.recovery_window), SEQUENCE_WINDOW),
-        "recovery queue": (len(core.membership.recovery_queue), SEQUENCE_WINDOW),
+        "recovery queue": (len(core.membership.recovery.queue), SEQUENCE_WINDOW),
         "send queue": (len(core.ordering.queue), core.queue_max + 64),
         "transitional queue": (len(core.ordering.transitional_queue), core.queue_max),
         "miss counts": (len(core.ordering.miss_counts), SEQUENCE_WINDOW),

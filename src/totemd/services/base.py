@@ -12,6 +12,7 @@ from typing import Protocol
 from totemd.ids import NodeId
 from totemd.totem.api import RingMembership
 from totemd.wire.groups import Buffer
+from totemd.wire.nodelists import SERVICE_NODELISTS
 
 
 class ServiceId(IntEnum):
@@ -24,7 +25,7 @@ class ServiceId(IntEnum):
     PLOAD = 4
     VOTEQUORUM = 5
     CHANGES = 32
-    NODELISTS = 33
+    NODELISTS = SERVICE_NODELISTS
     TRIALS = 34
     HISTORY = 35
     VERSIONS = 36

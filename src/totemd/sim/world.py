@@ -741,7 +741,7 @@ class World:
             for name, value, bound in (
                 ("window", len(core.ordering.window), 16384),
                 ("recovery window", len(core.ordering.recovery_window), 16384),
-                ("recovery queue", len(core.membership.recovery_queue), 16384),
+                ("recovery queue", len(core.membership.recovery.queue), 16384),
                 # A partly sent message is queued again when the ring changes.
                 ("queue", len(core.ordering.queue), core.queue_max + MESSAGE_SIZE_MAX // core.payload_size + 64),
                 ("transitional queue", len(core.ordering.transitional_queue), core.queue_max),
