@@ -32,7 +32,7 @@ from totemd.sync.api import Synchronizable
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.sync import Barrier, ServiceBuild, decode_sync, encode_barrier, encode_service_build
 
-_NAMES_OF_OTHERS: Final = {4: "pload"}
+_COROSYNC_ONLY_NAMES: Final = {4: "pload"}
 """Display names, by service id, of the services that only corosync has."""
 
 FIRST_SERVICE: Final = 32
@@ -121,7 +121,7 @@ class SyncEngine:
         """The groups of service ids that are synchronized one after another, each ending with a barrier. Until all
         SERVICE_BUILDs arrive, they hold only this node's services."""
         self._turn = 0
-        self._said: set[int] = set()
+        self._state_sent: set[int] = set()
         """The ids of the services that have multicast their state in the current synchronization."""
         self._barrier_sent = False
         """Whether this node has sent its barrier for the services that are currently being synchronized."""
@@ -138,7 +138,7 @@ class SyncEngine:
 
     def _service_name(self, ident: int) -> str:
         service = self._services.get(ident)
-        return _NAMES_OF_OTHERS.get(ident, f"service {ident}") if service is None else service.name
+        return _COROSYNC_ONLY_NAMES.get(ident, f"service {ident}") if service is None else service.name
 
     @property
     def in_progress(self) -> bool:
@@ -167,7 +167,7 @@ class SyncEngine:
             message = decode_sync(body)
         except BadPacket as error:
             self.stats.malformed += 1
-            self._log("debug", f"sync: message of node {sender} ignored: {error}")
+            self._log("debug", f"sync: ignoring a malformed message from node {sender}: {error}")
             return
         if message.ring != self._ring or sender not in self._members:
             self.stats.strays += 1
@@ -180,7 +180,7 @@ class SyncEngine:
         """Retry a message that the queue rejected, or let the current service multicast its state."""
         if self._unsent is not None:
             self._send_unsent()
-        elif self._phase is _PROCESS or self._is_ahead:
+        elif self._phase is _PROCESS or self._sends_state_early:
             self._process()
 
     # The round
@@ -193,18 +193,18 @@ class SyncEngine:
         self._ring = None
         self._unsent = None
         if in_turn:
-            for service in self._whose_turn():
+            for service in self._current_services():
                 service.sync_abort()
 
     def _start(self, change: RingMembership) -> None:
         if self._nodeid not in change.members:
-            raise ValueError(f"configuration {change.ring} of {change.members} lacks this node, {self._nodeid}")
+            raise ValueError(f"ring {change.ring} lacks this node ({self._nodeid}): its members are {change.members}")
         self.stats.started += 1
         self._ring = change.ring
         self._members = frozenset(change.members)
         self._received.clear()
         self._early.clear()
-        self._said.clear()
+        self._state_sent.clear()
         own = tuple(sorted(self._services))
         self._union = set(own)
         self.at_once = self._can_at_once(change.members)
@@ -217,11 +217,11 @@ class SyncEngine:
         with self._collecting():
             for ident in own:
                 self._services[ident].sync_init(transitional, change.members, change.ring)
-        if self._is_ahead and self._unsent is None:
+        if self._sends_state_early and self._unsent is None:
             self._process()
 
     @property
-    def _is_ahead(self) -> bool:
+    def _sends_state_early(self) -> bool:
         """Whether this node multicasts its states before it has received the other members' service lists."""
         return self._phase is _BUILD and self.at_once and not self._barrier_sent and bool(self._turns)
 
@@ -242,7 +242,7 @@ class SyncEngine:
         # All members now have the same union, so they truncate it identically. Peers list at most 64 different ids.
         union = _in_order(self._union)
         if len(union) > SYNC_SERVICES_MAX:
-            self._log("warning", f"sync: {len(union)} services announced, {SYNC_SERVICES_MAX} are synchronized")
+            self._log("warning", f"sync: {len(union)} services announced; synchronizing only {SYNC_SERVICES_MAX}")
         self._turns = self._in_turns(union[:SYNC_SERVICES_MAX])
         if self.at_once:
             self._received.update(self._early)
@@ -264,13 +264,13 @@ class SyncEngine:
     def _activate(self) -> None:
         # Proceed on the last barrier even if this node is not ready, as all members do at this point in the order.
         self._unsent = None
-        for service in self._whose_turn():
+        for service in self._current_services():
             service.sync_activate()
         self._turn += 1
         self._barrier_sent = False
         self._next_turn()
 
-    def _whose_turn(self) -> list[Synchronizable]:
+    def _current_services(self) -> list[Synchronizable]:
         """Return this node's services that are currently being synchronized, in ascending order of id."""
         turn = self._turns[self._turn] if self._turn < len(self._turns) else ()
         return [self._services[ident] for ident in turn if ident in self._services]
@@ -302,8 +302,8 @@ class SyncEngine:
     def _process(self) -> None:
         ring = self._ring
         assert ring is not None
-        for service in self._whose_turn():
-            if service.service_id in self._said:
+        for service in self._current_services():
+            if service.service_id in self._state_sent:
                 continue
             with self._collecting():
                 done = service.sync_process()
@@ -311,7 +311,7 @@ class SyncEngine:
                 # Do not request the token. Either the queue is full, and the token is not parked anyway, or the service
                 # waits for something outside the ring (a quorum device), and a faster token would only waste CPU.
                 return
-            self._said.add(service.service_id)
+            self._state_sent.add(service.service_id)
         if self._phase is _PROCESS:
             self._phase = _BARRIER
         self._barrier_sent = True

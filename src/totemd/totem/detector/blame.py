@@ -26,7 +26,9 @@ class Measurement:
     loss: float
     round_trip_s: float
     strain: float
-    """The greater of the loss rate and the round-trip time as a fraction of the slow-link threshold."""
+    """How bad the path is, from 0 to 1: the loss rate or, if greater, the round-trip time divided by the limit above
+    which a link counts as slow.
+    """
 
     @property
     def is_faulty(self) -> bool:
@@ -35,7 +37,7 @@ class Measurement:
         return self.condition is not Condition.GOOD
 
 
-def hindrance(nodes: Collection[NodeId], cuts: Collection[Cut]) -> Cut | None:
+def blocking_cut(nodes: Collection[NodeId], cuts: Collection[Cut]) -> Cut | None:
     """Return the first broken path that a ring of `nodes` cannot tolerate, or None.
 
     The token must get from each node to the next, and joins must reach the representative. Messages lost on other paths
@@ -54,7 +56,7 @@ def culprits(votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> l
     """Return the nodes to exclude so that the rest can form a working ring. `votes` lists all candidates."""
     ring, found = set(votes), []
     cuts = {cut for cut, path in paths.items() if path.is_faulty}
-    while (cut := hindrance(ring, cuts)) is not None:
+    while (cut := blocking_cut(ring, cuts)) is not None:
         found.append(_worse(cut, ring, votes, paths))
         ring.remove(found[-1])
     return found

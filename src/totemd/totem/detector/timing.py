@@ -8,11 +8,15 @@ REST_MAX_S: Final = 0.25
 """Maximum time that an idle token stays at one node. It must keep rotating, because its rotations renew the quorum
 leases."""
 INTERVAL_MAX_S: Final = 0.1
-CROWD: Final = 16
-"""The heartbeat interval grows by one step for every CROWD nodes, because nodes of all rings receive each heartbeat."""
+NODES_PER_INTERVAL_STEP: Final = 16
+"""Number of nodes for which the heartbeat interval grows by its base value. Every heartbeat reaches all nodes, even
+those in other rings, so large clusters must send less often.
+"""
 RENEWAL_S: Final = 0.06
 RENEWAL_PER_MEMBER_S: Final = 0.002
-"""The time that a node has to renew its lease after an outage as long as the failure timeout."""
+"""Time added to a quorum lease for each member, on top of RENEWAL_S, so that a node can still renew the lease after
+an outage as long as the failure timeout.
+"""
 SAFE_LAPS_MARGIN_S: Final = 0.75
 SLOW_PER_MEMBER_S: Final = 0.005
 """Time added per member to the threshold above which a token rotation counts as slow.
@@ -34,7 +38,7 @@ class Timing:
         """The duration of a quorum lease. It includes two idle periods of the token (`rest_s`), because a lease carried
         by the token is one such period old on arrival and is renewed one period later."""
         step_s = min(INTERVAL_MAX_S, timeout_s / 8)
-        self.interval_s = step_s * (1 + max(members, listed) // CROWD)
+        self.interval_s = step_s * (1 + max(members, listed) // NODES_PER_INTERVAL_STEP)
         """The interval between heartbeats."""
         self.urgent_s = min(3 * self.interval_s, timeout_s / 2)
         """The remaining quorum lease time below which a node asks its peers for renewal four times as often."""

@@ -27,7 +27,7 @@ JOIN_CROWD: Final = 8
 
 
 def start(core: Core) -> None:
-    """Begin a new incarnation by looking for other nodes."""
+    """Enter GATHER for the first time after the daemon has started."""
     core.membership.look_around_until = core.now + core.parameters.join_timeout_s
     stored_number.begin(core)
     rings.node_starts(core)
@@ -54,7 +54,7 @@ def enter_gather(core: Core, cause: Cause) -> None:
     stats.gather_causes[kind] = stats.gather_causes.get(kind, 0) + 1
     membership.change_state(State.GATHER)
     ordering.suspend()
-    membership.originated = False
+    membership.recovery.originated = False
     if lending.loan_out and core.now - ordering.token_seen_at > core.parameters.token_retransmit_timeout_s:
         lending.avoid([lending.given_to])
     lending.suspend()
@@ -136,7 +136,10 @@ def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
 
 
 def _overtake_proposal(core: Core) -> None:
-    """Raise the ring number in our joins to that of a possibly lost proposal, whose recipients ignore older joins."""
+    """Raise the ring number in our joins to that of a commit token that may have been lost on its way here.
+
+    Nodes that have already accepted that commit token ignore joins with a lower number.
+    """
     membership = core.membership
     membership.refused_ring_seq = max(membership.refused_ring_seq, membership.token_ring_seq + commit.RING_SEQ_STEP)
 
@@ -259,7 +262,7 @@ def _note_sender(core: Core, join: Join) -> bool:
     elif len(membership.without_lease) < PROCESSOR_COUNT_MAX:
         membership.without_lease.add(sender)
     if len(join.proc_list) == 1:
-        core.lending.is_reachable(sender)
+        core.lending.note_reachable(sender)
     return not admission.ignores(core, sender, join)
 
 
@@ -377,8 +380,8 @@ def _merge(core: Core, join: Join) -> None:
     sender = join.system_from
     # Two sides that have given each other up would keep reintroducing a dead node to each other, and wait for it
     # forever.
-    is_apart = core.me in join.failed_list and sender != core.me
-    for nodeid in (sender,) if is_apart else join.proc_list:
+    lists_us_as_failed = core.me in join.failed_list and sender != core.me
+    for nodeid in (sender,) if lists_us_as_failed else join.proc_list:
         if nodeid not in membership.proc and len(membership.proc) < PROCESSOR_COUNT_MAX:
             add_candidate(core, nodeid)
             # Use the sender's ring number until the node sends its own join: a starting node might otherwise accept an
@@ -414,7 +417,7 @@ def _merge(core: Core, join: Join) -> None:
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Return whether to treat the sender of `join` as failed instead of the nodes that it declared failed on its own.
+    """Return whether to drop the sender of `join` instead of the nodes in its failed list.
 
     That is the case if this node still reaches some of those nodes, and a majority remains without the sender.
     """

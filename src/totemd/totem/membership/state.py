@@ -16,7 +16,9 @@ RING_SEQ_USUAL: Final = 1 << 48
 """A ring number that no cluster reaches in practice, since a membership change uses four numbers."""
 
 RING_SEQ_STRIDE: Final = 1 << 32
-"""Maximum jump of a ring number beyond RING_SEQ_USUAL. It takes 2**30 such jumps to exhaust the numbers."""
+"""Maximum increase of the ring sequence number that is accepted from a peer once it exceeds RING_SEQ_USUAL. It takes
+2**30 such increases to exhaust the numbers.
+"""
 
 RING_SEQ_MAX: Final = 1 << 62
 """The upper limit of ring numbers. No legitimate number comes close, and accepting one would exhaust them for good."""
@@ -45,6 +47,47 @@ TRANSITIONS: Final = {
 }
 
 
+class StoredRingSeq:
+    """The ring sequence number on disk, which is kept ahead of the numbers in use."""
+
+    def __init__(self, stored: int, margin: int) -> None:
+        self.margin = margin
+        """How many ring sequence numbers are reserved on disk in advance."""
+        self.durable = stored
+        """A lower bound on the ring number on disk, even after a crash."""
+        self.requested = stored
+        """The ring number that will be on disk when the pending write completes."""
+
+
+class Recovery:
+    """The variables of Totem's RECOVERY state, for the most recent attempt to form a ring."""
+
+    def __init__(self) -> None:
+        # From the complete commit token
+        self.commit_seq = 0
+        """The token_seq with which this node forwarded the commit token after all members had filled it in."""
+        self.timeouts: tuple[float, ...] = ()
+        """The failure timeout of each member of the new ring; empty if that ring has no quorum lease."""
+        self.withheld: tuple[NodeId, ...] = ()
+        """The members of the new ring whose votes do not count towards quorum at first, because a node outside the
+        ring may still count them under an unexpired lease."""
+        self.largest_part: tuple[NodeId, ...] = ()
+        """The members of the new ring that come from the largest previous ring."""
+        self.deliver_from: frozenset[NodeId] = frozenset()
+
+        # The old ring's messages
+        self.queue: deque[Mcast] = deque()
+        self.resent: set[int] = set()
+        """Sequence numbers of the old ring's messages that any member has resent on the new ring."""
+
+        # Token rotations until the installation
+        self.originated = False
+        self.install_seq = 0
+        self.retrans_flg_count = 0
+        self.set_retrans_flg = False
+        self.rotation_counter = 0
+
+
 class Membership:
     """The membership state. Names follow the specification. A deadline is inf while its timer is off."""
 
@@ -63,7 +106,7 @@ class Membership:
         self.over: tuple[RingId, float] = NO_RING, 0.0
         """The previous ring, and until when its packets may still be in flight."""
         self.newcomers: dict[NodeId, Cause] = {}
-        """Nodes heard in other rings before this one settled, with the cause to report."""
+        """Nodes of other rings to merge with once all members have installed this ring, with the cause to report."""
         # Gather. Sets that go on the wire are dict keys, to keep their order of arrival.
         self.proc: dict[NodeId, None] = {}
         self.failed: dict[NodeId, None] = {}
@@ -72,15 +115,13 @@ class Membership:
         """The last join of each node in `proc` since this node last entered GATHER."""
         self.leavers: set[NodeId] = set()
         self.crashed: set[NodeId] = set()
-        """Nodes whose last will was heard since the last installation."""
+        """Nodes whose crash notice (last will) has arrived since the last ring was installed."""
         self.look_around_until = 0.0
         """A newly started node forms no single-node ring before this time, to let other nodes reply."""
         self.waiting = False
-        """Whether this node's last join said that it delays the new ring until a quorum lease that it granted
-        expires."""
+        """Whether this node's last join asked the others to wait until an excluded node's quorum lease expires."""
         self.waited_at = -inf
-        """When another node's join last said that it delays the new ring until a quorum lease that it granted
-        expires."""
+        """When another node's join last asked to wait until an excluded node's quorum lease expires."""
         self.unilateral = False
         """Whether this node has declared nodes failed without a majority's backing, since the last ring was
         installed."""
@@ -96,11 +137,11 @@ class Membership:
         self.shown_seqs: dict[NodeId, int] = {}
         """The ring number in each node's last join."""
         self.wills: dict[NodeId, int] = {}
-        """The ring number in each node's last will."""
+        """The ring number in the most recent crash notice (last will) of each node."""
         self.farewells: dict[NodeId, tuple[int, float]] = {}
         """The ring number in each node's last leave, and until when an older packet from it counts as late."""
         self.installed_seqs: dict[NodeId, tuple[int, float]] = {}
-        """The number of another ring that each node has installed, and until when its earlier joins may arrive."""
+        """For each node heard in another ring: that ring's number, and until when older joins count as stale."""
         # Information sent by this node
         self.nodelist = b""
         """The nodelist that is appended to joins."""
@@ -109,16 +150,12 @@ class Membership:
         self.silent = False
         """Whether multicasts are suppressed, so that peers do not gather with a node that cannot join them."""
         self.will: LastWill | None = None
-        """The last will that the crash notifier holds."""
+        """The leave message that a helper process will send if this daemon crashes."""
         # Ring numbers
         self.token_ring_seq = self.ring.seq
         self.refused_ring_seq = 0
         """The number of the newest proposal that was rejected because its members differed from the agreed ones."""
-        self.ring_seq_margin = ring_seq_margin
-        self.durable_ring_seq = stored_ring_seq
-        """A lower bound on the ring number on disk, even after a crash."""
-        self.asked_ring_seq = stored_ring_seq
-        """The ring number that will be on disk when the pending write completes."""
+        self.stored = StoredRingSeq(stored_ring_seq, ring_seq_margin)
         self.storing = False
         """Whether the current ring's number is still waiting to be written to disk."""
         self.withheld_token: bytes | None = None
@@ -129,26 +166,9 @@ class Membership:
         COMMIT."""
         self.new_memb: tuple[NodeId, ...] = ()
         self.trans: tuple[NodeId, ...] = ()
-        self.largest_part: tuple[NodeId, ...] = ()
-        """The members of `new_memb` that come from the largest previous ring."""
-        self.deliver_from: frozenset[NodeId] = frozenset()
-        self.commit_seq = 0
-        """The token_seq with which the complete commit token was passed on."""
         self.commit_answer_s = inf
         """The commit token's retransmit timeout; inf means the usual token retransmit timeout."""
-        self.tried_timeouts: tuple[float, ...] = ()
-        """The failure timeout of each node of `new_memb`; empty if that ring has no lease."""
-        self.tried_withheld: tuple[NodeId, ...] = ()
-        """The members of the ring being formed whose votes do not count at first, being still promised to a node
-        outside it."""
-        self.recovery_queue: deque[Mcast] = deque()
-        self.recovered: set[int] = set()
-        """Sequence numbers of the old messages that have been resent on the ring being formed."""
-        self.install_seq = 0
-        self.retrans_flg_count = 0
-        self.set_retrans_flg = False
-        self.rotation_counter = 0
-        self.originated = False
+        self.recovery = Recovery()
         self.received_flg = True
         # Timers
         self.join_deadline = inf
@@ -163,7 +183,7 @@ class Membership:
         assert len(self.proc) <= PROCESSOR_COUNT_MAX + 1, "proc grows without bound"
         assert not self.memb or self.me in self.memb, "this node is not in its own ring"
         assert self.old_ring.seq <= self.ring.seq <= self.token_ring_seq, "ring numbers go back"
-        assert self.durable_ring_seq <= self.asked_ring_seq, "the disk holds a number that was not asked for"
+        assert self.stored.durable <= self.stored.requested, "the disk holds a number that was not asked for"
         if self.state is State.OPERATIONAL and self.memb:
             assert self.memb == self.new_memb, "an operational ring has other members than were committed"
             assert not self.failed, "an operational ring has failed members"
@@ -205,7 +225,7 @@ class Membership:
     def change_state(self, state: State) -> None:
         """Enter membership state `state`. Raise AssertionError if TRANSITIONS does not allow the change."""
         if state not in TRANSITIONS[self.state]:
-            raise AssertionError(f"no transition from {self.state.value} to {state.value}")
+            raise AssertionError(f"invalid membership state transition from {self.state.value} to {state.value}")
         self.state = state
 
     def stop(self) -> None:
@@ -235,15 +255,15 @@ class Membership:
         self.commit_answer_s *= 2
         return self.commit_answer_s
 
-    def ring_is_idle(self, show_at: float) -> None:
+    def ring_is_idle(self, send_at: float) -> None:
         """Schedule the representative's merge detect."""
         if self.merge_deadline == inf and self.ring.rep == self.me:
-            self.merge_deadline = max(show_at, self.shown_until)
+            self.merge_deadline = max(send_at, self.shown_until)
 
     def ring_is_busy(self) -> None:
         """Cancel the merge detect, since multicast messages already reveal the ring to other nodes."""
         self.merge_deadline = inf
 
-    def ring_was_shown(self, until: float) -> None:
+    def merge_detect_sent(self, until: float) -> None:
         """Record that a merge detect packet was sent, and suppress the next one before time `until`."""
         self.merge_deadline, self.shown_until = inf, until
