@@ -77,7 +77,7 @@ def test_invalid_public_keys_are_rejected(key: bytes) -> None:
 def test_box_size_is_limited() -> None:
     box = seal_box(ALICE, BOB.public_key, bytes(BOX_DATA_MAX), b"", random_of(b"1"))
     assert len(open_box(BOB, ALICE.public_key, box, b"")) == BOX_DATA_MAX
-    with pytest.raises(ValueError, match="do not fit"):
+    with pytest.raises(ValueError, match="cannot encrypt a secret of"):
         seal_box(ALICE, BOB.public_key, bytes(BOX_DATA_MAX + 1), b"", random_of(b"1"))
 
 

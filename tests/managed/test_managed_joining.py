@@ -256,7 +256,7 @@ def test_a_ticket_is_for_one_node() -> None:
     assert refusal(conversation(world, ticket, 3)).code == "used"
     [known] = world.tickets.all()
     assert [(use.who, use.what, use.nodeid) for use in known.uses] == [
-        ("n2 (192.0.2.2)", "has its place as node 2", 2),
+        ("n2 (192.0.2.2)", "was added as node 2", 2),
         ("n3 (192.0.2.3)", "was refused (used)", 0),
     ]
     # The same node may come again, and is told the same.

@@ -195,7 +195,7 @@ def test_ticket_uses_are_recorded() -> None:
     tickets = Tickets()
     tickets.add(issued(1), 0)
     digest = secret_digest(b"1")
-    tickets.note(digest, TicketUse(1, "ling (192.0.2.2)", "has its place as node 2", 2))
+    tickets.note(digest, TicketUse(1, "ling (192.0.2.2)", "was added as node 2", 2))
     for when in range(20):
         tickets.note(digest, TicketUse(when, f"pike{when // 4}", "was refused (used)"))
     found = Tickets.parse(tickets.to_bytes()).find(digest)

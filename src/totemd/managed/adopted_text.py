@@ -63,7 +63,7 @@ def adopted_text(
         # A managed cluster is always encrypted, which crypto_cipher expresses.
         _drop(file, block, "secauth".__eq__, {})
     totem = file.one("totem")
-    assert totem is not None, "it has a version"
+    assert totem is not None, "a valid configuration has a totem section"
     file.set(totem, "transport", transport.value)
     file.set(totem, "cluster_id", cluster_id.hex())
     cipher = configuration.entries.get("totem.crypto_cipher")

@@ -115,8 +115,8 @@ def parse_code(text: str) -> bytes:
         if len(secret) == SECRET_SIZE:
             return secret
     raise OperatorError(
-        f'invalid code: expected "{CODE_PREFIX}" followed by 26 letters and digits; copy the whole line that totemctl '
-        "cluster adopt printed on the first node"
+        f'invalid code: expected "{CODE_PREFIX}" followed by 26 letters and digits; copy the whole line that '
+        "totemctl cluster adopt printed on the first node"
     )
 
 
@@ -138,7 +138,7 @@ def decode(secret: bytes, sender: NodeId, data: bytes) -> Message | None:
         word = fields.pop("do")
         if not hmac.compare_digest(mac, _mac(secret, sender, body)):
             if word == _WORDS[Here]:
-                raise WrongCode(f"node {sender} is leading an adoption with a different code")
+                raise WrongCode(f"node {sender} is running totemctl cluster adopt with a different code")
             return None
         return _READERS[word](fields)
     except (BadPacket, WrongCode):
@@ -154,13 +154,13 @@ def _mac(secret: bytes, sender: NodeId, body: bytes) -> bytes:
 
 def _octets(value: object, least: int, most: int) -> bytes:
     if type(value) is not bytes or not least <= len(value) <= most:
-        raise BadPacket("bad adoption message", f"expected {least} to {most} bytes")
+        raise BadPacket("bad adoption message", f"expected a binary field of {least} to {most} bytes")
     return value
 
 
 def _text(value: object, most: int = _TEXT_MAX) -> str:
     if type(value) is not str or len(value) > most:
-        raise BadPacket("bad adoption message", f"expected a string of up to {most} characters")
+        raise BadPacket("bad adoption message", f"expected a text field of up to {most} characters")
     return value
 
 

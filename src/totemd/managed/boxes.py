@@ -40,7 +40,7 @@ def seal_box(
     invalid, and ValueError if `data` exceeds BOX_DATA_MAX.
     """
     if len(data) > BOX_DATA_MAX:
-        raise ValueError(f"{len(data)} bytes do not fit into a box: the maximum is {BOX_DATA_MAX}")
+        raise ValueError(f"cannot encrypt a secret of {len(data)} bytes: the maximum is {BOX_DATA_MAX}")
     ephemeral = Identity(bytes(16), random_bytes(KEY_SIZE))
     shared = _exchange(ephemeral.private_key, recipient_public_key)
     shared += _exchange(identity.private_key, recipient_public_key)
@@ -57,14 +57,18 @@ def open_box(identity: Identity, sender_public_key: bytes, box: bytes, context: 
     from cryptography.exceptions import InvalidTag
 
     if not BOX_OVERHEAD_BYTES <= len(box) <= BOX_DATA_MAX + BOX_OVERHEAD_BYTES or box[0] != BOX_VERSION:
-        raise BadPacket("bad box", f"{len(box)} bytes are not a box of version {BOX_VERSION}")
+        raise BadPacket(
+            "bad box", f"the encrypted secret has an invalid size ({len(box)} bytes) or is not in format {BOX_VERSION}"
+        )
     public = box[1 : 1 + KEY_SIZE]
     shared = _exchange(identity.private_key, public) + _exchange(identity.private_key, sender_public_key)
     cipher = _cipher(shared, sender_public_key, identity.public_key, public)
     try:
         return bytes(cipher.decrypt(_NONCE, box[1 + KEY_SIZE :], context))
     except InvalidTag:
-        raise BadPacket("bad box", "not encrypted by that sender for this node and purpose") from None
+        raise BadPacket(
+            "bad box", "cannot decrypt the secret: it is damaged, or has a different sender, recipient or purpose"
+        ) from None
 
 
 def seal_boxes(
@@ -93,7 +97,9 @@ def _exchange(private_key: bytes, public_key: bytes) -> bytes:
         return X25519PrivateKey.from_private_bytes(private_key).exchange(public)
     except ValueError:
         # The key is not 32 bytes long, or is a low-order point that gives the same secret with every key.
-        raise BadPacket("bad public key", f"{len(public_key)} bytes are not a usable X25519 key") from None
+        raise BadPacket(
+            "bad public key", f"the public key ({len(public_key)} bytes) is not a usable X25519 key"
+        ) from None
 
 
 def _cipher(shared: bytes, sender: bytes, recipient: bytes, ephemeral: bytes) -> "AESGCM":

@@ -81,7 +81,7 @@ class Change:
         """Parse a change. Raise BadPacket if `data` is invalid."""
         reader = _Reader(data, "change", 12, CHANGE_SIZE_MAX)
         if reader.number(1) != _FORMAT:
-            raise reader.bad("an unknown format")
+            raise reader.bad(f"unknown format version: expected {_FORMAT}")
         heading = reader.heading()
         text = reader.text(TEXT_MAX_BYTES)
         boxes = reader.boxes()
@@ -125,7 +125,7 @@ class HistoryEntry:
         size_max = TEXT_MAX_BYTES + REASONS_MAX * (REASON_MAX + 16) + 16 * 1024
         reader = _Reader(data, "history entry", 11, size_max, more=1)
         if reader.number(1) != _FORMAT:
-            raise reader.bad("an unknown format")
+            raise reader.bad(f"unknown format version: expected {_FORMAT}")
         ident, kind, base_version, version, who, when, what = reader.heading()
         outcome = reader.text(32)
         reasons = reader.reasons()
@@ -165,7 +165,7 @@ class _Reader:
         """Unpack a list of `count` required fields and up to `more` optional ones."""
         self._name = name
         if len(data) > size_max:
-            raise self.bad(f"{len(data)} bytes, more than {size_max}")
+            raise self.bad(f"the record has {len(data)} bytes, more than the maximum of {size_max}")
         try:
             # Strings and blobs are bounded by `data`; only containers can claim more memory than was sent.
             fields = msgpack.unpackb(data, strict_map_key=False, max_array_len=count + more, max_map_len=REASONS_MAX)
@@ -174,7 +174,7 @@ class _Reader:
         except RecursionError:  # No valid record is nested this deeply.
             raise self.bad("nested too deeply") from None
         if not isinstance(fields, list) or not count <= len(fields) <= count + more:
-            raise self.bad("not a list of its fields")
+            raise self.bad(f"invalid record: expected a list of {count} fields")
         self.has_more = len(fields) > count
         self._fields = iter(fields)
 
@@ -184,19 +184,19 @@ class _Reader:
     def number(self, most: int) -> int:
         value = next(self._fields)
         if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= most:
-            raise self.bad(f"expected a number up to {most}")
+            raise self.bad(f"invalid field: expected a number from 0 to {most}")
         return value
 
     def text(self, size_max: int) -> str:
         value = next(self._fields)
         if not isinstance(value, str):
-            raise self.bad("expected a string")
+            raise self.bad("invalid field: expected a string")
         try:
             size = len(value.encode())
         except UnicodeEncodeError:
-            raise self.bad("not valid UTF-8") from None
+            raise self.bad("a text field is not valid UTF-8") from None
         if size > size_max:
-            raise self.bad(f"a text of {size} bytes, more than {size_max}")
+            raise self.bad(f"a text field has {size} bytes, more than the maximum of {size_max}")
         return value
 
     def optional_text(self, size_max: int) -> str | None:
@@ -209,10 +209,10 @@ class _Reader:
     def heading(self) -> tuple[bytes, Kind, int, int, str, int, str]:
         ident = next(self._fields)
         if not isinstance(ident, bytes) or len(ident) != IDENT_SIZE:
-            raise self.bad(f"expected an id of {IDENT_SIZE} bytes")
+            raise self.bad(f"invalid change id: expected {IDENT_SIZE} bytes")
         kind = self.text(16)
         if kind not in KINDS:
-            raise self.bad("an unknown kind")
+            raise self.bad(f"unknown kind of configuration change: {kind!r}")
         base_version, version = self.number(VERSION_MAX), self.number(VERSION_MAX)
         who, when, what = self.text(WHO_MAX), self.number(VERSION_MAX), self.text(WHAT_MAX)
         return ident, cast("Kind", kind), base_version, version, who, when, what
@@ -220,20 +220,20 @@ class _Reader:
     def boxes(self) -> dict[NodeId, bytes]:
         value = self._by_node(bytes)
         if sum(map(len, value.values())) > BOXES_MAX_BYTES:
-            raise self.bad(f"boxes of more than {BOXES_MAX_BYTES} bytes")
+            raise self.bad(f"the encrypted cluster keys exceed the maximum of {BOXES_MAX_BYTES} bytes")
         return value
 
     def reasons(self) -> dict[NodeId, str]:
         value = self._by_node(str)
         if any(len(text) > REASON_MAX for text in value.values()):
-            raise self.bad(f"a reason of more than {REASON_MAX} characters")
+            raise self.bad(f"a node's reason for rejecting the change exceeds {REASON_MAX} characters")
         return value
 
     def _by_node(self, kind: type) -> dict[NodeId, Any]:
         value = next(self._fields)
         if not isinstance(value, dict):
-            raise self.bad("expected a map keyed by node id")
+            raise self.bad("invalid field: expected a map keyed by node id")
         for nodeid, item in value.items():
             if not isinstance(nodeid, int) or not 0 < nodeid <= _U32_MAX or not isinstance(item, kind):
-                raise self.bad("expected a map keyed by node id")
+                raise self.bad("invalid field: expected a map keyed by node id")
         return cast("dict[NodeId, Any]", value)

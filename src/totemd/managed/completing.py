@@ -96,7 +96,9 @@ class Completion:
             votes = int(setting(text, self.nodeid, "quorum_votes") or 1)
             pending = setting(text, self.nodeid, JOINING_VOTES) is not None and votes == max(0, self.votes - 1)
         if not pending:
-            raise Overtaken(f"another change has already decided the state of node {self.nodeid} ({self.name})")
+            raise Overtaken(
+                f"another change has already completed the join or removal of node {self.nodeid} ({self.name})"
+            )
 
 
 class Completing:

@@ -100,7 +100,9 @@ class EditedText:
         try:
             parse(text, "corosync.conf")
         except ConfigError as error:
-            raise OperatorError(f"the configuration cannot be changed: {error} ({FILE_SIZE_MAX} characters)") from None
+            raise OperatorError(
+                f"the configuration cannot be changed: {error} (the size limit is {FILE_SIZE_MAX} characters)"
+            ) from None
         return text
 
 

@@ -73,15 +73,17 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
     """
     if identity is None:
         if parcel[:1] != _PLAIN:
-            raise BadPacket("bad handover", "encrypted for a node that has no key")
+            raise BadPacket("bad handover", "the received configuration is encrypted, but this node has no private key")
         return _unpack(parcel[1:])
     if parcel[:1] != _BOXED or sender_public_key is None:
-        raise BadPacket("bad handover", "not encrypted with the node's own key")
+        raise BadPacket(
+            "bad handover", "the received configuration is not encrypted, or its sender's public key is unknown"
+        )
     parts: list[bytes] = []
     at = 1
     while at < len(parcel):
         if at + _LENGTH.size > len(parcel):
-            raise BadPacket("bad handover", "truncated")
+            raise BadPacket("bad handover", "the received configuration is truncated")
         (size,) = _LENGTH.unpack_from(parcel, at)
         at += _LENGTH.size
         box, at = parcel[at : at + size], at + size
@@ -97,7 +99,9 @@ def _context(context: bytes, number: int, last: bool) -> bytes:
 
 def _bounded(parcel: bytes) -> bytes:
     if len(parcel) > PARCEL_SIZE_MAX:
-        raise ValueError(f"{len(parcel)} bytes to hand over; at most {PARCEL_SIZE_MAX} are possible")
+        raise ValueError(
+            f"the configuration and keys are too large to send: {len(parcel)} bytes, at most {PARCEL_SIZE_MAX}"
+        )
     return parcel
 
 
@@ -111,10 +115,13 @@ def _unpack(data: bytes) -> Handover:
         inflater = zlib.decompressobj()
         fields = inflater.decompress(data, HANDOVER_SIZE_MAX)
         if not inflater.eof:
-            raise BadPacket("bad handover", f"more than {HANDOVER_SIZE_MAX} bytes, or truncated")
+            raise BadPacket(
+                "bad handover",
+                f"the received configuration is truncated, or expands to more than {HANDOVER_SIZE_MAX} bytes",
+            )
         match msgpack.unpackb(fields, max_array_len=2, max_map_len=0):
             case [bytes(handed), bytes() | None as key_ring]:
                 return Handover(handed, key_ring)
     except (zlib.error, ValueError, RecursionError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException):
         pass
-    raise BadPacket("bad handover", "invalid content")
+    raise BadPacket("bad handover", "the received configuration cannot be decompressed or decoded")

@@ -52,10 +52,10 @@ class Identity:
         """Parse the content of an identity file. Raise BadIdentity if it is invalid."""
         try:
             if len(data) > FILE_SIZE_MAX:
-                raise ValueError(f"it has more than {FILE_SIZE_MAX} bytes")
+                raise ValueError(f"the file has more than {FILE_SIZE_MAX} bytes")
             fields = json.loads(data)
             if not isinstance(fields, dict):
-                raise ValueError("it is not a JSON object")
+                raise ValueError("the file's content is not a JSON object")
             uuid = bytes.fromhex(_text(fields, "uuid"))
             key = base64.b64decode(_text(fields, "private_key"), validate=True)
             if len(uuid) != UUID_SIZE or uuid == bytes(UUID_SIZE):

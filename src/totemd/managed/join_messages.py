@@ -179,7 +179,7 @@ def _fields(message: Message) -> dict[str, Any]:
 
 def _octets(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) != size:
-        raise BadPacket("bad join message", f"expected {size} bytes")
+        raise BadPacket("bad join message", f"expected a binary field of {size} bytes")
     return value
 
 
@@ -192,25 +192,25 @@ def _public_key(value: object) -> bytes:
 
 def _octets_up_to(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) > size:
-        raise BadPacket("bad join message", f"expected up to {size} bytes")
+        raise BadPacket("bad join message", f"expected a binary field of up to {size} bytes")
     return value
 
 
 def _text(value: object, size: int = TEXT_MAX) -> str:
     if type(value) is not str or len(value) > size:
-        raise BadPacket("bad join message", f"expected a string of up to {size} characters")
+        raise BadPacket("bad join message", f"expected a text field of up to {size} characters")
     return value
 
 
 def _number(value: object, low: int, high: int) -> int:
     if type(value) is not int or not low <= value <= high:
-        raise BadPacket("bad join message", f"expected a number from {low} to {high}")
+        raise BadPacket("bad join message", f"invalid field: expected a number from {low} to {high}")
     return value
 
 
 def _texts(value: object) -> tuple[str, ...]:
     if type(value) is not list or len(value) > TEXTS_MAX:
-        raise BadPacket("bad join message", f"expected up to {TEXTS_MAX} strings")
+        raise BadPacket("bad join message", f"expected a list of up to {TEXTS_MAX} strings")
     return tuple(_text(item) for item in value)
 
 
@@ -245,14 +245,14 @@ def _prove(fields: dict[str, Any]) -> Prove:
 def _probe_order(fields: dict[str, Any]) -> ProbeOrder:
     further = fields.get("further", [])
     if type(further) is not list or len(further) >= LINKS_MAX:
-        raise BadPacket("bad join message", f"expected up to {LINKS_MAX} links")
+        raise BadPacket("bad join message", f"expected a list of up to {LINKS_MAX} links")
     return _order(fields, 0, tuple(_order(order, _number(order["link"], 1, LINKS_MAX - 1)) for order in further))
 
 
 def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = ()) -> ProbeOrder:
     members, group = fields["members"], fields["mcast_address"]
     if type(members) is not list or len(members) > MEMBERS_MAX:
-        raise BadPacket("bad join message", f"expected up to {MEMBERS_MAX} members")
+        raise BadPacket("bad join message", f"expected a list of up to {MEMBERS_MAX} members")
     return ProbeOrder(
         probe_id=_octets(fields["probe_id"], PROBE_ID_SIZE),
         key=_octets(fields["key"], 32),
@@ -268,7 +268,7 @@ def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = 
 
 def _target(value: object) -> Target:
     if type(value) is not list or len(value) != 3:
-        raise BadPacket("bad join message", "expected a member")
+        raise BadPacket("bad join message", "invalid member entry: expected node id, name and address")
     nodeid, name, address = value
     return Target(_number(nodeid, 1, 0xFFFFFFFF), _text(name, 256), _address(address))
 
@@ -276,21 +276,21 @@ def _target(value: object) -> Target:
 def _report(fields: dict[str, Any]) -> Report:
     proofs, links = fields.get("proofs", []), fields.get("links", [])
     if type(proofs) is not list or len(proofs) > 3 * MEMBERS_MAX * LINKS_MAX:
-        raise BadPacket("bad join message", f"expected up to {3 * MEMBERS_MAX * LINKS_MAX} proofs")
+        raise BadPacket("bad join message", f"expected a list of up to {3 * MEMBERS_MAX * LINKS_MAX} probe results")
     if type(links) is not list or len(links) >= LINKS_MAX:
-        raise BadPacket("bad join message", f"expected up to {LINKS_MAX} links")
+        raise BadPacket("bad join message", f"expected a list of up to {LINKS_MAX} links")
     return Report(_texts(fields["problems"]), tuple(map(_proof, proofs)), tuple(map(_link, links)))
 
 
 def _link(value: object) -> tuple[int, str]:
     if type(value) is not list or len(value) != 2:
-        raise BadPacket("bad join message", "expected a link number and an address")
+        raise BadPacket("bad join message", "invalid link entry: expected a link number and an address")
     return _number(value[0], 1, LINKS_MAX - 1), _address(value[1])
 
 
 def _proof(value: object) -> tuple[NodeId, int, bytes]:
     if type(value) is not list or len(value) != 3:
-        raise BadPacket("bad join message", "expected a proof")
+        raise BadPacket("bad join message", "invalid probe result: expected node id, probe kind and reply value")
     nodeid, asked, proof = value
     return _number(nodeid, 1, 0xFFFFFFFF), _number(asked, ASK_ALONE, ASK_ECHO), _octets(proof, ANSWER_PROOF_SIZE)
 

@@ -146,7 +146,7 @@ class Joiner:
         try:
             return self._heed(message)
         except BadPacket as error:
-            return [Fail("protocol", (f"the member sent data that is not for this node: {error}",))]
+            return [Fail("protocol", (f"the member sent data that this node cannot decrypt: {error}",))]
 
     def _heed(self, message: Message) -> list[JoinerAction]:
         """Return the actions for a message expected from the member. Raise BadPacket if its content cannot be

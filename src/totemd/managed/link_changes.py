@@ -54,7 +54,7 @@ def plan_link(configuration: Configuration, given: Mapping[str, str]) -> NewLink
     for wanted, address in given.items():
         node = find_listed(configuration, wanted)
         if node.nodeid in addresses:
-            raise OperatorError(f"{node.name or node.nodeid} is named twice")
+            raise OperatorError(f"{node.name or node.nodeid} is named twice; give one address per node")
         addresses[node.nodeid] = _checked(configuration, address, addresses)
     missing = [f"{node.name or node.nodeid}=ADDRESS" for node in configuration.nodes if node.nodeid not in addresses]
     if missing:

@@ -263,5 +263,8 @@ def _check_votes(votes: int) -> None:
 def _settings(settings: Iterable[tuple[str, str]], indent: str) -> list[str]:
     for key, value in settings:
         if not _WORD.fullmatch(value):
-            raise OperatorError(f"{key}: {value[:80]!r} cannot be written into the configuration")
+            raise OperatorError(
+                f"{key}: {value[:80]!r} cannot be written into the configuration: "
+                "use printable ASCII without spaces or braces"
+            )
     return [f"{indent}{key}: {value}" for key, value in settings]

@@ -21,7 +21,7 @@ def choose_links(order: ProbeOrder, given: Sequence[str], machine: Sequence[tupl
     """
     networks = (order, *order.further)
     if len(given) > len(order.further):
-        raise OperatorError(f"--link: {len(given) + 1} addresses given; {_described(networks, machine)}")
+        raise OperatorError(f"--link: {len(given) + 1} addresses given, but {_described(networks, machine)}")
     found = [(further.link, address) for further, address in zip(order.further, given, strict=False)]
     for further in order.further[len(given) :]:
         members = {member.address for member in further.members}

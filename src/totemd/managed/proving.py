@@ -71,7 +71,7 @@ class Prover:
         it is for another node."""
         value = open_box(self._identity, question.public_key, question.box, _QUESTION + self._about)
         if len(value) != PROOF_SIZE:
-            raise BadPacket("bad join message", f"a question of {len(value)} bytes")
+            raise BadPacket("bad join message", f"invalid key challenge: {len(value)} bytes, expected {PROOF_SIZE}")
         self._member = question.public_key
         return Proof(value)
 

@@ -183,7 +183,7 @@ class Sponsor:
         assert self._hello is not None
         self._claimed = False
         if self._state is _SponsorState.DONE:
-            self._note("gave up, and was taken out again")
+            self._note("did not complete its join, and was dropped from the nodelist")
             self._tickets.release(self._hello.uuid, aborted=True)
             self.forget()
             return []
@@ -270,7 +270,7 @@ class Sponsor:
             return self._refuse("votes", f"{text}, not {hello.votes}; get another with invite --votes {hello.votes}")
         name = self._cluster.configuration.cluster_name
         if hello.cluster != name:
-            return self._refuse("cluster", f'this is the cluster "{name}"')
+            return self._refuse("cluster", f'the ticket is for another cluster: this is the cluster "{name}"')
         networks = len(self._cluster.configuration.local.links)
         if networks > 1 and PROVES_IDENTITY <= hello.newest < KNOWS_LINKS:
             text = (
@@ -340,7 +340,7 @@ class Sponsor:
         if report.problems:
             return self._refuse("unreachable", *report.problems)
         if [number for number, _ in report.links] != [order.link for order in self._further]:
-            return self._refuse("protocol", "the report does not have an address on each of the cluster's links")
+            return self._refuse("protocol", "the joining node did not report an address on each of the cluster's links")
         assert self._hello is not None
         found = objections(self._cluster.configuration, _candidate(self._hello, report.links))
         if found:
@@ -352,7 +352,7 @@ class Sponsor:
         missing = sorted({nodeid for nodeid, _, _ in wanted - set(report.proofs)})
         if missing:
             nodes = f"node{'s' * (len(missing) > 1)} {', '.join(map(str, missing))}"
-            return self._refuse("unreachable", f"the report has no probe results for {nodes}")
+            return self._refuse("unreachable", f"the joining node reported no probe results for {nodes}")
         return self._claim()
 
     def _listed(self) -> NodeEntry | None:
@@ -372,12 +372,12 @@ class Sponsor:
     def _reserve(self) -> list[SponsorAction]:
         node = self._listed()
         if node is None:
-            return self._refuse("busy", "the configuration has changed again meanwhile")
+            return self._refuse("busy", "another configuration change has dropped the joining node; try again")
         assert self._asked is not None
         _, examiner = self._asked
         keys = examiner.box_keys(self._cluster.key_ring())
         self._nodeid = node.nodeid
-        self._note(f"has its place as node {node.nodeid}", node.nodeid)
+        self._note(f"was added as node {node.nodeid}", node.nodeid)
         self._state = _SponsorState.STORED
         return [Send(Reservation(node.nodeid, self._cluster.record(), keys, PATIENCE_S))]
 

@@ -90,11 +90,14 @@ def parse_ticket(text: str) -> Ticket:
     if len(text) > 2 * TICKET_SIZE_MAX:
         raise BadTicket(f"invalid ticket: it has {len(text)} characters, but the maximum is {TICKET_SIZE_MAX}")
     if PREFIX not in text:
-        raise BadTicket(f'invalid ticket: it does not begin with "{PREFIX}"; copy the whole line that invite printed')
+        raise BadTicket(
+            f'invalid ticket: it does not begin with "{PREFIX}"; '
+            "copy the whole line that totemctl cluster invite printed"
+        )
     for body in candidates(text, PREFIX):
         with suppress(ValueError, TypeError, OperatorError, binascii.Error):
             return _read(_decoded(body))
-    raise BadTicket("this ticket is damaged or incomplete; copy the whole line that invite printed")
+    raise BadTicket("this ticket is damaged or incomplete; copy the whole line that totemctl cluster invite printed")
 
 
 def _decoded(body: str) -> dict[Any, Any]:
@@ -103,21 +106,21 @@ def _decoded(body: str) -> dict[Any, Any]:
         data, max_str_len=256, max_bin_len=64, max_array_len=CONTACTS_MAX, max_map_len=16, strict_map_key=True
     )
     if not isinstance(fields, dict):
-        raise ValueError("no map")
+        raise ValueError("the ticket's content is not a msgpack map")
     return fields
 
 
 def _read(fields: dict[Any, Any]) -> Ticket:
     contacts, cluster, expires, votes = (fields.get(key) for key in "cnev")
     if not isinstance(contacts, list) or not contacts:
-        raise ValueError("no contacts")
+        raise ValueError("the ticket has no member addresses")
     # An adopted cluster keeps its corosync name, which need not follow totemd's naming rules.
     if type(cluster) is not str or not 0 < len(cluster) <= CLUSTER_SIZE_MAX or not cluster.isprintable():
-        raise ValueError("no cluster")
+        raise ValueError("the ticket has no valid cluster name")
     if type(expires) is not int or not 0 < expires < EXPIRES_MAX:
-        raise ValueError("no expiry")
+        raise ValueError("the ticket has no valid expiry time")
     if type(votes) is not int or not 0 <= votes <= VOTES_MAX:
-        raise ValueError("no votes")
+        raise ValueError("the ticket has no valid number of votes")
     return Ticket(
         contacts=tuple(_contact(contact) for contact in contacts),
         fingerprint=_octets(fields.get("f"), FINGERPRINT_SIZE),
@@ -130,14 +133,14 @@ def _read(fields: dict[Any, Any]) -> Ticket:
 
 def _contact(value: object) -> tuple[str, int]:
     if not isinstance(value, list) or len(value) != 2:
-        raise ValueError("no contact")
+        raise ValueError("the ticket has an invalid member address or port")
     address, port = value
     if type(address) is not str or type(port) is not int or not 0 < port < 65536:
-        raise ValueError("no contact")
+        raise ValueError("the ticket has an invalid member address or port")
     return str(ip_address(address)), port
 
 
 def _octets(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) != size:
-        raise ValueError(f"not {size} bytes")
+        raise ValueError(f"invalid fingerprint or secret in the ticket: expected {size} bytes")
     return value

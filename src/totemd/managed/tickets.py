@@ -205,13 +205,13 @@ class Tickets:
 def _read(row: dict[str, Any]) -> IssuedTicket:
     used_by, name = row["used_by"], row["node_name"]
     if type(row["expires"]) is not int or type(row["votes"]) is not int or not (name is None or isinstance(name, str)):
-        raise ValueError("a ticket without its expiry or votes")
+        raise ValueError("a stored ticket has an invalid expiry time, number of votes or node name")
     aborted = row.get("aborted", 0)
     if type(aborted) is not int:
-        raise ValueError("a ticket without its count of aborted joins")
+        raise ValueError("a stored ticket has an invalid count of aborted joins")
     uuid = None if used_by is None else bytes.fromhex(used_by)
     if uuid is not None and len(uuid) != UUID_SIZE:
-        raise ValueError("a ticket used by nobody")
+        raise ValueError(f"a stored ticket has an invalid uuid in used_by: {len(uuid)} bytes, expected {UUID_SIZE}")
     # Older versions write neither field.
     revoked, uses = row.get("revoked", False) is True, tuple(_read_use(use) for use in row.get("uses", [])[:USES_MAX])
     digest = bytes.fromhex(row["digest"])
@@ -222,4 +222,4 @@ def _read_use(use: Any) -> TicketUse:
     match use:
         case [int() as when, str() as who, str() as what, int() as nodeid]:
             return TicketUse(when, clipped(who, WHO_MAX), clipped(what, WHAT_MAX), nodeid)
-    raise ValueError("a ticket with an invalid use record")
+    raise ValueError("a stored ticket has an invalid record of a join attempt")

@@ -165,7 +165,9 @@ class Cfg:
         if not self._cmap.is_joined(nodeid):
             raise ServiceError(Code.NOT_EXIST, f"node {nodeid} is not in the ring")
         if len(reason.encode("utf-8", "replace")) > wire.KILL_REASON_MAX:
-            raise ServiceError(Code.NAME_TOO_LONG, f"a reason has at most {wire.KILL_REASON_MAX} bytes")
+            raise ServiceError(
+                Code.NAME_TOO_LONG, f"the reason for killing the node is too long: at most {wire.KILL_REASON_MAX} bytes"
+            )
         self._multicast(wire.encode_kill_node(wire.KillNode(nodeid, reason)))
 
     def try_shutdown(self, kind: ShutdownKind, caller: Listener, done: ShutdownDone) -> None:
@@ -178,7 +180,7 @@ class Cfg:
             done(Code.OK)
             return
         if self._vote is not None:
-            raise ServiceError(Code.EXIST, "another shutdown is being voted on")
+            raise ServiceError(Code.EXIST, "another shutdown request is still waiting for the clients' approval")
         self._vote = vote = _Vote(kind, caller, done)
         for voter in self._trackers.values():
             if voter is not caller:
@@ -202,7 +204,7 @@ class Cfg:
     def reply_to_shutdown(self, listener: Listener, *, agreed: bool) -> None:
         """Record a voter's reply; only the first counts. ServiceError: ACCESS (the listener was not asked)."""
         if self._vote is None or id(listener) not in self._vote.answers:
-            raise ServiceError(Code.ACCESS, "this client was not asked about a shutdown")
+            raise ServiceError(Code.ACCESS, "no shutdown request is waiting for this client's reply")
         self._answer(listener, agreed=agreed)
 
     def disconnect(self, listener: Listener) -> None:

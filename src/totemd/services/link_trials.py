@@ -82,7 +82,7 @@ class LinkTrials:
     def _act(self, function: Function, sender: NodeId, fields: Any) -> None:
         ident = fields[0]
         if type(ident) is not bytes or len(ident) != IDENT_SIZE:
-            raise BadPacket("bad message about a trial", "its identity")
+            raise BadPacket("bad message about a trial", f"invalid link test id: expected {IDENT_SIZE} bytes")
         if function is Function.BEGIN:
             trial = Trial(ident, _number(fields[1], LINKS_MAX - 1), _addresses(fields[2]))
             if self.trial is None:
@@ -119,23 +119,27 @@ def _ignore(trial: Trial | None) -> None:
 
 def _number(value: object, most: int) -> int:
     if type(value) is not int or not 1 <= value <= most:
-        raise BadPacket("bad message about a trial", f"expected a number from 1 to {most}")
+        raise BadPacket("bad message about a trial", f"invalid link number or node id: expected 1 to {most}")
     return value
 
 
 def _nodes(value: object) -> frozenset[NodeId]:
     if type(value) is not list or len(value) > PROCESSOR_COUNT_MAX:
-        raise BadPacket("bad message about a trial", "expected nodes")
+        raise BadPacket("bad message about a trial", f"expected a list of up to {PROCESSOR_COUNT_MAX} node ids")
     return frozenset(_number(nodeid, 0xFFFFFFFF) for nodeid in value)
 
 
 def _addresses(value: object) -> dict[NodeId, str]:
     if type(value) is not dict or len(value) > PROCESSOR_COUNT_MAX:
-        raise BadPacket("bad message about a trial", "expected addresses")
+        raise BadPacket(
+            "bad message about a trial", f"expected a map of up to {PROCESSOR_COUNT_MAX} node ids to addresses"
+        )
     found = {
         _number(nodeid, 0xFFFFFFFF): numeric(address) if type(address) is str else None
         for nodeid, address in value.items()
     }
     if None in found.values():
-        raise BadPacket("bad message about a trial", "expected IP addresses")
+        raise BadPacket(
+            "bad message about a trial", "a node's address on the link under test is not a numeric IP address"
+        )
     return {nodeid: str(address) for nodeid, address in found.items()}

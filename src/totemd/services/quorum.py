@@ -99,13 +99,13 @@ class Quorum:
         pushed); INVALID_PARAM for an unknown model.
         """
         if model not in (MODEL_NOTIFICATION, MODEL_MEMBERSHIP):
-            raise ServiceError(Code.INVALID_PARAM, f"quorum tracking has models 0 and 1, not {model}")
+            raise ServiceError(Code.INVALID_PARAM, f"invalid quorum tracking model {model}: expected 0 or 1")
         if current:
             if model == MODEL_MEMBERSHIP:
                 listener.push(self.membership)
             listener.push(self._notification())
         if any(known is listener for known, _ in self._listeners):
-            raise ServiceError(Code.EXIST, "quorum is tracked already")
+            raise ServiceError(Code.EXIST, "this client is already tracking quorum changes")
         if changes:
             self._listeners.append((listener, model))
 

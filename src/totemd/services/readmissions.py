@@ -42,5 +42,5 @@ class Readmissions:
         if len(message) < SERVICE_HEADER_SIZE + _NODEID.size:
             raise BadPacket("readmission truncated", f"{len(message)} bytes")
         (nodeid,) = _NODEID.unpack_from(message, SERVICE_HEADER_SIZE)
-        self._host.log("notice", f"the quarantine wait of node {nodeid} was ended on node {sender}")
+        self._host.log("notice", f"an operator on node {sender} allowed quarantined node {nodeid} to try rejoining now")
         self._ring.readmit(nodeid, self._host.now)

@@ -91,7 +91,10 @@ class Transfer:
         contents = b"".join(self._parts)
         if self.digest(contents) != self._expected:
             self._parts, self._size = [], 0
-            raise BadPacket("contents are not what was announced", f"{len(contents)} bytes")
+            raise BadPacket(
+                "contents are not what was announced",
+                f"the transferred state ({len(contents)} bytes) does not match its SHA-256 digest",
+            )
         self._expected, self._parts = None, []
         self._received(contents)
 

@@ -216,7 +216,9 @@ class Attempts:
         members = () if attempt.firm else self._members
         reason = self.objection(meaning, members)
         if meaning.config_version != change.version:
-            reason = f"the text has version {meaning.config_version}, not {change.version}"
+            reason = (
+                f"the proposed configuration has config_version {meaning.config_version}, expected {change.version}"
+            )
         if reason:
             self._refuse(attempt, reason)
             return
@@ -251,7 +253,7 @@ class Attempts:
         elif attempt.change is not None and not attempt.firm:
             self._send(Rejected(self._own_ring, attempt.number, clipped(f"{NOT_STORED}: {error}")))
         else:
-            self._host.log("err", f"the decided change cannot be stored, retrying: {error}")
+            self._host.log("err", f"the decision on a configuration change cannot be stored, retrying: {error}")
             self._host.set_timer(_ACCEPT, AGAIN_S, lambda: self._accept_again(attempt))
 
     def _accept_again(self, attempt: Attempt) -> None:

@@ -46,11 +46,11 @@ class Checks:
         """Start a dry run: ask all members whether they would accept the configuration `text`, and pass the result to
         `done`."""
         if len(text.encode()) > TEXT_MAX_BYTES:
-            done(Outcome(False, why=f"the text has more than {TEXT_MAX_BYTES} bytes"))
+            done(Outcome(False, why=f"the configuration has more than {TEXT_MAX_BYTES} bytes"))
         elif self._ring is None or self._host.sync_in_progress:
             done(Outcome(False, why="the ring is synchronizing; try again", again=True))
         elif len(self._asked) >= ASKED_MAX:
-            done(Outcome(False, why="too many texts are being checked; try again", again=True))
+            done(Outcome(False, why="too many configuration checks are running; try again", again=True))
         else:
             self._counter += 1
             ident = self._host.nodeid.to_bytes(8, "big") + self._counter.to_bytes(IDENT_SIZE - 8, "big")
@@ -73,7 +73,11 @@ class Checks:
         except UnicodeDecodeError:
             raise BadPacket("changes text is not UTF-8") from None
         if self._under_way >= ASKED_MAX:
-            self._send(Checked(message.ring, message.ident, "too many texts are being checked here; try again"))
+            self._send(
+                Checked(
+                    message.ring, message.ident, "too many configuration checks are running on this node; try again"
+                )
+            )
             return
         self._under_way += 1
 

@@ -138,8 +138,8 @@ class Confirmation:
             return
         self._host.log(
             "err",
-            f"no quorum within {ledger.current.rollback_after_s} s of configuration version {ledger.current.version}: "
-            f"version {ledger.previous.version} is active again",
+            f"no quorum within {ledger.current.rollback_after_s} s of activating configuration version "
+            f"{ledger.current.version}: version {ledger.previous.version} is active again",
         )
         self._store.revert()
         self._since = self._host.now

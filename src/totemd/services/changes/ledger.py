@@ -107,14 +107,14 @@ class Ledger:
     def decode(data: bytes) -> "Ledger":
         """Decode a ledger. Raise BadPacket if `data` is invalid."""
         if len(data) > 3 * CHANGE_SIZE_MAX + 64 * 1024:
-            raise _bad("too long")
+            raise _bad(f"the record of configuration versions is too long: {len(data)} bytes")
         match _unpacked(data):
             case [1, bytes(current), bytes() | None as previous, bool(confirmed), bool(reverted), int(highest), last]:
                 pass
             case _:
-                raise _bad("unexpected fields")
+                raise _bad("the record of configuration versions has unexpected fields")
         if not 0 <= highest <= VERSION_MAX or (reverted and previous is None):
-            raise _bad("impossible values")
+            raise _bad("the highest version is out of range, or the version to revert to is missing")
         return Ledger(
             current=Change.decode(current),
             previous=None if previous is None else Change.decode(previous),
@@ -130,10 +130,10 @@ def _accepted(fields: object) -> Accepted:
         case [int(seq), int(number), list(members), bool(firm), bytes() | None as change]:
             pass
         case _:
-            raise _bad("not what was accepted")
+            raise _bad("the stored vote on the next configuration version has unexpected fields")
     numbers = [seq, number, *members]
     if not all(isinstance(n, int) and 0 <= n <= _U64_MAX for n in numbers) or len(members) > PROCESSOR_COUNT_MAX:
-        raise _bad("impossible numbers")
+        raise _bad("the stored vote on the next configuration version has a number out of range, or too many nodes")
     return Accepted(seq, number, tuple(members), firm, None if change is None else Change.decode(change))
 
 
@@ -225,7 +225,7 @@ def decode_entries(data: bytes) -> list[HistoryEntry]:
     """Decode history entries. Raise BadPacket if `data` is invalid."""
     fields = _unpacked(data)
     if not isinstance(fields, list) or not all(isinstance(entry, bytes) for entry in fields):
-        raise _bad("expected a list of entries")
+        raise _bad("the configuration history is not a list of entries")
     return [HistoryEntry.decode(entry) for entry in fields]
 
 
@@ -242,7 +242,7 @@ def decode_record(data: bytes) -> tuple[Ledger, list[HistoryEntry]]:
         case [bytes(ledger), bytes(entries)]:
             return replace(Ledger.decode(ledger), accepted=None), decode_entries(entries)
         case _:
-            raise _bad("expected a record")
+            raise _bad("invalid data from another node: expected its configuration versions and their history")
 
 
 def _unpacked(data: bytes) -> Any:

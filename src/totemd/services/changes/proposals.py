@@ -53,7 +53,7 @@ class Proposals:
     def add(self, change: Change, done: OutcomeDone, now: float) -> None:
         """Queue a proposal, or reject it immediately if it is a duplicate or the queue is full."""
         if len(self._queue) >= PROPOSALS_MAX:
-            done(Outcome(False, why="too many changes are waiting; try again"))
+            done(Outcome(False, why="too many configuration changes are waiting; try again"))
         elif any(known.change.ident == change.ident for known in self._queue):
             done(Outcome(False, why="this change is already being decided"))
         else:

@@ -48,7 +48,7 @@ class ChangeStore:
         """Load the stored state. Raise BadPacket if it is corrupt or missing."""
         ledger = load(stored)
         if ledger is None:
-            raise BadPacket("bad configuration state", "there is no committed change")
+            raise BadPacket("bad configuration state", "the state directory has no committed configuration")
         self.ledger = ledger
         self.history = History(decode_entries(stored[HISTORY_FILE]) if HISTORY_FILE in stored else [])
         if self.history.outcome(ledger.current.ident) is None:
@@ -94,7 +94,7 @@ class ChangeStore:
         share one parse."""
         waiting = self._asked.get(ident, [])
         if (not waiting and len(self._asked) >= UNDER_WAY_MAX) or len(waiting) >= UNDER_WAY_MAX:
-            then("too many texts are being checked here; try again")
+            then("too many configuration checks are running on this node; try again")
             return
         self._asked[ident] = waiting
         waiting.append(then)

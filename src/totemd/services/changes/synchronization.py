@@ -136,7 +136,10 @@ class Synchronization:
             return
         target, entries = decode_record(message.data)
         if target.current.ident != conclusion.ident or target.current.version != conclusion.version:
-            raise BadPacket("changes record of another version", f"{target.current.version}")
+            raise BadPacket(
+                "changes record of another version",
+                f"received configuration version {target.current.version} is not the one that the members agreed on",
+            )
         now.target, now.entries = target, entries
 
     def finish(self) -> None:

@@ -92,7 +92,9 @@ def is_public(key: str) -> bool:
 def check_key(key: str) -> None:
     """Raise NAME_TOO_LONG (corosync's code for any bad name) unless the key is 3 to 255 of `A-Za-z0-9._-/:`."""
     if not CMAP_KEY_MIN <= len(key) <= CMAP_KEY_MAX:
-        raise ServiceError(Code.NAME_TOO_LONG, f"a key has {CMAP_KEY_MIN} to {CMAP_KEY_MAX} characters, not {len(key)}")
+        raise ServiceError(
+            Code.NAME_TOO_LONG, f"a key name must have {CMAP_KEY_MIN} to {CMAP_KEY_MAX} characters, not {len(key)}"
+        )
     check_prefix(key)
 
 
@@ -108,7 +110,9 @@ def why_missing(key: str) -> str:
 def check_prefix(prefix: str) -> None:
     """Raise NAME_TOO_LONG unless the prefix, which may be empty, could be the start of a key."""
     if len(prefix) > CMAP_KEY_MAX:
-        raise ServiceError(Code.NAME_TOO_LONG, f"a key has at most {CMAP_KEY_MAX} characters, not {len(prefix)}")
+        raise ServiceError(
+            Code.NAME_TOO_LONG, f"a key name may have at most {CMAP_KEY_MAX} characters, not {len(prefix)}"
+        )
     if not _KEY_CHARACTERS.match(prefix):
         raise ServiceError(Code.NAME_TOO_LONG, f"key {prefix!r} has characters other than A-Z a-z 0-9 . _ - / :")
 
@@ -156,7 +160,7 @@ def _checked_float(entry: CmapEntry) -> CmapEntry:
 
 
 def _misfit(entry: CmapEntry, wanted: str) -> ServiceError:
-    return ServiceError(Code.INVALID_PARAM, f"the value of a {entry.type.name} must be {wanted}")
+    return ServiceError(Code.INVALID_PARAM, f"a value of type {entry.type.name} must be {wanted}")
 
 
 def _range(kind: CmapType) -> tuple[int, int]:
@@ -167,7 +171,7 @@ def _range(kind: CmapType) -> tuple[int, int]:
 def adjusted(entry: CmapEntry, step: int) -> CmapEntry:
     """Return the entry plus `step`, wrapped to the type's width. Raise INVALID_PARAM if it is not an integer."""
     if entry.type not in _INTEGER_BITS or not isinstance(entry.value, int):
-        raise ServiceError(Code.INVALID_PARAM, f"a {entry.type.name} cannot be adjusted")
+        raise ServiceError(Code.INVALID_PARAM, f"cannot increment or decrement a key of type {entry.type.name}")
     low, high = _range(entry.type)
     return CmapEntry(entry.type, low + (entry.value + step - low) % (high - low + 1))
 
@@ -179,7 +183,7 @@ def entry_of(value: CmapValue) -> CmapEntry:
             low, high = _range(kind)
             if low <= value <= high:
                 return CmapEntry(kind, value)
-        raise ServiceError(Code.INVALID_PARAM, f"{value} does not fit 64 bits")
+        raise ServiceError(Code.INVALID_PARAM, f"the value {value} does not fit in 64 bits")
     if isinstance(value, str):
         return CmapEntry(CmapType.STRING, value)
     if isinstance(value, bytes):

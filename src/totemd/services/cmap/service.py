@@ -106,7 +106,7 @@ class Cmap:
         ServiceError: ACCESS (read-only), NOT_EXIST, INVALID_PARAM (not an integer).
         """
         if not -(1 << 31) <= step < 1 << 31:
-            raise ServiceError(Code.INVALID_PARAM, "the step must fit in 32 bits")
+            raise ServiceError(Code.INVALID_PARAM, f"the increment {step} does not fit in a signed 32-bit integer")
         self.check_writable(key)
         self._put(key, rules.adjusted(self.get(key), step))
 
@@ -148,10 +148,14 @@ class Cmap:
     def _check_room(self, key: str, entry: CmapEntry) -> None:
         old = self._store.find(key)
         if old is None and len(self._store) >= CMAP_KEYS_MAX:
-            raise ServiceError(Code.NO_MEMORY, f"the map has {CMAP_KEYS_MAX} keys already")
+            raise ServiceError(
+                Code.NO_MEMORY, f"cannot add {key}: cmap already has the maximum of {CMAP_KEYS_MAX} keys"
+            )
         growth = rules.size_of(key, entry) - (0 if old is None else rules.size_of(key, old))
         if growth > 0 and self._store.bytes + growth > CMAP_BYTES_MAX:
-            raise ServiceError(Code.NO_MEMORY, f"the map has {self._store.bytes} bytes already")
+            raise ServiceError(
+                Code.NO_MEMORY, f"cannot set {key}: cmap would exceed its limit of {CMAP_BYTES_MAX} bytes"
+            )
 
     # for the daemon itself
 

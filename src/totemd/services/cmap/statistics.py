@@ -79,13 +79,16 @@ class Statistics:
         word = key.removeprefix(CLEAR_PREFIX)
         known = next((name for name in _CLEARABLE if word.startswith(name)), None)
         if known is None:
-            raise ServiceError(Code.NOT_SUPPORTED, f"{key}: write one of {', '.join(_CLEARABLE)} after stats.clear.")
+            raise ServiceError(
+                Code.NOT_SUPPORTED,
+                f"unknown key {key}: expected stats.clear. followed by one of {', '.join(_CLEARABLE)}",
+            )
         return known
 
     def delete(self, key: str) -> None:
         """Always raise ServiceError: NOT_SUPPORTED for stats.clear keys, otherwise ACCESS."""
         if key.startswith(CLEAR_PREFIX):
-            raise ServiceError(Code.NOT_SUPPORTED, f"{key} cannot be read; setting it clears statistics")
+            raise ServiceError(Code.NOT_SUPPORTED, f"{key} cannot be deleted; setting it clears statistics")
         raise ServiceError(Code.ACCESS, f"{key} is read-only")
 
     def adjust(self, key: str, step: int) -> None:

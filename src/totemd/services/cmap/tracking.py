@@ -62,9 +62,14 @@ class Trackers:
     def add(self, listener: Listener, key: str, kinds: TrackKind, prefix: bool) -> int:
         """Add a tracker and return its handle. ServiceError: NO_RESOURCES (too many), INVALID_PARAM (unknown kind)."""
         if int(kinds) & ~int(ALL_KINDS):
-            raise ServiceError(Code.INVALID_PARAM, "a change is an add, a modify or a delete")
+            raise ServiceError(
+                Code.INVALID_PARAM,
+                f"invalid tracking flags {int(kinds)}: expected a combination of ADD, MODIFY and DELETE",
+            )
         if len(self._trackers) >= CMAP_TRACKERS_MAX:
-            raise ServiceError(Code.NO_RESOURCES, f"there are {CMAP_TRACKERS_MAX} trackers already")
+            raise ServiceError(
+                Code.NO_RESOURCES, f"cannot track more cmap keys: the limit is {CMAP_TRACKERS_MAX} trackers"
+            )
         handle = next(self._handles)
         self._trackers[handle] = _Tracker(listener, key, kinds, prefix)
         return handle
@@ -72,7 +77,7 @@ class Trackers:
     def remove(self, handle: int) -> None:
         """Remove a tracker. ServiceError: NOT_EXIST."""
         if self._trackers.pop(handle, None) is None:
-            raise ServiceError(Code.NOT_EXIST, f"no tracker has the handle {handle}")
+            raise ServiceError(Code.NOT_EXIST, f"no cmap tracker has the handle {handle}")
 
     def handles_of(self, listener: Listener) -> list[int]:
         """Return the handles of the listener's trackers."""

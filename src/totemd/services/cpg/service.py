@@ -107,12 +107,14 @@ class Cpg:
         TRY_AGAIN (the process is still leaving, queue full, synchronizing); NO_RESOURCES (too many processes).
         """
         if len(group) > CPG_NAME_MAX:
-            raise ServiceError(Code.NAME_TOO_LONG, f"a group's name has at most {CPG_NAME_MAX} bytes, not {len(group)}")
+            raise ServiceError(
+                Code.NAME_TOO_LONG, f"the group name is too long: {len(group)} bytes, at most {CPG_NAME_MAX}"
+            )
         if not 0 <= pid <= _PID_MAX:
-            raise ServiceError(Code.INVALID_PARAM, f"a process id is a number from 0 to {_PID_MAX}, not {pid}")
+            raise ServiceError(Code.INVALID_PARAM, f"invalid process id {pid}: expected 0 to {_PID_MAX}")
         match self.state(endpoint):
             case EndpointState.LEAVE_STARTED:
-                raise ServiceError(Code.BUSY, "the leave from the last group is still in progress")
+                raise ServiceError(Code.BUSY, "this client is still leaving its previous group; try again")
             case EndpointState.JOIN_STARTED | EndpointState.JOIN_COMPLETED:
                 raise ServiceError(Code.EXIST, "this client is in a group already")
         other = self._local.find(group, pid)
@@ -123,7 +125,11 @@ class Cpg:
         if self._dismissed is not None:
             raise ServiceError(Code.TRY_AGAIN, "the daemon is stopping")
         if len(self._local) >= CPG_PROCESSES_PER_NODE_MAX or len(self._table) >= CPG_PROCESSES_MAX:
-            raise ServiceError(Code.NO_RESOURCES, "too many processes are in groups")
+            raise ServiceError(
+                Code.NO_RESOURCES,
+                f"cannot join the group: the limit of {CPG_PROCESSES_PER_NODE_MAX} group members per node "
+                f"or {CPG_PROCESSES_MAX} per cluster is reached",
+            )
         self._multicast(wire.encode_proc_join(wire.ProcChange(group, pid, CpgReason.JOIN)))
         self._local.add(LocalProcess(endpoint, group, pid, initial_configuration))
 
@@ -137,7 +143,7 @@ class Cpg:
         if process is None or process.state is EndpointState.LEAVE_STARTED:
             raise ServiceError(Code.NOT_EXIST, "this client is not in a group")
         if process.state is EndpointState.JOIN_STARTED and not while_joining:
-            raise ServiceError(Code.BUSY, "the join is still in progress")
+            raise ServiceError(Code.BUSY, "cannot leave the group yet: the join is still in progress")
         self._begin_leave(process, CpgReason.LEAVE)
 
     def disconnect(self, endpoint: Listener) -> None:
@@ -162,7 +168,7 @@ class Cpg:
         """
         process = self._speaker(endpoint)
         if len(data) > CPG_DATA_MAX:
-            raise ServiceError(Code.TOO_BIG, f"a message has at most {CPG_DATA_MAX} bytes, not {len(data)}")
+            raise ServiceError(Code.TOO_BIG, f"the message is too large: {len(data)} bytes, at most {CPG_DATA_MAX}")
         message = wire.Mcast(process.group, process.pid, self._host.nodeid, 0, data)
         self._multicast(wire.encode_mcast(message), safe=safe)
 
@@ -203,11 +209,18 @@ class Cpg:
         """
         process = self._speaker(endpoint)
         if len(fragment) > CPG_DATA_MAX:
-            raise ServiceError(Code.TOO_BIG, f"a fragment has at most {CPG_DATA_MAX} bytes, not {len(fragment)}")
+            raise ServiceError(
+                Code.TOO_BIG, f"the message fragment is too large: {len(fragment)} bytes, at most {CPG_DATA_MAX}"
+            )
         if not len(fragment) <= total <= 0xFFFFFFFF:
-            raise ServiceError(Code.INVALID_PARAM, f"{len(fragment)} bytes cannot be a fragment of {total}")
+            raise ServiceError(
+                Code.INVALID_PARAM, f"invalid total message size {total} for a fragment of {len(fragment)} bytes"
+            )
         if kind is not CpgFragment.FIRST and process.interrupted:
-            raise ServiceError(Code.INTERRUPT, "the membership has changed since the message's first fragment")
+            raise ServiceError(
+                Code.INTERRUPT,
+                "the membership has changed since the message's first fragment; send the whole message again",
+            )
         message = wire.PartialMcast(process.group, process.pid, kind, total, self._host.nodeid, 0, fragment)
         self._multicast(wire.encode_partial_mcast(message), safe=safe)
         if kind is CpgFragment.FIRST:
@@ -399,7 +412,7 @@ class Cpg:
         # After a merge, a peer's queue may still hold a message from a process that is unknown here.
         if self._table.node_in_group(group, sender):
             return True
-        self._host.log("debug", f"dropped a message of node {sender} to group {group!r}, which it is not in")
+        self._host.log("debug", f"dropped a message to group {group!r}: sender node {sender} is not in the group")
         return False
 
     def _receive_join_list(self, sender: NodeId, message: bytes) -> None:
@@ -510,7 +523,7 @@ class Cpg:
                     if self._table.add(group, nodeid, pid):
                         arrivals.setdefault(group, []).append(CpgChange(nodeid, pid, CpgReason.NODE_UP))
                 except BadPacket as error:
-                    self._host.log("warning", f"cpg: {error}; the rest of what it announced is ignored")
+                    self._host.log("warning", f"cpg: {error}; ignoring the remaining group members of node {nodeid}")
                     break
         for group in sorted(arrivals):
             self._notify(group, joined=tuple(arrivals[group]))

@@ -76,7 +76,9 @@ def encode_event(event: HistoryEvent) -> bytes:
 def decode_event(node: NodeId, number: int, data: object) -> HistoryEvent:
     """Decode the result of `encode_event`. Raise BadPacket if it is invalid."""
     if type(data) is not bytes or len(data) > HISTORY_EVENT_BYTES_MAX:
-        raise BadPacket("bad event of the history", "no bytes, or too many")
+        raise BadPacket(
+            "bad event of the history", f"expected an encoded event of at most {HISTORY_EVENT_BYTES_MAX} bytes"
+        )
     try:
         fields: Any = msgpack.unpackb(data, max_ext_len=0)
         time, kind, nodes, text, details = fields
@@ -104,7 +106,7 @@ def _check(time: Any, kind: Any, nodes: Any, text: Any, details: Any) -> None:
         and _is_plain(details, DEPTH_MAX)
     )
     if not good:
-        raise BadPacket("bad event of the history", f"kind {str(kind)[:50]!r}")
+        raise BadPacket("bad event of the history", f"an event of kind {str(kind)[:50]!r} has an invalid field")
 
 
 def _is_plain(value: Any, depth: int) -> bool:

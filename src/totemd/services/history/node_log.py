@@ -68,11 +68,13 @@ class NodeLog:
         entries read so far."""
         fields: Any = unpacked(data)
         if type(fields) is not list:
-            raise BadPacket("bad history", "no events")
+            raise BadPacket("bad history", f"the stored history of node {self.node} is not a list of events")
         for item in fields:
             entry = entry_of(self.node, item)
             if entry.number <= self.last:
-                raise BadPacket("bad history", f"event {entry.number} after {self.last}")
+                raise BadPacket(
+                    "bad history", f"stored events are out of order: event {entry.number} follows {self.last}"
+                )
             self.append(entry)
 
 
@@ -90,14 +92,16 @@ def make_entry(event: HistoryEvent, data: bytes) -> Entry:
 def entry_of(node: NodeId, item: Any) -> Entry:
     """Decode a [number, bytes] item from a message or a file. Raise BadPacket if it is invalid."""
     if type(item) is not list or len(item) != 2 or type(item[0]) is not int or not 0 < item[0] < 2**63:
-        raise BadPacket("bad event of the history", "expected a number and bytes")
+        raise BadPacket(
+            "bad event of the history", "invalid history entry: expected an event number and an encoded event"
+        )
     return make_entry(decode_event(node, *item), item[1])
 
 
 def unpacked(data: object) -> Any:
     """Decode msgpack data. Raise BadPacket if it is invalid."""
     if type(data) is not bytes:
-        raise BadPacket("bad history", "no bytes")
+        raise BadPacket("bad history", f"invalid history data: expected bytes, got {type(data).__name__}")
     try:
         return msgpack.unpackb(data, max_ext_len=0, strict_map_key=False)
     except Exception as error:

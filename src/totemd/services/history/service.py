@@ -237,7 +237,7 @@ class History:
                     self._take_stored(name, data)
             except (BadPacket, MachineError) as error:
                 self._host.log(
-                    "warning", f"the state file {name} cannot be used, so this node has lost its contents: {error}"
+                    "warning", f"the state file {name} cannot be used, so this node has lost the events in it: {error}"
                 )
 
     def _take_stored(self, name: str, data: bytes) -> None:
@@ -246,7 +246,9 @@ class History:
             return
         logs = unpacked(data)
         if type(logs) is not dict or len(logs) > PROCESSOR_COUNT_MAX:
-            raise BadPacket("bad history", "no logs of nodes")
+            raise BadPacket(
+                "bad history", "the stored history of the other nodes is not a valid map from node id to events"
+            )
         for node, events in logs.items():
             if type(node) is int and 0 < node < 2**32 and node != self._host.nodeid:
                 self._new_log(node).read(events)

@@ -97,7 +97,7 @@ class QuorumDevice:
             answer(None)
             return
         if self._pending is not None:
-            raise ServiceError(Code.TRY_AGAIN, "a registration is in progress")
+            raise ServiceError(Code.TRY_AGAIN, "a quorum device registration is in progress; try again")
         self._multicast(encode_qdevice_reg(QdeviceReg(QDEVICE_REGISTER, name)))
         self._pending = (name, answer)
 
@@ -127,7 +127,9 @@ class QuorumDevice:
         self._demand_allowed()
         self._demand_registered()
         if ring != self.ring:
-            raise ServiceError(Code.MESSAGE_ERROR, f"the ring is {self.ring}, not {ring}")
+            raise ServiceError(
+                Code.MESSAGE_ERROR, f"the quorum device polled for ring {ring}, but the current ring is {self.ring}"
+            )
         self._demand_name(name)
         self.holds_sync = False
         changed = self._owner.change_own_flags(

@@ -114,7 +114,7 @@ class ForcedExpectation:
 
     def expected_votes_set(self, votes: int) -> None:
         """End a timed override, because a RECONFIGURE has set the expected votes without a time limit."""
-        self._end(f"{votes} votes were set")
+        self._end(f"they were set to {votes}")
         if (forced := self.reported) is not None:
             text = f"expected votes forced to {forced.votes} instead of {forced.configured}, without a time limit"
             self._host.log("warning", f"{text}; nodes outside this partition may also have quorum")
@@ -131,7 +131,7 @@ class ForcedExpectation:
             if self._host.sync_in_progress:
                 self._heard_s = seconds if self._heard_s is None else min(seconds, self._heard_s)
         elif electorate.own.expected_votes == electorate.settings.expected_votes:
-            self._end("as many votes are expected as configured")
+            self._end("they were set to the configured value")
         else:
             self._echoes[sender] = votes
             self._begin(seconds, electorate)
@@ -160,7 +160,7 @@ class ForcedExpectation:
         """End the override of the expected votes if the configured value makes it redundant. Call this when the
         expected or configured votes may have changed."""
         if self._until is not None and _agrees(self._owner.electorate, lowered=self._lowered):
-            self._end("no fewer votes are expected than configured")
+            self._end("the configured value makes the override unnecessary")
             self._owner.expects_as_configured()
 
     def outlives(self, configured: int) -> bool:
@@ -189,7 +189,7 @@ class ForcedExpectation:
     def _somebody_came(self, electorate: Electorate) -> None:
         total = sum(voter.votes for voter in electorate.present())
         if total >= electorate.settings.expected_votes // 2 + 1:
-            self._host.log("notice", "a node has come back, and there is quorum without force")
+            self._host.log("notice", "a node has come back, so quorum no longer needs the forced expected votes")
             self._end_in(0)
 
     def _end_in(self, seconds: float) -> None:

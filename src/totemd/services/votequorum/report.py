@@ -26,7 +26,7 @@ def node_info(electorate: Electorate, nodeid: NodeId, device_name: bytes, *, quo
     NOT_EXIST (never seen)."""
     voter = electorate.voter(nodeid or electorate.own_nodeid)
     if voter is None:
-        raise ServiceError(Code.NOT_EXIST, f"node {nodeid} was never seen")
+        raise ServiceError(Code.NOT_EXIST, f"node {nodeid} was never seen in this node's ring")
     present = electorate.present()
     total = sum(member.votes for member in present)
     if voter.flags & NODE_QDEVICE_CAST_VOTE:

@@ -93,7 +93,10 @@ def decode_ev_tracking(data: bytes) -> int:
 
 
 def _cannot_expect(votes: int, present: int) -> ServiceError:
-    text = f"{votes} expected votes are fewer than are present, or would cost quorum (present: {present})"
+    text = (
+        f"cannot set expected votes to {votes}: the value must be at least the {present} votes present, "
+        "and low enough to keep quorum"
+    )
     return ServiceError(Code.INVALID_PARAM, text)
 
 
@@ -294,14 +297,16 @@ class VoteQuorum:
             raise ServiceError(Code.NOT_SUPPORTED, text)
         voter = self._electorate.voter(nodeid)
         if voter is None:
-            raise ServiceError(Code.NAME_NOT_FOUND, f"node {nodeid} was never seen")
+            raise ServiceError(Code.NAME_NOT_FOUND, f"node {nodeid} was never seen in this node's ring")
         if not 0 <= votes <= U32_MAX or not may_have_votes(self._electorate, replace(voter, votes=votes)):
-            raise ServiceError(Code.INVALID_PARAM, f"{votes} votes for node {nodeid} would put quorum out of reach")
+            raise ServiceError(Code.INVALID_PARAM, f"giving node {nodeid} {votes} votes would put quorum out of reach")
         self._request(Reconfigure(nodeid, votes, RECONFIGURE_NODE_VOTES))
 
     def _set_device_votes(self, votes: int) -> None:
         if not 0 <= votes <= U32_MAX or not may_give_device(self._electorate, votes):
-            raise ServiceError(Code.INVALID_PARAM, f"{votes} votes for the quorum device would cost quorum")
+            raise ServiceError(
+                Code.INVALID_PARAM, f"cannot give the quorum device {votes} votes: the cluster would lose quorum"
+            )
         self._request(Reconfigure(DEVICE_NODEID, votes, RECONFIGURE_NODE_VOTES))
 
     def cancel_wait_for_all(self) -> None:
@@ -319,7 +324,7 @@ class VoteQuorum:
             listener.push(self._nodelist_event())
             listener.push(self._quorum_event())
         if any(known is listener for known in self._listeners):
-            raise ServiceError(Code.EXIST, "votequorum is tracked already")
+            raise ServiceError(Code.EXIST, "this client is already tracking votequorum changes")
         if changes:
             self._listeners.append(listener)
 
@@ -327,7 +332,7 @@ class VoteQuorum:
         """Unregister the listener. ServiceError: NOT_EXIST (not registered)."""
         kept = [known for known in self._listeners if known is not listener]
         if len(kept) == len(self._listeners):
-            raise ServiceError(Code.NOT_EXIST, "votequorum is not tracked")
+            raise ServiceError(Code.NOT_EXIST, "this client is not tracking votequorum changes")
         self._listeners = kept
 
     def reconfigure(self, settings: QuorumSettings, listed: Mapping[NodeId, int] | None = None) -> None:
