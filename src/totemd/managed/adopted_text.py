@@ -42,23 +42,23 @@ def adopted_text(
     the parsed `text`. Raises OperatorError if a node's entry cannot be written or a node has no address on link 0.
     """
     file = EditedText(text)
-    left_out: dict[str, None] = {}
+    removed_keys: dict[str, None] = {}
     for node, block in zip(configuration.nodes, file.nodes, strict=True):
         if 0 not in dict(node.links):
             raise OperatorError(
                 f"node {node.name or node.nodeid} has no ring0_addr, but a managed cluster requires link 0: first "
                 "give every node a ring0_addr and restart the daemons"
             )
-        who = nodes[node.nodeid]
-        check_node_name(who.name)
-        public_key = base64.b64encode(who.public_key).decode()
+        adopted = nodes[node.nodeid]
+        check_node_name(adopted.name)
+        public_key = base64.b64encode(adopted.public_key).decode()
         # Write numeric addresses, because a host name may resolve differently on another node.
         settings = {f"ring{number}_addr": address for number, address in node.links}
-        settings |= {"nodeid": str(node.nodeid), "name": who.name}
-        for key, value in {**settings, "uuid": who.uuid.hex(), "public_key": public_key}.items():
+        settings |= {"nodeid": str(node.nodeid), "name": adopted.name}
+        for key, value in {**settings, "uuid": adopted.uuid.hex(), "public_key": public_key}.items():
             file.set(block, key, value)
     if configuration.transport.kind is TransportKind.KNET:
-        _drop_what_knet_has(file, left_out)
+        _drop_knet_settings(file, removed_keys)
     for block in file.all("totem"):
         # A managed cluster is always encrypted, which crypto_cipher expresses.
         _drop(file, block, "secauth".__eq__, {})
@@ -72,11 +72,11 @@ def adopted_text(
     if transport is TransportKind.UDP and any(":" in address for _, address in configuration.local.links):
         # A multicast ring defaults to IPv4.
         file.set(totem, "ip_version", "ipv6-4")
-    return with_version(file.checked(), configuration.config_version + 1), list(left_out)
+    return with_version(file.checked(), configuration.config_version + 1), list(removed_keys)
 
 
-def _drop_what_knet_has(file: EditedText, left_out: dict[str, None]) -> None:
-    """Remove the settings that only knet uses from the configuration text, and record their keys in `left_out`.
+def _drop_knet_settings(file: EditedText, removed_keys: dict[str, None]) -> None:
+    """Remove the settings that only knet uses from the configuration text, and record their keys in `removed_keys`.
 
     The interface sections of links other than 0 are removed too, because those links derive their ports from link 0.
     """
@@ -84,14 +84,14 @@ def _drop_what_knet_has(file: EditedText, left_out: dict[str, None]) -> None:
         keys = {entry.key for entry in SCHEMA.directives if entry.section == path and entry.status is Status.BY_KNET}
         for block in file.all(path):
             # Drop netmtu too: with knet it does not mean the datagram size.
-            _drop(file, block, (keys | {"netmtu"}).__contains__, left_out)
+            _drop(file, block, (keys | {"netmtu"}).__contains__, removed_keys)
             if path == "totem.interface" and block.value("linknumber") not in (None, "0"):
-                left_out[f"interface {block.value('linknumber')}"] = None
+                removed_keys[f"interface {block.value('linknumber')}"] = None
                 file.drop(block.start, block.end)
 
 
-def _drop(file: EditedText, block: Block, wanted: Callable[[str], bool], left_out: dict[str, None]) -> None:
+def _drop(file: EditedText, block: Block, wanted: Callable[[str], bool], removed_keys: dict[str, None]) -> None:
     for key, _, line in block.settings:
         if wanted(key):
-            left_out[key] = None
+            removed_keys[key] = None
             file.drop(line, line)

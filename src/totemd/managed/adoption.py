@@ -123,7 +123,7 @@ def parse_code(text: str) -> bytes:
 def encode(secret: bytes, sender: NodeId, message: Message) -> bytes:
     """Encode an adoption message from node `sender`, with a MAC keyed by the adoption code's `secret`."""
     fields = {name: getattr(message, name) for name in message.__slots__}  # type: ignore[union-attr] # records have them
-    body: bytes = msgpack.packb({"do": _WORDS[type(message)], **fields})
+    body: bytes = msgpack.packb({"do": _TYPE_NAMES[type(message)], **fields})
     return _mac(secret, sender, body) + body
 
 
@@ -135,12 +135,12 @@ def decode(secret: bytes, sender: NodeId, data: bytes) -> Message | None:
     mac, body = data[:_MAC_SIZE], data[_MAC_SIZE:]
     try:
         fields = msgpack.unpackb(body, strict_map_key=False)
-        word = fields.pop("do")
+        type_name = fields.pop("do")
         if not hmac.compare_digest(mac, _mac(secret, sender, body)):
-            if word == _WORDS[Here]:
+            if type_name == _TYPE_NAMES[Here]:
                 raise WrongCode(f"node {sender} is running totemctl cluster adopt with a different code")
             return None
-        return _READERS[word](fields)
+        return _READERS[type_name](fields)
     except (BadPacket, WrongCode):
         raise
     except Exception as error:
@@ -194,7 +194,7 @@ def _ident(fields: dict[str, Any]) -> bytes:
     return _octets(fields["ident"], IDENT_SIZE, IDENT_SIZE)
 
 
-_WORDS: Final[dict[type, str]] = {
+_TYPE_NAMES: Final[dict[type, str]] = {
     Here: "here",
     Card: "card",
     Offer: "offer",

@@ -117,7 +117,7 @@ class CatchUp:
         identity: Identity | None,
         random_bytes: Callable[[int], bytes],
     ) -> None:
-        self._around = environment
+        self._environment = environment
         self._cluster_id = cluster_id
         self._nodeid = nodeid
         self._identity = identity
@@ -126,7 +126,7 @@ class CatchUp:
         self._candidates: dict[NodeId, int] = {}
         """The members known to have a newer configuration than this node, each with its configuration version."""
         self._asked: set[NodeId] = set()
-        self._told: tuple[NodeId, int] | None = None
+        self._last_logged: tuple[NodeId, int] | None = None
         self._fetch: _Fetch | None = None
         self._deadline = inf
 
@@ -186,9 +186,9 @@ class CatchUp:
 
         When all such members have been asked, start over after a pause.
         """
-        mine = self._around.version
+        own_version = self._environment.version
         self._fetch = None
-        self._candidates = {nodeid: version for nodeid, version in self._candidates.items() if version > mine}
+        self._candidates = {nodeid: version for nodeid, version in self._candidates.items() if version > own_version}
         left = [nodeid for nodeid in self._candidates if nodeid not in self._asked and self._can_trust(nodeid)]
         if not left:
             self._asked.clear()
@@ -197,22 +197,23 @@ class CatchUp:
         source = max(left, key=lambda nodeid: (self._candidates[nodeid], -nodeid))
         self._asked.add(source)
         self._fetch = _Fetch(source, self._random_bytes(NONCE_SIZE), now + FETCH_MAX_S)
-        if self._told != (source, mine):
-            self._told = (source, mine)
-            self._around.log(
-                "notice", f"configuration version {mine} is out of date; requesting the current one from node {source}"
+        if self._last_logged != (source, own_version):
+            self._last_logged = (source, own_version)
+            self._environment.log(
+                "notice",
+                f"configuration version {own_version} is out of date; requesting the current one from node {source}",
             )
         self._ask(self._fetch, now)
 
     def _can_trust(self, nodeid: NodeId) -> bool:
         """Return whether a configuration from node `nodeid` may be trusted: its public key is
         known, or nodes have no keys."""
-        return self._identity is None or self._around.public_key(nodeid) is not None
+        return self._identity is None or self._environment.public_key(nodeid) is not None
 
     def _ask(self, fetch: "_Fetch", now: float) -> None:
         self._deadline = now + ANSWER_S
-        body = _FETCH.pack(FETCH, fetch.nonce, self._around.version, fetch.first_missing())
-        self._around.send(fetch.source, body)
+        body = _FETCH.pack(FETCH, fetch.nonce, self._environment.version, fetch.first_missing())
+        self._environment.send(fetch.source, body)
 
     def _piece(self, nodeid: NodeId, nonce: bytes, total: int, offset: int, data: bytes, now: float) -> None:
         fetch = self._fetch
@@ -228,13 +229,13 @@ class CatchUp:
         self._deadline = now + PAUSE_S
         try:
             context = self._context(nonce, self._nodeid)
-            handed = unwrap(fetch.whole(), self._identity, self._around.public_key(nodeid), context)
+            handed = unwrap(fetch.whole(), self._identity, self._environment.public_key(nodeid), context)
         except BadPacket as problem:
-            self._around.log("warning", f"cannot use the configuration received from node {nodeid}: {problem}")
+            self._environment.log("warning", f"cannot use the configuration received from node {nodeid}: {problem}")
             self._begin(now)
             return
         # If that version is not active after the pause, it is fetched again.
-        self._candidates[nodeid] = self._around.take(nodeid, handed)
+        self._candidates[nodeid] = self._environment.take(nodeid, handed)
 
     # Server side
 
@@ -243,18 +244,18 @@ class CatchUp:
 
         Return None if there is nothing to send to that node.
         """
-        handed = self._around.handover()
+        handed = self._environment.handover()
         # A node that asks with the current version was still told that it is stale, so it lacks the keys.
-        if handed is None or self._around.version < version:
+        if handed is None or self._environment.version < version:
             return None
-        public_key = self._around.public_key(nodeid)
+        public_key = self._environment.public_key(nodeid)
         if self._identity is not None and public_key is None:
             # Never send an unboxed parcel in a cluster whose nodes have their own keys.
             return None
         try:
             return wrap(handed, self._identity, public_key, self._context(nonce, nodeid), self._random_bytes)
         except (BadPacket, ValueError) as problem:
-            self._around.log("err", f"cannot send the configuration to node {nodeid}: {problem}")
+            self._environment.log("err", f"cannot send the configuration to node {nodeid}: {problem}")
             return None
 
     def _context(self, nonce: bytes, asker: NodeId) -> bytes:
@@ -262,7 +263,7 @@ class CatchUp:
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
         """Send a catch-up reply to node `nodeid`, on behalf of `_Server`."""
-        self._around.send(nodeid, body)
+        self._environment.send(nodeid, body)
 
 
 class _Fetch:
@@ -308,7 +309,7 @@ class _Fetch:
         return b"".join(self._pieces[offset] for offset in sorted(self._pieces))
 
 
-class _Served:
+class _Upload:
     """A member's state for one node that is downloading the configuration: the data to send and the rate limit."""
 
     def __init__(self, nonce: bytes, parcel: bytes | None, now: float) -> None:
@@ -324,41 +325,41 @@ class _Server:
 
     def __init__(self, catch_up: CatchUp) -> None:
         self._catch_up = catch_up
-        self._served: dict[NodeId, _Served] = {}
+        self._uploads: dict[NodeId, _Upload] = {}
         self._parcels = Limiter(PARCELS_PER_S, SERVED_MAX)
 
     def answer(self, nodeid: NodeId, nonce: bytes, version: int, offset: int, now: float) -> None:
-        served = self._served.get(nodeid)
-        if served is None or served.nonce != nonce:
-            if served is not None and now - served.made_at < NEW_PARCEL_S:
+        upload = self._uploads.get(nodeid)
+        if upload is None or upload.nonce != nonce:
+            if upload is not None and now - upload.made_at < NEW_PARCEL_S:
                 return
             if not self._parcels.allow(now):
                 return
-            served = _Served(nonce, self._catch_up.parcel(nodeid, nonce, version), now)
-            self._served.pop(nodeid, None)
-            self._served[nodeid] = served
-            if len(self._served) > SERVED_MAX:
-                del self._served[next(iter(self._served))]
-        if served.parcel is None:
-            if _spend(served, now):
+            upload = _Upload(nonce, self._catch_up.parcel(nodeid, nonce, version), now)
+            self._uploads.pop(nodeid, None)
+            self._uploads[nodeid] = upload
+            if len(self._uploads) > SERVED_MAX:
+                del self._uploads[next(iter(self._uploads))]
+        if upload.parcel is None:
+            if _charge_rate_limit(upload, now):
                 self._catch_up.send(nodeid, _HEAD.pack(NOTHING, nonce))
             return
         start = offset - offset % PIECE_SIZE
-        for at in range(start, min(start + WINDOW_PIECES * PIECE_SIZE, len(served.parcel)), PIECE_SIZE):
-            if not _spend(served, now):
+        for at in range(start, min(start + WINDOW_PIECES * PIECE_SIZE, len(upload.parcel)), PIECE_SIZE):
+            if not _charge_rate_limit(upload, now):
                 return
-            head = _PIECE.pack(PIECE, nonce, len(served.parcel), at)
-            self._catch_up.send(nodeid, head + served.parcel[at : at + PIECE_SIZE])
+            head = _PIECE.pack(PIECE, nonce, len(upload.parcel), at)
+            self._catch_up.send(nodeid, head + upload.parcel[at : at + PIECE_SIZE])
 
 
-def _spend(served: _Served, now: float) -> bool:
+def _charge_rate_limit(upload: _Upload, now: float) -> bool:
     """Charge one datagram to the requesting node's rate limit. Return False if the limit allows none now."""
-    earned = (now - served.credit_at) * PIECES_PER_S
-    served.credit = min(float(BURST_PIECES), served.credit + earned)
-    served.credit_at = now
-    if served.credit < 1.0:
+    earned = (now - upload.credit_at) * PIECES_PER_S
+    upload.credit = min(float(BURST_PIECES), upload.credit + earned)
+    upload.credit_at = now
+    if upload.credit < 1.0:
         return False
-    served.credit -= 1.0
+    upload.credit -= 1.0
     return True
 
 

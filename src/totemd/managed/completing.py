@@ -109,9 +109,9 @@ class Completing:
         self._due: list[tuple[float, Completion]] = []
         self._absent_since: dict[NodeId, float] = {}
         self._not_before = -inf
-        self._stands: tuple[object, ...] = ()
+        self._last_view: tuple[object, ...] = ()
         """The configuration version, members and quorum state last seen. When they change, the retry delay is reset."""
-        self._pause_s = RETRY_S
+        self._retry_delay_s = RETRY_S
 
     def update(self, configuration: Configuration, members: Collection[NodeId], quorate: bool, now: float) -> None:
         """Work out which joins and departures this node must complete, given the current configuration, members and
@@ -119,24 +119,24 @@ class Completing:
 
         `members` are those of the synchronized ring.
         """
-        stands = (configuration.config_version, frozenset(members), quorate)
-        if stands != self._stands:
-            self._stands, self._pause_s = stands, RETRY_S
+        view = (configuration.config_version, frozenset(members), quorate)
+        if view != self._last_view:
+            self._last_view, self._retry_delay_s = view, RETRY_S
             self._not_before = min(self._not_before, now + RETRY_S)
-        half_in = {
+        joining_or_leaving = {
             node.nodeid: node
             for node in configuration.nodes
             if joining_votes(configuration, node) is not None or is_leaving(configuration, node)
         }
-        wholly_in = [nodeid for nodeid in members if nodeid not in half_in]
+        full_members = [nodeid for nodeid in members if nodeid not in joining_or_leaving]
         self._due = []
-        if not quorate or not wholly_in or self._me != min(wholly_in):
+        if not quorate or not full_members or self._me != min(full_members):
             # Reset the timers, so that a member that starts acting gives each joiner its full timeout.
             self._absent_since = {}
             return
-        absent = half_in.keys() - set(members)
+        absent = joining_or_leaving.keys() - set(members)
         self._absent_since = {nodeid: self._absent_since.get(nodeid, now) for nodeid in absent}
-        for node in half_in.values():
+        for node in joining_or_leaving.values():
             self._plan(configuration, node)
         self._due.sort(key=lambda due: (due[0], due[1].nodeid))
 
@@ -148,8 +148,8 @@ class Completing:
         """Return the next configuration change that completes a join or departure, or None if none is due yet."""
         if now < self.next_deadline():
             return None
-        self._not_before = now + self._pause_s
-        self._pause_s = min(2 * self._pause_s, RETRY_MAX_S)
+        self._not_before = now + self._retry_delay_s
+        self._retry_delay_s = min(2 * self._retry_delay_s, RETRY_MAX_S)
         return self._due[0][1]
 
     def _plan(self, configuration: Configuration, node: NodeEntry) -> None:

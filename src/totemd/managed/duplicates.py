@@ -24,7 +24,9 @@ class Candidate:
 
 def free_nodeid(configuration: Configuration) -> NodeId:
     """Return the lowest unused node id. Ids of removed nodes, and numbers that are a node's name, count as used."""
-    taken = {node.nodeid for node in configuration.nodes} | {tomb.nodeid for tomb in configuration.removed}
+    taken = {node.nodeid for node in configuration.nodes} | {
+        removed_node.nodeid for removed_node in configuration.removed
+    }
     names = {node.name for node in configuration.nodes}
     nodeid = 1
     while nodeid in taken or str(nodeid) in names:
@@ -34,16 +36,16 @@ def free_nodeid(configuration: Configuration) -> NodeId:
 
 def objections(configuration: Configuration, candidate: Candidate) -> list[str]:
     """Return all reasons why `candidate` cannot be added, each with a remedy. Empty if it can be added."""
-    found = [*_about_names(configuration, candidate), *_about_addresses(configuration, candidate)]
+    found = [*_name_conflicts(configuration, candidate), *_address_conflicts(configuration, candidate)]
     uuid = candidate.uuid.hex()
-    for tomb in configuration.removed:
-        if tomb.uuid == uuid:
+    for removed_node in configuration.removed:
+        if removed_node.uuid == uuid:
             found.append(
-                f"this node was removed as {_label(tomb)} and can return only as a new node: join again with "
+                f"this node was removed as {_label(removed_node)} and can return only as a new node: join again with "
                 "--replace, which moves its old files aside"
             )
-        if tomb.nodeid == candidate.nodeid:
-            found.append(f"node id {tomb.nodeid} belonged to a removed node and cannot be reused")
+        if removed_node.nodeid == candidate.nodeid:
+            found.append(f"node id {removed_node.nodeid} belonged to a removed node and cannot be reused")
     for node in configuration.nodes:
         label = _label(node)
         if node.uuid == uuid:
@@ -57,7 +59,7 @@ def objections(configuration: Configuration, candidate: Candidate) -> list[str]:
     return found
 
 
-def _about_names(configuration: Configuration, candidate: Candidate) -> list[str]:
+def _name_conflicts(configuration: Configuration, candidate: Candidate) -> list[str]:
     wanted = candidate.name.lower()
     return [
         f'the name "{candidate.name}" is already used by node {node.nodeid} ({node.address}); '
@@ -68,7 +70,7 @@ def _about_names(configuration: Configuration, candidate: Candidate) -> list[str
     ]
 
 
-def _about_addresses(configuration: Configuration, candidate: Candidate) -> list[str]:
+def _address_conflicts(configuration: Configuration, candidate: Candidate) -> list[str]:
     found = []
     for node in configuration.nodes:
         if same_address(node.address, candidate.address):

@@ -148,7 +148,7 @@ Message: TypeAlias = Hello | Refused | Prove | Proof | ProbeOrder | Report | Res
 
 def encode(message: Message) -> bytes:
     """Return the message with its length prefix."""
-    body: bytes = msgpack.packb({"do": _WORDS[type(message)], **_fields(message)})
+    body: bytes = msgpack.packb({"do": _TYPE_NAMES[type(message)], **_fields(message)})
     return len(body).to_bytes(LENGTH_SIZE, "big") + body
 
 
@@ -156,8 +156,8 @@ def decode(body: bytes) -> Message:
     """Parse a message body. Raise BadPacket if it is invalid."""
     try:
         fields = msgpack.unpackb(body, strict_map_key=True)
-        word = fields.pop("do") if isinstance(fields, dict) else None
-        return _READERS[word](fields)
+        type_name = fields.pop("do") if isinstance(fields, dict) else None
+        return _READERS[type_name](fields)
     except BadPacket:
         raise
     except Exception as error:
@@ -304,7 +304,7 @@ def _reservation(fields: dict[str, Any]) -> Reservation:
     )
 
 
-_WORDS: Final[dict[type, str]] = {
+_TYPE_NAMES: Final[dict[type, str]] = {
     Hello: "hello",
     Refused: "refused",
     Prove: "prove",

@@ -144,11 +144,11 @@ class Joiner:
             return [Fail("protocol", (f"the member sent an unexpected {type(message).__name__} message",))]
         self._waiting_for = ()
         try:
-            return self._heed(message)
+            return self._handle_expected(message)
         except BadPacket as error:
             return [Fail("protocol", (f"the member sent data that this node cannot decrypt: {error}",))]
 
-    def _heed(self, message: Message) -> list[JoinerAction]:
+    def _handle_expected(self, message: Message) -> list[JoinerAction]:
         """Return the actions for a message expected from the member. Raise BadPacket if its content cannot be
         decrypted."""
         if isinstance(message, Prove):

@@ -72,8 +72,8 @@ class Participant:
     @property
     def complete(self) -> bool:
         """Whether all other members have been heard by unicast and, if it is used, by multicast."""
-        ways = (ASK_ALONE,) if self._network.group is None else (ASK_ALONE, ASK_GROUP)
-        return all(self._others <= self._heard[way] for way in ways)
+        kinds = (ASK_ALONE,) if self._network.group is None else (ASK_ALONE, ASK_GROUP)
+        return all(self._others <= self._heard[way] for way in kinds)
 
     @property
     def heard(self) -> Heard:
@@ -113,26 +113,28 @@ def trial_problems(
         for nodeid in sorted(trial.addresses)
         if nodeid not in heard or heard[nodeid].problem
     ]
-    able = [nodeid for nodeid in sorted(trial.addresses) if nodeid in heard and not heard[nodeid].problem]
-    where = {nodeid: f"{names(nodeid)} ({trial.addresses[nodeid]})" for nodeid in able}
-    for position, one in enumerate(able):
-        for other in able[position + 1 :]:
-            problems += _between(where[one], where[other], _lost(one, other, heard), network)
+    reporting = [nodeid for nodeid in sorted(trial.addresses) if nodeid in heard and not heard[nodeid].problem]
+    where = {nodeid: f"{names(nodeid)} ({trial.addresses[nodeid]})" for nodeid in reporting}
+    for position, one in enumerate(reporting):
+        for other in reporting[position + 1 :]:
+            problems += _pair_problems(where[one], where[other], _lost_kinds(one, other, heard), network)
     return problems
 
 
-def _lost(one: NodeId, other: NodeId, heard: Mapping[NodeId, Heard]) -> tuple[Collection[int], Collection[int]]:
+def _lost_kinds(one: NodeId, other: NodeId, heard: Mapping[NodeId, Heard]) -> tuple[Collection[int], Collection[int]]:
     """Return the kinds of test datagram (unicast, multicast) lost from `one` to `other`, and those
     lost the other way."""
 
-    def ways(sender: NodeId, receiver: NodeId) -> set[int]:
+    def kinds(sender: NodeId, receiver: NodeId) -> set[int]:
         found = heard[receiver]
         return {way for way, who in ((ASK_ALONE, found.alone), (ASK_GROUP, found.to_all)) if sender not in who}
 
-    return ways(one, other), ways(other, one)
+    return kinds(one, other), kinds(other, one)
 
 
-def _between(one: str, other: str, lost: tuple[Collection[int], Collection[int]], network: TriedLink) -> Iterable[str]:
+def _pair_problems(
+    one: str, other: str, lost: tuple[Collection[int], Collection[int]], network: TriedLink
+) -> Iterable[str]:
     port = network.port
     ports = f"UDP ports {port - 1} and {port}" if network.group is not None else f"UDP port {port}"
     size = f"and check that datagrams of {network.size_bytes} bytes pass"
@@ -140,8 +142,8 @@ def _between(one: str, other: str, lost: tuple[Collection[int], Collection[int]]
     if ASK_ALONE in there and ASK_ALONE in back:
         yield f"{one} and {other} cannot reach each other: check that both are connected, allow {ports} on both, {size}"
         return
-    for sender, receiver, ways in ((one, other, there), (other, one, back)):
-        if ASK_ALONE in ways:
+    for sender, receiver, kinds in ((one, other, there), (other, one, back)):
+        if ASK_ALONE in kinds:
             yield f"{sender} cannot reach {receiver}, but the reverse works: allow {ports} on the receiver, {size}"
-        elif ASK_GROUP in ways and network.group is not None:
+        elif ASK_GROUP in kinds and network.group is not None:
             yield f"multicasts from {sender} to {network.group} port {port} do not reach {receiver}: {IGMP_ADVICE}"

@@ -129,8 +129,8 @@ def add_node(text: str, node: ListedNode) -> str:
     if nodelist is None:
         raise OperatorError("the configuration has no nodelist")
     outer, inner = _indents(file, nodelist)
-    behind = file.nodes[-1].end + 1 if file.nodes else nodelist.end
-    file.lines[behind:behind] = _node_lines(node, outer, inner)
+    insert_at = file.nodes[-1].end + 1 if file.nodes else nodelist.end
+    file.lines[insert_at:insert_at] = _node_lines(node, outer, inner)
     return file.checked()
 
 

@@ -21,29 +21,29 @@ def choose_links(order: ProbeOrder, given: Sequence[str], machine: Sequence[tupl
     """
     networks = (order, *order.further)
     if len(given) > len(order.further):
-        raise OperatorError(f"--link: {len(given) + 1} addresses given, but {_described(networks, machine)}")
+        raise OperatorError(f"--link: {len(given) + 1} addresses given, but {_describe_links(networks, machine)}")
     found = [(further.link, address) for further, address in zip(order.further, given, strict=False)]
     for further in order.further[len(given) :]:
         members = {member.address for member in further.members}
-        own = [address for address, prefix in machine if _is_among(address, prefix, members)]
+        own = [address for address, prefix in machine if _shares_subnet(address, prefix, members)]
         if len(own) != 1:
             which = "several addresses" if own else "no address"
             raise OperatorError(
                 f"this host has {which} in the members' subnet of link {further.link}; give its address on each link, "
-                f"in order, with --link A --link A ...: {_described(networks, machine)}"
+                f"in order, with --link A --link A ...: {_describe_links(networks, machine)}"
             )
         found.append((further.link, own[0]))
     return tuple(found)
 
 
-def _is_among(address: str, prefix: int, members: set[str]) -> bool:
+def _shares_subnet(address: str, prefix: int, members: set[str]) -> bool:
     subnet = ip_interface(f"{address}/{prefix}").network
     if subnet.is_loopback or subnet.is_link_local or address in members:
         return False
     return any(ip_address(member) in subnet for member in members)
 
 
-def _described(networks: Sequence[ProbeOrder], machine: Sequence[tuple[str, int]]) -> str:
+def _describe_links(networks: Sequence[ProbeOrder], machine: Sequence[tuple[str, int]]) -> str:
     lines = [f"the cluster has {len(networks)} link{'s' * (len(networks) > 1)}"]
     for order in networks:
         members = [f"{printable(member.name)} {member.address}" for member in order.members]

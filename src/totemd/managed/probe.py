@@ -144,15 +144,15 @@ class Responder:
         self._cluster_id = cluster_id
         self._secrets = secrets
         self._allowed = float(ANSWERS_PER_S)
-        self._looked_at = 0.0
+        self._refilled_at = 0.0
 
     def answer(self, data: bytes, now: float) -> tuple[str | None, bytes, int] | None:
         """Return the reply to a probe as (address, datagram, link), or None if there is none to send.
 
         An address of None means the multicast group.
         """
-        self._allowed = min(float(ANSWERS_PER_S), self._allowed + (now - self._looked_at) * ANSWERS_PER_S)
-        self._looked_at = now
+        self._allowed = min(float(ANSWERS_PER_S), self._allowed + (now - self._refilled_at) * ANSWERS_PER_S)
+        self._refilled_at = now
         if self._allowed < 1:
             return None
         self._allowed -= 1

@@ -16,8 +16,8 @@ from totemd.managed.boxes import open_box, seal_box
 from totemd.managed.identity import KEY_SIZE, UUID_SIZE, Identity
 from totemd.managed.join_messages import PROOF_SIZE, Proof, Prove
 
-_QUESTION: Final = b"totemd join proof"
-_KEYS: Final = b"totemd join keys"
+_CHALLENGE_CONTEXT: Final = b"totemd join proof"
+_KEYS_CONTEXT: Final = b"totemd join keys"
 
 
 class Examiner:
@@ -30,10 +30,10 @@ class Examiner:
 
         `fingerprint` identifies the member's certificate.
         """
-        self._about = fingerprint + uuid
+        self._binding = fingerprint + uuid
         self._public_key = public_key
         self._random_bytes = random_bytes
-        self._own = Identity(bytes(UUID_SIZE), random_bytes(KEY_SIZE))
+        self._ephemeral = Identity(bytes(UUID_SIZE), random_bytes(KEY_SIZE))
         self._value = random_bytes(PROOF_SIZE)
 
     def question(self) -> Prove:
@@ -41,7 +41,7 @@ class Examiner:
 
         Raise BadPacket if the node's public key is invalid.
         """
-        return Prove(self._own.public_key, self._boxed(self._value, _QUESTION))
+        return Prove(self._ephemeral.public_key, self._encrypt(self._value, _CHALLENGE_CONTEXT))
 
     def is_proven(self, proof: Proof) -> bool:
         """Return whether `proof` contains the random value that `question` encrypted for the joining node."""
@@ -50,10 +50,10 @@ class Examiner:
     def box_keys(self, keys: bytes) -> bytes:
         """Return the cluster's `keys` encrypted for the joining node, or b"" in an unencrypted
         cluster, which has none."""
-        return self._boxed(keys, _KEYS) if keys else b""
+        return self._encrypt(keys, _KEYS_CONTEXT) if keys else b""
 
-    def _boxed(self, data: bytes, purpose: bytes) -> bytes:
-        return seal_box(self._own, self._public_key, data, purpose + self._about, self._random_bytes)
+    def _encrypt(self, data: bytes, purpose: bytes) -> bytes:
+        return seal_box(self._ephemeral, self._public_key, data, purpose + self._binding, self._random_bytes)
 
 
 class Prover:
@@ -63,16 +63,16 @@ class Prover:
     def __init__(self, identity: Identity, fingerprint: bytes) -> None:
         """Prepare to prove `identity` to the member whose certificate has this `fingerprint`."""
         self._identity = identity
-        self._about = fingerprint + identity.uuid
-        self._member: bytes | None = None
+        self._binding = fingerprint + identity.uuid
+        self._member_key: bytes | None = None
 
     def answer(self, question: Prove) -> Proof:
         """Decrypt the member's random value and return it as proof of identity. Raise BadPacket if
         it is for another node."""
-        value = open_box(self._identity, question.public_key, question.box, _QUESTION + self._about)
+        value = open_box(self._identity, question.public_key, question.box, _CHALLENGE_CONTEXT + self._binding)
         if len(value) != PROOF_SIZE:
             raise BadPacket("bad join message", f"invalid key challenge: {len(value)} bytes, expected {PROOF_SIZE}")
-        self._member = question.public_key
+        self._member_key = question.public_key
         return Proof(value)
 
     def open_keys(self, keys: bytes) -> bytes:
@@ -81,6 +81,6 @@ class Prover:
         A member with an early totemd version asks for no proof of identity and sends the keys without this encryption.
         They are then returned unchanged.
         """
-        if self._member is None or not keys:
+        if self._member_key is None or not keys:
             return keys
-        return open_box(self._identity, self._member, keys, _KEYS + self._about)
+        return open_box(self._identity, self._member_key, keys, _KEYS_CONTEXT + self._binding)

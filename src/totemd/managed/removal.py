@@ -38,9 +38,9 @@ def find_listed(configuration: Configuration, wanted: str) -> NodeEntry:
         raise OperatorError(
             f'"{wanted}" is ambiguous: it matches {_listed(found)}; give a unique id, or rename one node first'
         )
-    for tomb in configuration.removed:
-        if wanted in (tomb.name, str(tomb.nodeid)):
-            raise OperatorError(f"node {wanted} was already removed in configuration version {tomb.version}")
+    for removed_node in configuration.removed:
+        if wanted in (removed_node.name, str(removed_node.nodeid)):
+            raise OperatorError(f"node {wanted} was already removed in configuration version {removed_node.version}")
     raise OperatorError(f'"{wanted}" is not a node of this cluster; its nodes are: {_listed(configuration.nodes)}')
 
 

@@ -97,16 +97,16 @@ class Sponsor:
         self._fingerprint = fingerprint
         self._random_bytes = random_bytes
         self._state = _SponsorState.HELLO
-        self._visitor: Hello | None = None
+        self._unverified_hello: Hello | None = None
         """The `Hello` message received on this connection, whether or not it was accepted."""
-        self._asked: tuple[Hello, Examiner] | None = None
+        self._challenge: tuple[Hello, Examiner] | None = None
         """The peer's `Hello` message and the check of its identity, once it has been asked to prove that identity."""
         self._hello: Hello | None = None
         """The joiner's hello, once its identity is proven."""
         self._nodeid: NodeId = 0
-        self._wanted: Proofs = ()
+        self._expected_proofs: Proofs = ()
         """The values from the members' probe replies that the joining node must present to prove its connectivity."""
-        self._further: tuple[ProbeOrder, ...] = ()
+        self._extra_link_orders: tuple[ProbeOrder, ...] = ()
         """The instructions for the joining node's connectivity test on the links other than link 0."""
         self._links: Links = ()
         """The joining node's addresses on the links other than link 0."""
@@ -136,11 +136,11 @@ class Sponsor:
     def receive(self, message: Message) -> list[SponsorAction]:
         """Handle a message from the joiner."""
         if self._state is _SponsorState.HELLO and isinstance(message, Hello):
-            return self._greet(message)
+            return self._handle_hello(message)
         if self._state is _SponsorState.PROOF and isinstance(message, Proof):
-            return self._examine(message)
+            return self._handle_proof(message)
         if self._state is _SponsorState.REPORT and isinstance(message, Report):
-            return self._weigh(message)
+            return self._handle_report(message)
         if self._state is _SponsorState.STORED and isinstance(message, Stored):
             self._state = _SponsorState.DONE
             return [Send(Welcome()), Close()]
@@ -183,7 +183,7 @@ class Sponsor:
         assert self._hello is not None
         self._claimed = False
         if self._state is _SponsorState.DONE:
-            self._note("did not complete its join, and was dropped from the nodelist")
+            self._record_use("did not complete its join, and was dropped from the nodelist")
             self._tickets.release(self._hello.uuid, aborted=True)
             self.forget()
             return []
@@ -228,7 +228,7 @@ class Sponsor:
             return []
         return self._refuse("busy", reason)
 
-    def _claim(self) -> list[SponsorAction]:
+    def _claim_ticket(self) -> list[SponsorAction]:
         """Mark the ticket as used and propose adding the joining node. Marking it first admits only
         one of several holders."""
         assert self._hello is not None
@@ -256,8 +256,8 @@ class Sponsor:
             return Refused("void", (text,))
         return ticket
 
-    def _greet(self, hello: Hello) -> list[SponsorAction]:
-        self._visitor = hello
+    def _handle_hello(self, hello: Hello) -> list[SponsorAction]:
+        self._unverified_hello = hello
         ticket = self._ticket_for(hello)
         if isinstance(ticket, Refused):
             return self._refuse(ticket.code, *ticket.reasons)
@@ -290,13 +290,13 @@ class Sponsor:
         except BadPacket as error:
             return self._refuse("protocol", str(error))
         # The claimed identity may come from a world-readable file, so reserve and reveal nothing until it is proven.
-        self._asked = hello, examiner
+        self._challenge = hello, examiner
         self._state = _SponsorState.PROOF
         return [Send(question)]
 
-    def _examine(self, proof: Proof) -> list[SponsorAction]:
-        assert self._asked is not None
-        hello, examiner = self._asked
+    def _handle_proof(self, proof: Proof) -> list[SponsorAction]:
+        assert self._challenge is not None
+        hello, examiner = self._challenge
         if not examiner.is_proven(proof):
             return self._refuse("identity", "this host does not have the private key of the node that it claims to be")
         if _claims(hello) & self._tickets.busy:
@@ -328,32 +328,32 @@ class Sponsor:
         if found:
             return self._refuse("duplicate", *found)
         self._state = _SponsorState.REPORT
-        order, self._wanted = self._cluster.probe_order(hello.address)
-        self._further = order.further
+        order, self._expected_proofs = self._cluster.probe_order(hello.address)
+        self._extra_link_orders = order.further
         return [Send(order)]
 
-    def _weigh(self, report: Report) -> list[SponsorAction]:
+    def _handle_report(self, report: Report) -> list[SponsorAction]:
         """Check the joining node's connectivity report, and propose adding the node if all is well.
 
         A report of success is accepted only with the values from the members' probe replies.
         """
         if report.problems:
             return self._refuse("unreachable", *report.problems)
-        if [number for number, _ in report.links] != [order.link for order in self._further]:
+        if [number for number, _ in report.links] != [order.link for order in self._extra_link_orders]:
             return self._refuse("protocol", "the joining node did not report an address on each of the cluster's links")
         assert self._hello is not None
         found = objections(self._cluster.configuration, _candidate(self._hello, report.links))
         if found:
             return self._refuse("duplicate", *found)
         self._links = report.links
-        wanted = set(self._wanted)
-        for order, (_, address) in zip(self._further, report.links, strict=True):
+        wanted = set(self._expected_proofs)
+        for order, (_, address) in zip(self._extra_link_orders, report.links, strict=True):
             wanted.update(self._cluster.proofs(order, address))
         missing = sorted({nodeid for nodeid, _, _ in wanted - set(report.proofs)})
         if missing:
             nodes = f"node{'s' * (len(missing) > 1)} {', '.join(map(str, missing))}"
             return self._refuse("unreachable", f"the joining node reported no probe results for {nodes}")
-        return self._claim()
+        return self._claim_ticket()
 
     def _listed(self) -> NodeEntry | None:
         """Return the nodelist entry that matches the joiner's uuid, public key and address, if any."""
@@ -373,25 +373,27 @@ class Sponsor:
         node = self._listed()
         if node is None:
             return self._refuse("busy", "another configuration change has dropped the joining node; try again")
-        assert self._asked is not None
-        _, examiner = self._asked
+        assert self._challenge is not None
+        _, examiner = self._challenge
         keys = examiner.box_keys(self._cluster.key_ring())
         self._nodeid = node.nodeid
-        self._note(f"was added as node {node.nodeid}", node.nodeid)
+        self._record_use(f"was added as node {node.nodeid}", node.nodeid)
         self._state = _SponsorState.STORED
         return [Send(Reservation(node.nodeid, self._cluster.record(), keys, PATIENCE_S))]
 
     def _refuse(self, code: str, *reasons: str) -> list[SponsorAction]:
         if code != "busy":
-            self._note(f"was refused ({code})")
+            self._record_use(f"was refused ({code})")
         self._state = _SponsorState.DONE
         return [Send(Refused(code, reasons)), Close()]
 
-    def _note(self, what: str, nodeid: NodeId = 0) -> None:
+    def _record_use(self, what: str, nodeid: NodeId = 0) -> None:
         """Record this join attempt and its result `what` in the ticket's list of uses."""
-        if self._visitor is not None:
-            who = f"{self._visitor.name} ({self._visitor.address})"
-            self._tickets.note(secret_digest(self._visitor.secret), TicketUse(self._unix_now(), who, what, nodeid))
+        if self._unverified_hello is not None:
+            who = f"{self._unverified_hello.name} ({self._unverified_hello.address})"
+            self._tickets.note(
+                secret_digest(self._unverified_hello.secret), TicketUse(self._unix_now(), who, what, nodeid)
+            )
 
 
 def _candidate(hello: Hello, links: Links = ()) -> Candidate:

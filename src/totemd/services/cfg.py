@@ -112,7 +112,7 @@ class Cfg:
         self._shutdown_unsent = False
         self._cookies = count(1)
         self.rounds = ReloadRounds(host, tells)
-        self.on_crypto_reconfig: Callable[[NodeId, wire.CryptoReconfig], None] = _nobody
+        self.on_crypto_reconfig: Callable[[NodeId, wire.CryptoReconfig], None] = _ignore_crypto_reconfig
         """Callback for the members' rekeying messages, in total order."""
         self._reload_callers: dict[int, ReloadDone] = {}
         """Callbacks for this node's reload requests that the ring has not delivered yet, by request id (cookie)."""
@@ -212,7 +212,7 @@ class Cfg:
         if self._vote is not None and self._vote.caller is listener:
             vote, self._vote = self._vote, None
             self._host.cancel_timer(_TIMER)
-            self._tell_cancelled(vote, caller_gone=True)
+            self._notify_cancelled(vote, caller_gone=True)
         self.track_stop(listener)
 
     def reload(self, done: ReloadDone) -> None:
@@ -271,10 +271,10 @@ class Cfg:
             return
         vote = self._vote
         vote.answers = {voter: bool(answer) for voter, answer in vote.answers.items()}
-        self._tell_cancelled(vote)
+        self._notify_cancelled(vote)
         self._end_vote(vote)
 
-    def _tell_cancelled(self, vote: _Vote, *, caller_gone: bool = False) -> None:
+    def _notify_cancelled(self, vote: _Vote, *, caller_gone: bool = False) -> None:
         for listener in self._trackers.values():
             if id(listener) in vote.answers:
                 listener.push(ShutdownTested(vote.kind, cancelled=True, caller_gone=caller_gone))
@@ -369,5 +369,5 @@ class Cfg:
         self.rounds.members_changed(change.members)
 
 
-def _nobody(sender: NodeId, reconfig: wire.CryptoReconfig) -> None:
+def _ignore_crypto_reconfig(sender: NodeId, reconfig: wire.CryptoReconfig) -> None:
     """Do nothing (the default callback)."""

@@ -78,11 +78,11 @@ class Pauses:
         self._announced(sender, seconds)
         if sender == self._host.nodeid and self._callers:
             self._granting.append(self._callers.pop(0))
-            self._answer(LOOKS)
+            self._reply_when_granted(LOOKS)
 
-    def _answer(self, looks: int) -> None:
-        if looks and not self._ring.pause_is_granted():
-            self._host.set_timer("granted", LOOK_S, lambda: self._answer(looks - 1))
+    def _reply_when_granted(self, polls_left: int) -> None:
+        if polls_left and not self._ring.pause_is_granted():
+            self._host.set_timer("granted", LOOK_S, lambda: self._reply_when_granted(polls_left - 1))
             return
         callers, self._granting = self._granting, []
         for done in callers:

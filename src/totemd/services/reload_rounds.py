@@ -30,7 +30,7 @@ class ReloadOutcome:
 OutcomeDone: TypeAlias = Callable[[ReloadOutcome], None]
 
 
-class _Round:
+class _Request:
     """One reload that this node has requested."""
 
     def __init__(self, done: OutcomeDone) -> None:
@@ -51,30 +51,30 @@ class ReloadRounds:
         self._host = host
         self._tells = tells
         self._members: tuple[NodeId, ...] = ()
-        self._rounds: dict[int, _Round] = {}
+        self._rounds: dict[int, _Request] = {}
         self._unsent: list[bytes] = []
 
     def begin(self, cookie: int, done: OutcomeDone) -> None:
         """Register a reload request from this node. `done` gets the results of all members."""
-        self._rounds[cookie] = _Round(done)
+        self._rounds[cookie] = _Request(done)
 
     def ordered(self, cookie: int) -> None:
         """Start waiting for the members' results of the reload request with the id `cookie`, now that the ring has
         delivered it."""
-        wanted = self._rounds.get(cookie)
-        if wanted is None:
+        request = self._rounds.get(cookie)
+        if request is None:
             return
         others = {member for member in self._members if member != self._host.nodeid}
-        wanted.waits_for = {member for member in others if self._tells(member)}
-        wanted.silent = others - wanted.waits_for
+        request.waits_for = {member for member in others if self._tells(member)}
+        request.silent = others - request.waits_for
         self._host.set_timer(f"{_TIMER}{cookie}", PATIENCE_S, lambda: self._give_up(cookie))
 
     def ended_here(self, cookie: int, error: str | None) -> None:
         """Record this node's own result for the reload request with the id `cookie`. `error` is None on success."""
-        wanted = self._rounds.get(cookie)
-        if wanted is not None:
-            wanted.ended_here, wanted.error = True, error
-            self._look(cookie, wanted)
+        request = self._rounds.get(cookie)
+        if request is not None:
+            request.ended_here, request.error = True, error
+            self._finish_if_complete(cookie, request)
 
     def tell(self, asker: NodeId, cookie: int, error: str | None) -> None:
         """Report this node's result to `asker`, which requested the reload."""
@@ -91,32 +91,32 @@ class ReloadRounds:
     def receive(self, sender: NodeId, message: bytes) -> None:
         """Handle a member's result. Raise BadPacket if it is invalid."""
         result = decode_reload_result(message)
-        wanted = self._rounds.get(result.cookie) if result.asker == self._host.nodeid else None
-        if wanted is not None and sender in wanted.waits_for:
-            wanted.waits_for.remove(sender)
+        request = self._rounds.get(result.cookie) if result.asker == self._host.nodeid else None
+        if request is not None and sender in request.waits_for:
+            request.waits_for.remove(sender)
             if result.error is not None:
-                wanted.refused[sender] = result.error
-            self._look(result.cookie, wanted)
+                request.refused[sender] = result.error
+            self._finish_if_complete(result.cookie, request)
 
     def members_changed(self, members: tuple[NodeId, ...]) -> None:
         """Stop waiting for reload results from nodes that have left the ring."""
         self._members = members
-        for cookie, wanted in list(self._rounds.items()):
-            gone = wanted.waits_for.difference(members)
-            wanted.waits_for -= gone
-            wanted.silent |= gone
-            self._look(cookie, wanted)
+        for cookie, request in list(self._rounds.items()):
+            gone = request.waits_for.difference(members)
+            request.waits_for -= gone
+            request.silent |= gone
+            self._finish_if_complete(cookie, request)
 
     def _give_up(self, cookie: int) -> None:
-        wanted = self._rounds.get(cookie)
-        if wanted is not None:
-            wanted.silent |= wanted.waits_for
-            wanted.waits_for = set()
-            self._look(cookie, wanted)
+        request = self._rounds.get(cookie)
+        if request is not None:
+            request.silent |= request.waits_for
+            request.waits_for = set()
+            self._finish_if_complete(cookie, request)
 
-    def _look(self, cookie: int, wanted: _Round) -> None:
-        if wanted.ended_here and not wanted.waits_for:
+    def _finish_if_complete(self, cookie: int, request: _Request) -> None:
+        if request.ended_here and not request.waits_for:
             del self._rounds[cookie]
             self._host.cancel_timer(f"{_TIMER}{cookie}")
-            refused = tuple(sorted(wanted.refused.items()))
-            wanted.done(ReloadOutcome(wanted.error, refused, tuple(sorted(wanted.silent))))
+            refused = tuple(sorted(request.refused.items()))
+            request.done(ReloadOutcome(request.error, refused, tuple(sorted(request.silent))))

@@ -38,7 +38,7 @@ class Transfer:
         self._sending = b""
         self._digest = b""
         self._sent = 0
-        self._under_way = 0
+        self._in_flight = 0
 
     @staticmethod
     def digest(contents: bytes) -> bytes:
@@ -54,8 +54,8 @@ class Transfer:
         """Multicast `contents`. Raise ValueError if it exceeds TRANSFER_BYTES_MAX bytes."""
         if len(contents) > TRANSFER_BYTES_MAX:
             raise ValueError(f"{len(contents)} bytes exceed the transfer limit of {TRANSFER_BYTES_MAX}")
-        self._sending, self._digest, self._sent, self._under_way = contents, self.digest(contents), 0, 0
-        self._go_on()
+        self._sending, self._digest, self._sent, self._in_flight = contents, self.digest(contents), 0, 0
+        self._send_chunks()
 
     def expect(self, digest: bytes) -> None:
         """Start collecting the data with this digest from another member."""
@@ -64,19 +64,19 @@ class Transfer:
     def stop(self) -> None:
         """Abort the transfer after a membership change. The service must determine senders and receivers again."""
         self._expected, self._parts, self._size = None, [], 0
-        self._sending, self._sent, self._under_way = b"", 0, 0
+        self._sending, self._sent, self._in_flight = b"", 0, 0
 
     def retry_pending(self) -> bool:
         """Send more chunks. Return False if the send queue is full."""
-        self._go_on()
-        return self._under_way >= PIECES_UNDER_WAY or self._sent >= len(self._sending)
+        self._send_chunks()
+        return self._in_flight >= PIECES_UNDER_WAY or self._sent >= len(self._sending)
 
     def receive(self, sender: NodeId, message: bytes) -> None:
         """Handle a chunk. Raise BadPacket if it is invalid."""
         piece = decode_piece(message)
         if sender == self._host.nodeid and piece.digest == self._digest:
-            self._under_way -= 1
-            self._go_on()
+            self._in_flight -= 1
+            self._send_chunks()
         if piece.digest != self._expected:
             return
         if piece.offset != self._size:
@@ -98,12 +98,12 @@ class Transfer:
         self._expected, self._parts = None, []
         self._received(contents)
 
-    def _go_on(self) -> None:
+    def _send_chunks(self) -> None:
         """Multicast the next chunks while there is room."""
-        while self._sent < len(self._sending) and self._under_way < PIECES_UNDER_WAY:
+        while self._sent < len(self._sending) and self._in_flight < PIECES_UNDER_WAY:
             data = self._sending[self._sent : self._sent + PIECE_BYTES]
             piece = Piece(self._digest, self._sent, len(self._sending), data)
             if not self._host.multicast(encode_piece(self._service_id, self._function, piece)):
                 return
             self._sent += len(data)
-            self._under_way += 1
+            self._in_flight += 1

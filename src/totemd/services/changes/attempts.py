@@ -38,20 +38,20 @@ class Attempts:
         self._ring: RingId | None = None
         self._members: tuple[NodeId, ...] = ()
         self._number = 0
-        self._spares = False
+        self._tolerates_disk_failure = False
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
         """Discard the current vote on a change when a new ring forms. Synchronization recovers any change that the
         previous ring left undecided."""
         self._ring, self._members = ring, members
         self._number = 0
-        self._spares = False
+        self._tolerates_disk_failure = False
         self.current = None
 
     def synchronized(self, *, spares: bool) -> None:
         """Record, after synchronization, whether all members support committing a change without a member that cannot
         store it (`spares`)."""
-        self._spares = spares
+        self._tolerates_disk_failure = spares
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
         """Start the vote on a proposed configuration change.
@@ -135,9 +135,9 @@ class Attempts:
         elif not enough and attempt.change is not None:
             attempt.reasons[sender] = f"{NOT_STORED}: {reason}"
         else:
-            self._begin_without(attempt, sender, reason, voters, enough=enough, remembers=message.remembers)
+            self._restart_without(attempt, sender, reason, voters, enough=enough, remembers=message.remembers)
 
-    def _begin_without(
+    def _restart_without(
         self,
         attempt: Attempt,
         sender: NodeId,
@@ -148,7 +148,7 @@ class Attempts:
         remembers: bool,
     ) -> None:
         self._number += 1
-        understood = attempt.answered and attempt.configuration is not None
+        already_checked = attempt.answered and attempt.configuration is not None
         self.current = replace(
             attempt,
             number=self._number,
@@ -165,7 +165,7 @@ class Attempts:
         if self._host.nodeid not in voters:
             # This node has already found the change acceptable, and will activate it along with the others.
             self.current.answered = True
-        elif self.current.change is None or understood:
+        elif self.current.change is None or already_checked:
             self._accept(self.current)
         else:
             self._prepare(self.current, self.current.change)
@@ -192,13 +192,13 @@ class Attempts:
             self._refuse(attempt, str(error))
             return
         if listed:
-            self._store.understand(change, lambda meaning: self._understood(attempt, change, meaning))
+            self._store.understand(change, lambda meaning: self._parsed(attempt, change, meaning))
         elif empty and not attempt.firm:
             self._refuse(attempt, "none of the present nodes would remain in the nodelist")
         else:
             self._accept(attempt)
 
-    def _understood(self, attempt: Attempt, change: Change, meaning: Meaning) -> None:
+    def _parsed(self, attempt: Attempt, change: Change, meaning: Meaning) -> None:
         if attempt is not self.current or attempt.answered:
             return
         if isinstance(meaning, str):
@@ -239,8 +239,8 @@ class Attempts:
     def _accept(self, attempt: Attempt) -> None:
         attempt.answered = True
         attempt.storing_since = self._host.now
-        place = (self._own_ring.seq, attempt.number, attempt.voters)
-        self._store.accept(Accepted(*place, attempt.firm, attempt.change), lambda e: self._accepted(attempt, e))
+        ballot = (self._own_ring.seq, attempt.number, attempt.voters)
+        self._store.accept(Accepted(*ballot, attempt.firm, attempt.change), lambda e: self._accepted(attempt, e))
 
     def _accepted(self, attempt: Attempt, error: str | None) -> None:
         if attempt is not self.current:
@@ -248,7 +248,7 @@ class Attempts:
         attempt.storing_since = inf
         if error is None:
             self._send(Prepared(self._own_ring, attempt.number))
-        elif self._spares:
+        elif self._tolerates_disk_failure:
             self._send(Unable(self._own_ring, attempt.number, self._store.remembers, clipped(error)))
         elif attempt.change is not None and not attempt.firm:
             self._send(Rejected(self._own_ring, attempt.number, clipped(f"{NOT_STORED}: {error}")))
@@ -271,7 +271,7 @@ class Attempts:
         """Advance the vote on a change. On the coordinator, send COMMIT once all voters have prepared, or WITHDRAW
         after a rejection or timeout. On any member, report a local disk write that takes too long."""
         attempt = self.current
-        if attempt is not None and self._spares and self._host.now >= attempt.storing_since + SLOW_S:
+        if attempt is not None and self._tolerates_disk_failure and self._host.now >= attempt.storing_since + SLOW_S:
             attempt.storing_since = inf
             reason = f"the disk has not responded for {SLOW_S:g} s"
             self._send(Unable(self._own_ring, attempt.number, True, reason))

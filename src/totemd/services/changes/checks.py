@@ -33,14 +33,14 @@ class Checks:
         self._examine = examine
         self._ring: RingId | None = None
         self._members: tuple[NodeId, ...] = ()
-        self._asked: dict[bytes, tuple[float, dict[NodeId, str], OutcomeDone]] = {}
+        self._dry_runs: dict[bytes, tuple[float, dict[NodeId, str], OutcomeDone]] = {}
         self._counter = 0
-        self._under_way = 0
+        self._running_checks = 0
 
     @property
     def waiting(self) -> bool:
         """Whether a dry run is waiting for replies, so that its timeout must be checked."""
-        return bool(self._asked)
+        return bool(self._dry_runs)
 
     def ask(self, text: str, done: OutcomeDone) -> None:
         """Start a dry run: ask all members whether they would accept the configuration `text`, and pass the result to
@@ -49,18 +49,18 @@ class Checks:
             done(Outcome(False, why=f"the configuration has more than {TEXT_MAX_BYTES} bytes"))
         elif self._ring is None or self._host.sync_in_progress:
             done(Outcome(False, why="the ring is synchronizing; try again", again=True))
-        elif len(self._asked) >= ASKED_MAX:
+        elif len(self._dry_runs) >= ASKED_MAX:
             done(Outcome(False, why="too many configuration checks are running; try again", again=True))
         else:
             self._counter += 1
             ident = self._host.nodeid.to_bytes(8, "big") + self._counter.to_bytes(IDENT_SIZE - 8, "big")
-            self._asked[ident] = (self._host.now + PATIENCE_S, {}, done)
+            self._dry_runs[ident] = (self._host.now + PATIENCE_S, {}, done)
             self._send(Check(self._ring, ident, text.encode()))
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
         """Reset for a new ring, and fail the dry runs of the previous one."""
         self._ring, self._members = ring, members
-        asked, self._asked = self._asked, {}
+        asked, self._dry_runs = self._dry_runs, {}
         for _, _, done in asked.values():
             done(Outcome(False, why="the membership changed meanwhile; try again", again=True))
 
@@ -72,17 +72,17 @@ class Checks:
             text = message.data.decode()
         except UnicodeDecodeError:
             raise BadPacket("changes text is not UTF-8") from None
-        if self._under_way >= ASKED_MAX:
+        if self._running_checks >= ASKED_MAX:
             self._send(
                 Checked(
                     message.ring, message.ident, "too many configuration checks are running on this node; try again"
                 )
             )
             return
-        self._under_way += 1
+        self._running_checks += 1
 
         def examined(reason: str) -> None:
-            self._under_way -= 1
+            self._running_checks -= 1
             if message.ring == self._ring:
                 self._send(Checked(message.ring, message.ident, clipped(reason)))
 
@@ -90,23 +90,23 @@ class Checks:
 
     def answered(self, sender: NodeId, message: Checked) -> None:
         """Record a member's result, and finish the dry run when all have replied."""
-        entry = self._asked.get(message.ident)
+        entry = self._dry_runs.get(message.ident)
         if entry is None:
             return
         _, answers, done = entry
         answers[sender] = clipped(message.reason)
         if len(answers) == len(self._members):
-            del self._asked[message.ident]
-            self._tell(answers, done)
+            del self._dry_runs[message.ident]
+            self._finish(answers, done)
 
     def look(self) -> None:
         """Finish the dry runs that have timed out."""
-        for ident, (deadline, answers, done) in list(self._asked.items()):
+        for ident, (deadline, answers, done) in list(self._dry_runs.items()):
             if deadline <= self._host.now:
-                del self._asked[ident]
+                del self._dry_runs[ident]
                 missing = {nodeid: "has not answered" for nodeid in self._members if nodeid not in answers}
-                self._tell({**answers, **missing}, done)
+                self._finish({**answers, **missing}, done)
 
-    def _tell(self, answers: dict[NodeId, str], done: OutcomeDone) -> None:
+    def _finish(self, answers: dict[NodeId, str], done: OutcomeDone) -> None:
         reasons = {nodeid: reason for nodeid, reason in sorted(answers.items()) if reason}
         done(Outcome(not reasons, reasons=reasons))

@@ -43,13 +43,15 @@ def conclude(states: dict[NodeId, State]) -> Conclusion:
     """
     latest = max(state.version for state in states.values())
     of_latest = {nodeid: state for nodeid, state in states.items() if state.version == latest}
-    ident = max((bool(s.flags & FLAG_CONFIRMED), _votes(of_latest, s.ident), s.ident) for s in of_latest.values())[2]
+    ident = max(
+        (bool(s.flags & FLAG_CONFIRMED), _holder_count(of_latest, s.ident), s.ident) for s in of_latest.values()
+    )[2]
     holding = {nodeid: state for nodeid, state in of_latest.items() if state.ident == ident}
     confirmed = any(state.flags & FLAG_CONFIRMED for state in holding.values())
     reverted = not confirmed and any(state.flags & FLAG_REVERTED for state in holding.values())
     flags = FLAG_CONFIRMED if confirmed else FLAG_REVERTED if reverted else 0
     mask = FLAG_CONFIRMED | FLAG_REVERTED
-    whole = [nodeid for nodeid, state in holding.items() if state.flags & mask == flags]
+    up_to_date = [nodeid for nodeid, state in holding.items() if state.flags & mask == flags]
     doubtful, holders, firm = _in_doubt(holding)
     return Conclusion(
         version=latest,
@@ -57,8 +59,8 @@ def conclude(states: dict[NodeId, State]) -> Conclusion:
         confirmed=confirmed,
         reverted=reverted,
         highest=max(max(state.highest, state.version) for state in states.values()),
-        holder=min(whole),
-        lacking=frozenset(states) - frozenset(whole),
+        holder=min(up_to_date),
+        lacking=frozenset(states) - frozenset(up_to_date),
         doubtful=doubtful,
         doubtful_holders=holders,
         firm=firm,
@@ -67,7 +69,7 @@ def conclude(states: dict[NodeId, State]) -> Conclusion:
     )
 
 
-def _votes(states: dict[NodeId, State], ident: bytes) -> int:
+def _holder_count(states: dict[NodeId, State], ident: bytes) -> int:
     return sum(state.ident == ident for state in states.values())
 
 
@@ -81,16 +83,16 @@ def _in_doubt(states: dict[NodeId, State]) -> tuple[bytes | None, tuple[NodeId, 
     accepted = {nodeid: state for nodeid, state in states.items() if state.accepted_seq}
     if not accepted:
         return None, (), False
-    place = max(_place(state) for state in accepted.values())
-    last = {nodeid: state for nodeid, state in accepted.items() if _place(state) == place}
+    ballot = max(_ballot(state) for state in accepted.values())
+    last = {nodeid: state for nodeid, state in accepted.items() if _ballot(state) == ballot}
     ident = min(state.accepted_ident for state in last.values())
     if ident == NO_IDENT:
         return None, (), False
     one = last[min(last)]
-    there = [nodeid for nodeid in one.accepted_members if nodeid in states]
-    firm = bool(one.flags & FLAG_FIRM) or all(nodeid in last for nodeid in there)
+    present_voters = [nodeid for nodeid in one.accepted_members if nodeid in states]
+    firm = bool(one.flags & FLAG_FIRM) or all(nodeid in last for nodeid in present_voters)
     return ident, tuple(sorted(last)), firm
 
 
-def _place(state: State) -> tuple[int, int]:
+def _ballot(state: State) -> tuple[int, int]:
     return state.accepted_seq, state.accepted_number

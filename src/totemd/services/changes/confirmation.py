@@ -32,22 +32,22 @@ class Confirmation:
         self._host = host
         self._environment = environment
         self._store = store
-        self._since = inf
+        self._stable_since = inf
         """The time since which the current ring has run with the current configuration version."""
-        self._alone_since: float | None = None
-        self._told = False
-        self._must = False
+        self._inquorate_since: float | None = None
+        self._decision_sent = False
+        self._revert_deferred = False
         self._rolled_back_at = -inf
 
     def ring_formed(self) -> None:
         """Restart the confirmation delay after a ring has synchronized."""
-        self._since = self._host.now
-        self._told = False
+        self._stable_since = self._host.now
+        self._decision_sent = False
 
     def activated(self) -> None:
         """Restart the confirmation and rollback delays for a newly active version."""
         self.ring_formed()
-        self._alone_since = None
+        self._inquorate_since = None
 
     def look(self, ring: RingId | None, members: tuple[NodeId, ...], *, idle: bool) -> list[ChangesMessage]:
         """Return the messages to multicast now for an unconfirmed configuration version: CONFIRM if the ring has had
@@ -56,42 +56,49 @@ class Confirmation:
         store, now = self._store, self._host.now
         ledger = store.ledger
         if ledger.confirmed or ledger.reverted:
-            self._alone_since = None
+            self._inquorate_since = None
             return []
         working = ring is not None and not self._host.sync_in_progress
         if working and self._environment.quorate():
-            self._alone_since = None
-            if self._leads(members) and idle and now >= self._since + self._confirm_after_s() and not self._told:
-                self._told = True
+            self._inquorate_since = None
+            if (
+                self._is_coordinator(members)
+                and idle
+                and now >= self._stable_since + self._confirm_after_s()
+                and not self._decision_sent
+            ):
+                self._decision_sent = True
                 assert ring is not None
                 return [Confirm(ring, ledger.current.version, ledger.current.ident)]
             return []
-        if self._alone_since is None:
-            self._alone_since = now
-        if working and self._is_due and self._leads(members) and not self._told:
-            self._told = True
+        if self._inquorate_since is None:
+            self._inquorate_since = now
+        if working and self._revert_is_due and self._is_coordinator(members) and not self._decision_sent:
+            self._decision_sent = True
             assert ring is not None
             return [Revert(ring, ledger.current.version, ledger.current.ident)]
         return []
 
     @property
-    def _is_due(self) -> bool:
+    def _revert_is_due(self) -> bool:
         after_s = self._store.ledger.current.rollback_after_s
         return (
-            self._alone_since is not None and self._host.now >= self._alone_since + after_s and self._store.can_revert
+            self._inquorate_since is not None
+            and self._host.now >= self._inquorate_since + after_s
+            and self._store.can_revert
         )
 
     def ring_begins(self) -> None:
         """Revert to the previous configuration version at the start of synchronization, if a revert is due and could
         not be done within the previous ring. Called before the members exchange their states."""
-        if self._is_due or self._must:
-            self._must = False
+        if self._revert_is_due or self._revert_deferred:
+            self._revert_deferred = False
             self._revert()
 
     def decided(self, message: Confirm | Revert) -> None:
         """Confirm or revert the current configuration version when the ring delivers a CONFIRM or REVERT message."""
         ledger = self._store.ledger
-        self._told = False
+        self._decision_sent = False
         if ledger.confirmed or ledger.reverted or message.ident != ledger.current.ident:
             return
         if isinstance(message, Confirm):
@@ -101,14 +108,18 @@ class Confirmation:
             self._revert()
         else:
             # The old text is not parsed yet. Force a new ring and revert then, still in step with the others.
-            self._must = True
+            self._revert_deferred = True
             self._environment.form_ring(Cause(CauseKind.VERSION_REVERTED, (), (message.version,)))
 
     def rollback(self, members: tuple[NodeId, ...], version: int) -> Change | None:
         """Return a change that makes a revert permanent by committing the previous text as a new version; None if this
         node should not propose it now."""
         ledger, now = self._store.ledger, self._host.now
-        if not self._leads(members) or self._environment.obstacle() or now < self._rolled_back_at + ROLLBACK_AGAIN_S:
+        if (
+            not self._is_coordinator(members)
+            or self._environment.obstacle()
+            or now < self._rolled_back_at + ROLLBACK_AGAIN_S
+        ):
             return None
         self._rolled_back_at = now
         before, failed = ledger.active, ledger.current
@@ -125,7 +136,7 @@ class Confirmation:
             proposer=self._host.nodeid,
         )
 
-    def _leads(self, members: tuple[NodeId, ...]) -> bool:
+    def _is_coordinator(self, members: tuple[NodeId, ...]) -> bool:
         return bool(members) and members[0] == self._host.nodeid
 
     def _confirm_after_s(self) -> float:
@@ -142,4 +153,4 @@ class Confirmation:
             f"{ledger.current.version}: version {ledger.previous.version} is active again",
         )
         self._store.revert()
-        self._since = self._host.now
+        self._stable_since = self._host.now

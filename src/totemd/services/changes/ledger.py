@@ -163,16 +163,20 @@ class WriteOrder:
     """
 
     def __init__(self) -> None:
-        self._behind = False
+        self._committed_write_failed = False
 
     def objection(self, name: str) -> str:
         """Return why this file must not be written now; "" if it may be."""
-        return "the current version has not been written yet" if self._behind and name == STATE_FILE else ""
+        return (
+            "the current version has not been written yet"
+            if self._committed_write_failed and name == STATE_FILE
+            else ""
+        )
 
     def written(self, name: str, *, stored: bool) -> None:
         """Record whether the write of a file succeeded."""
         if name == COMMITTED_FILE:
-            self._behind = not stored
+            self._committed_write_failed = not stored
 
 
 @dataclass(slots=True)

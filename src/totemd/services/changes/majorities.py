@@ -57,10 +57,10 @@ def overlap(old: VotingRights, new: VotingRights) -> bool:
     if old.total > EXACT_VOTES_MAX:
         more = sum(max(0, votes - old.votes.get(nodeid, 0)) for nodeid, votes in new.votes.items())
         return left + more < new.quorum
-    return _most(old.votes, new.votes, left) < new.quorum
+    return _max_new_votes(old.votes, new.votes, left) < new.quorum
 
 
-def _most(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
+def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
     """Return the most votes under the `new` configuration that a set of nodes can have, if it has at most `left` votes
     under the `old` one (a knapsack problem)."""
     free = 0
@@ -78,13 +78,13 @@ def _most(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> in
 def problem(old: Configuration, new: Configuration, members: Collection[NodeId]) -> str | None:
     """Return why a ring of `members` must not change the votes from `old` to `new`; None if it may."""
     before, after = voting_rights(old), voting_rights(new)
-    total = after.total + sum(_to_come(new, node) for node in new.nodes)
+    total = after.total + sum(_pending_votes(new, node) for node in new.nodes)
     if new.quorum.provider is not None and "quorum.expected_votes" in new.entries and new.quorum.expected_votes < total:
         return (
             f"quorum.expected_votes is {new.quorum.expected_votes}, fewer than the total of {total} votes, so two "
             "partitions could both have quorum; remove the key to have the votes counted automatically"
         )
-    if _other_tie_breaker(old.quorum, new.quorum):
+    if _tie_breaker_differs(old.quorum, new.quorum):
         return (
             "changes auto_tie_breaker_node, which takes effect on each node when it is restarted: both halves "
             "could have quorum meanwhile; switch auto_tie_breaker off, restart all nodes, and then switch it on with "
@@ -105,13 +105,13 @@ def problem(old: Configuration, new: Configuration, members: Collection[NodeId])
     return None
 
 
-def _to_come(configuration: Configuration, node: NodeEntry) -> int:
+def _pending_votes(configuration: Configuration, node: NodeEntry) -> int:
     """Return the additional votes that a joining node gets once it has been a member."""
     wanted = joining_votes(configuration, node)
     return 0 if wanted is None else max(0, wanted - node.quorum_votes)
 
 
-def _other_tie_breaker(old: QuorumSettings, new: QuorumSettings) -> bool:
+def _tie_breaker_differs(old: QuorumSettings, new: QuorumSettings) -> bool:
     """Return whether the `old` and `new` auto_tie_breaker settings differ, so that nodes using each could let different
     halves win a tie."""
     if TieBreaker.NONE in (old.tie_breaker, new.tie_breaker):
@@ -149,14 +149,14 @@ def can_go_back(old: Configuration, new: Configuration) -> bool:
     """Return whether a node can safely revert from `new` to `old` on its own, because both configurations define the
     same majorities."""
     before, after = voting_rights(old), voting_rights(new)
-    if before.quorum != after.quorum or _counting(old.quorum) != _counting(new.quorum):
+    if before.quorum != after.quorum or _quorum_options(old.quorum) != _quorum_options(new.quorum):
         return False
-    return _voting(before.votes) == _voting(after.votes)
+    return _nonzero_votes(before.votes) == _nonzero_votes(after.votes)
 
 
-def _voting(votes: Mapping[NodeId, int]) -> dict[NodeId, int]:
+def _nonzero_votes(votes: Mapping[NodeId, int]) -> dict[NodeId, int]:
     return {nodeid: count for nodeid, count in votes.items() if count}
 
 
-def _counting(settings: QuorumSettings) -> tuple[object, ...]:
+def _quorum_options(settings: QuorumSettings) -> tuple[object, ...]:
     return settings.two_node, settings.wait_for_all, settings.tie_breaker, settings.tie_breaker_nodes

@@ -96,12 +96,12 @@ class ReplicatedConfiguration:
         version. `done` is called when the change is active here or rejected, possibly before this returns.
         """
         try:
-            fixed = self._fixed(change)
-            fixed.encode()
+            numbered = self._with_next_version(change)
+            numbered.encode()
         except (ConfigError, ValueError) as error:
             done(Outcome(False, why=str(error)))
             return
-        self._proposals.add(fixed, done, self._host.now)
+        self._proposals.add(numbered, done, self._host.now)
         self._proceed()
 
     def drop(self, ident: bytes) -> None:
@@ -138,7 +138,7 @@ class ReplicatedConfiguration:
     @property
     def settled(self) -> bool:
         """Whether the committed version is confirmed and active, and no decision is pending."""
-        return self._store.ledger.confirmed and not self._waits
+        return self._store.ledger.confirmed and not self._has_pending_work
 
     def pending(self) -> dict[str, object] | None:
         """Return the change being decided, with each member's progress; None if there is none."""
@@ -166,13 +166,13 @@ class ReplicatedConfiguration:
         same = record.current.ident == own.current.ident
         if version < own.current.version or (version == own.current.version and not (record.confirmed or same)):
             done(Outcome(False, why=f"version {version} is not newer than {own.current.version}"))
-        elif same and not self._brings_news(record, key_ring):
+        elif same and not self._is_worth_adopting(record, key_ring):
             done(Outcome(True, version))
         else:
-            self._take_over(record, entries, key_ring, done)
+            self._adopt_fetched(record, entries, key_ring, done)
         return record.active.version
 
-    def _brings_news(self, record: Ledger, key_ring: bytes | None) -> bool:
+    def _is_worth_adopting(self, record: Ledger, key_ring: bytes | None) -> bool:
         """Return whether a member's record of the version that this node already has is still worth adopting, which
         requires a new ring. It is if it brings new keys, a confirmation or the end of a revert, or if the version is
         not applied here yet."""
@@ -183,16 +183,16 @@ class ReplicatedConfiguration:
             return True
         return (record.confirmed and not own.confirmed) or (own.reverted and not record.reverted)
 
-    def _take_over(
+    def _adopt_fetched(
         self, record: Ledger, entries: list[HistoryEntry], key_ring: bytes | None, done: OutcomeDone
     ) -> None:
         version = record.current.version
 
-        def understood(meaning: Meaning) -> None:
+        def on_parsed(parsed: Meaning) -> None:
             if version < self._store.ledger.current.version:
                 done(Outcome(False, why="this node already has a newer version"))
-            elif not isinstance(meaning, Configuration):
-                done(Outcome(False, why=meaning or GONE))
+            elif not isinstance(parsed, Configuration):
+                done(Outcome(False, why=parsed or GONE))
             else:
                 self._synchronization.hand(record, entries, key_ring)
                 self._environment.form_ring(Cause(CauseKind.VERSION_TAKEN, (), (version,)))
@@ -204,7 +204,7 @@ class ReplicatedConfiguration:
             done(Outcome(False, why=str(error)))
             return
         if listed:
-            self._store.understand(record.active, understood)
+            self._store.understand(record.active, on_parsed)
         else:
             done(Outcome(False, why=GONE))
             self._store.end(record.active)
@@ -271,7 +271,7 @@ class ReplicatedConfiguration:
         self._synchronization.finish()
         self._attempts.synchronized(spares=self._synchronization.spares)
         self._confirmation.ring_formed()
-        self._settle()
+        self._finish_decided_proposals()
 
     def sync_abort(self) -> None:
         """Do nothing when synchronization is aborted, because the next one starts from scratch."""
@@ -283,10 +283,10 @@ class ReplicatedConfiguration:
             raise BadPacket("changes sender is no member", f"node {sender}")
         if decoded.ring != self._ring or self._store.gone:
             return
-        self._act(sender, decoded)
+        self._dispatch(sender, decoded)
         self._proceed()
 
-    def _act(self, sender: NodeId, message: ChangesMessage) -> None:
+    def _dispatch(self, sender: NodeId, message: ChangesMessage) -> None:
         match message:
             case State():
                 self._synchronization.state_received(sender, message)
@@ -383,11 +383,11 @@ class ReplicatedConfiguration:
             self._flush()
         finally:
             self._proceeding = False
-        if self._waits:
+        if self._has_pending_work:
             self._host.set_timer(_TICK, TICK_S, self._proceed)
 
     @property
-    def _waits(self) -> bool:
+    def _has_pending_work(self) -> bool:
         ledger, in_doubt = self._store.ledger, self._synchronization.in_doubt
         settled = ledger.confirmed and self._attempts.current is None and in_doubt is None
         return not settled or bool(self._proposals) or self._checks.waiting or bool(self._outbox)
@@ -396,21 +396,21 @@ class ReplicatedConfiguration:
         """Propose the next change: first one that an earlier ring left undecided, then a rollback, then this node's own
         proposals."""
         if self._attempts.current is not None:
-            self._give_up_waiting(self._attempts.current)
+            self._expire_proposals(self._attempts.current)
             return
         in_doubt = self._synchronization.in_doubt
         if in_doubt is not None:
-            if in_doubt.change is not None and self._leads_doubt(in_doubt.holders) and not in_doubt.sent:
-                in_doubt.sent = self._offer(in_doubt.change)
+            if in_doubt.change is not None and self._must_repropose(in_doubt.holders) and not in_doubt.sent:
+                in_doubt.sent = self._send_proposal(in_doubt.change)
         elif self._store.ledger.reverted:
             change = self._confirmation.rollback(self._members, self._synchronization.highest + 1)
             if change is not None:
-                self._offer(change)
+                self._send_proposal(change)
         first = self._proposals.first
-        while first is not None and self._turn_of(first):
+        while first is not None and self._advance_proposal(first):
             first = self._proposals.first
 
-    def _give_up_waiting(self, attempt: Attempt) -> None:
+    def _expire_proposals(self, attempt: Attempt) -> None:
         """Fail the local proposals whose deadline has passed while the vote `attempt` is still undecided."""
         missing = sorted(set(attempt.voters) - attempt.prepared)
         waits = f"version {attempt.subject.version} is waiting for node {', '.join(map(str, missing))}"
@@ -423,10 +423,10 @@ class ReplicatedConfiguration:
                 why = f"the outcome is not known yet: {waits}" if own else f"another change is being decided: {waits}"
                 self._proposals.finish(proposal, Outcome(False, reasons=reasons, why=why, undecided=own))
 
-    def _leads_doubt(self, holders: tuple[NodeId, ...]) -> bool:
+    def _must_repropose(self, holders: tuple[NodeId, ...]) -> bool:
         return self._host.nodeid == holders[0] and not self._environment.obstacle()
 
-    def _turn_of(self, proposal: Proposal) -> bool:
+    def _advance_proposal(self, proposal: Proposal) -> bool:
         """Send or finish the proposal at the head of the queue. Return True if it is finished."""
         now, ledger, change = self._host.now, self._store.ledger, proposal.change
         in_doubt = self._synchronization.in_doubt
@@ -459,24 +459,24 @@ class ReplicatedConfiguration:
             self._proposals.finish(proposal, Outcome(False, why=why, undecided=True))
             return True
         if not fits:
-            proposal.change = self._fixed(change)
-        if self._offer(proposal.change):
+            proposal.change = self._with_next_version(change)
+        if self._send_proposal(proposal.change):
             proposal.on_its_way = True
             proposal.deadline = now + DECIDE_S
         return False
 
-    def _fixed(self, change: Change) -> Change:
+    def _with_next_version(self, change: Change) -> Change:
         """Return the change numbered as the next version. May raise ConfigError or ValueError."""
         version = self._synchronization.highest + 1
         return replace(change, version=version, text=with_version(change.text, version), proposer=self._host.nodeid)
 
-    def _offer(self, change: Change) -> bool:
+    def _send_proposal(self, change: Change) -> bool:
         if self._outbox:
             return False
         self._send(Propose(self._own_ring, change.encode()))
         return True
 
-    def _settle(self) -> None:
+    def _finish_decided_proposals(self) -> None:
         """After synchronization, finish the proposals whose outcome is now in the history."""
         for proposal in self._proposals.all():
             entry = self._store.history.outcome(proposal.change.ident)
@@ -504,12 +504,8 @@ class ReplicatedConfiguration:
         return self._host.multicast(encode_changes(message), safe=isinstance(message, _SAFE))
 
     def _examine_text(self, ident: bytes, text: str, then: Callable[[str], None]) -> None:
-        def examined(meaning: Meaning) -> None:
-            then(
-                self._attempts.objection(meaning, self._members)
-                if isinstance(meaning, Configuration)
-                else meaning or ""
-            )
+        def examined(parsed: Meaning) -> None:
+            then(self._attempts.objection(parsed, self._members) if isinstance(parsed, Configuration) else parsed or "")
 
         self._store.examine(ident, text, examined)
 

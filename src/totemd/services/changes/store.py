@@ -60,12 +60,12 @@ class ChangeStore:
         """Whether this node has been removed from the cluster."""
         self._host = host
         self._environment = environment
-        self._tickets = count(1)
+        self._write_ids = count(1)
         self._storing: dict[bytes, Callable[[str | None], None]] = {}
-        self._unstored = ""
+        self._write_error = ""
         """The last error from writing the configuration state, while that write is being retried; otherwise ""."""
-        self._meanings: dict[bytes, Configuration] = {ledger.active.ident: configuration}
-        self._asked: dict[bytes, list[Callable[[Meaning], None]]] = {}
+        self._parsed: dict[bytes, Configuration] = {ledger.active.ident: configuration}
+        self._parse_callbacks: dict[bytes, list[Callable[[Meaning], None]]] = {}
 
     def prepare(self) -> None:
         """Parse the previous version's text in advance, in case of a revert."""
@@ -77,45 +77,45 @@ class ChangeStore:
 
     def understand(self, change: Change, then: Callable[[Meaning], None]) -> None:
         """Call `then` with the change's parsed text, possibly before this returns."""
-        known = self._meanings.get(change.ident)
+        known = self._parsed.get(change.ident)
         if known is not None:
             then(known)
             return
 
-        def learnt(meaning: Meaning) -> None:
+        def on_parsed(meaning: Meaning) -> None:
             if isinstance(meaning, Configuration):
-                self._meanings[change.ident] = meaning
+                self._parsed[change.ident] = meaning
             then(meaning)
 
-        self.examine(change.ident, change.text, learnt)
+        self.examine(change.ident, change.text, on_parsed)
 
     def examine(self, ident: bytes, text: str, then: Callable[[Meaning], None]) -> None:
         """Parse a configuration text and call `then` with the result. Concurrent requests with the same id (`ident`)
         share one parse."""
-        waiting = self._asked.get(ident, [])
-        if (not waiting and len(self._asked) >= UNDER_WAY_MAX) or len(waiting) >= UNDER_WAY_MAX:
+        waiting = self._parse_callbacks.get(ident, [])
+        if (not waiting and len(self._parse_callbacks) >= UNDER_WAY_MAX) or len(waiting) >= UNDER_WAY_MAX:
             then("too many configuration checks are running on this node; try again")
             return
-        self._asked[ident] = waiting
+        self._parse_callbacks[ident] = waiting
         waiting.append(then)
         if len(waiting) == 1:
             self._environment.check(ident, text)
 
     def configuration_checked(self, ident: bytes, meaning: Meaning) -> None:
         """Pass a parse result to the waiting callbacks."""
-        for then in self._asked.pop(ident, []):
+        for then in self._parse_callbacks.pop(ident, []):
             then(meaning)
 
     def meaning(self, change: Change | None) -> Configuration | None:
         """Return a change's configuration if it has already been parsed."""
-        return None if change is None else self._meanings.get(change.ident)
+        return None if change is None else self._parsed.get(change.ident)
 
     # Persistence
 
     def store(self, name: str, data: bytes, done: Callable[[str | None], None] | None = None) -> None:
         """Write a file. Without `done`, a failed write is retried until it succeeds."""
-        ticket = next(self._tickets).to_bytes(8, "big")
-        self._storing[ticket] = self._store_again if done is None else done
+        ticket = next(self._write_ids).to_bytes(8, "big")
+        self._storing[ticket] = self._retry_on_error if done is None else done
         self._environment.store(name, data, ticket)
 
     def change_stored(self, ticket: bytes, error: str | None) -> None:
@@ -128,22 +128,22 @@ class ChangeStore:
     def store_all(self) -> None:
         """Write all three state files: the active configuration, the version record (ledger) and the history."""
         self.store(COMMITTED_FILE, self.ledger.active.encode())
-        self._store_ledger(self._store_again)
+        self._store_ledger(self._retry_on_error)
         self.store_history()
 
     def store_history(self) -> None:
         """Write the history file."""
         self.store(HISTORY_FILE, encode_entries(self.history.entries))
 
-    def _store_again(self, error: str | None) -> None:
+    def _retry_on_error(self, error: str | None) -> None:
         if error is not None:
-            if not self._unstored:
+            if not self._write_error:
                 self._host.log("err", f"the configuration state cannot be stored, retrying: {error}")
-            self._unstored = error
+            self._write_error = error
             self._host.set_timer(_STORE, STORE_AGAIN_S, self.store_all)
-        elif self._unstored and not self._storing:
+        elif self._write_error and not self._storing:
             self._host.log("notice", "the configuration state has now been stored")
-            self._unstored = ""
+            self._write_error = ""
 
     def accept(self, accepted: Accepted, done: Callable[[str | None], None]) -> None:
         """Store on disk this node's vote on the next configuration version, then call `done` with None or the error."""
@@ -197,9 +197,9 @@ class ChangeStore:
         if configuration is None:
             self.end(change)
         else:
-            self._meanings[change.ident] = configuration
+            self._parsed[change.ident] = configuration
             self.enforce(key_ring)
-        self._forget_meanings()
+        self._prune_parsed()
 
     def refuse(self, change: Change, why: str, reasons: Mapping[NodeId, str]) -> HistoryEntry:
         """Record that `change` was rejected, and return its history entry."""
@@ -227,8 +227,8 @@ class ChangeStore:
     def confirm(self) -> None:
         """Record that a quorate ring has worked with the current version."""
         self.ledger = replace(self.ledger, confirmed=True)
-        self._store_ledger(self._store_again)
-        self._forget_meanings()
+        self._store_ledger(self._retry_on_error)
+        self._prune_parsed()
 
     @property
     def can_revert(self) -> bool:
@@ -253,7 +253,7 @@ class ChangeStore:
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:
             return
-        configuration = self._meanings[active.ident]
+        configuration = self._parsed[active.ident]
         self.in_force = active.ident
         error = self._environment.activate(configuration)
         if key_ring is not None:
@@ -270,9 +270,9 @@ class ChangeStore:
         by = f" by {clipped(change.who)}" if change.who else ""
         self._host.shut_down(f"this node {verb} the cluster{by} (configuration version {change.version})")
 
-    def _forget_meanings(self) -> None:
+    def _prune_parsed(self) -> None:
         ledger = self.ledger
         keep = {ledger.current.ident, ledger.active.ident}
         if not ledger.confirmed and ledger.previous is not None:
             keep.add(ledger.previous.ident)
-        self._meanings = {ident: meaning for ident, meaning in self._meanings.items() if ident in keep}
+        self._parsed = {ident: meaning for ident, meaning in self._parsed.items() if ident in keep}

@@ -44,7 +44,7 @@ class InDoubt:
 
 
 @dataclass(slots=True, eq=False)
-class _Round:
+class _SyncState:
     ring: RingId
     members: tuple[NodeId, ...]
     states: dict[NodeId, State] = field(default_factory=dict)
@@ -80,58 +80,60 @@ class Synchronization:
         self._environment = environment
         self._store = store
         self._multicast = multicast
-        self._round: _Round | None = None
-        self._handed: tuple[Ledger, list[HistoryEntry], bytes | None] | None = None
+        self._sync: _SyncState | None = None
+        self._fetched: tuple[Ledger, list[HistoryEntry], bytes | None] | None = None
         self._key_ring: bytes | None = None
 
     def hand(self, ledger: Ledger, entries: list[HistoryEntry], key_ring: bytes | None) -> None:
         """Queue a newer configuration, fetched from another node, for adoption when the next ring forms. All members
         then adopt it at the same point."""
-        self._handed = (ledger, entries, key_ring)
+        self._fetched = (ledger, entries, key_ring)
 
     def begin(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
         """Start synchronizing the configuration in a new ring, first adopting any newer version that was fetched from
         another node."""
-        self._round = _Round(ring, members)
+        self._sync = _SyncState(ring, members)
         self.in_doubt = None
         self.spares = False
-        if self._handed is not None:
-            (ledger, entries, key_ring), self._handed = self._handed, None
+        if self._fetched is not None:
+            (ledger, entries, key_ring), self._fetched = self._fetched, None
             if ledger.current.version >= self._store.ledger.current.version:
                 self._key_ring = key_ring
                 self._store.adopt(ledger, entries)
 
     def process(self) -> bool:
         """Send this node's state and obtain any missing version. Return True when done."""
-        now = self._round
-        if now is None:
+        sync = self._sync
+        if sync is None:
             return True
-        if not now.state_sent:
-            now.accepted = self._store.accepted
-            now.state_sent = self._multicast(self._state(now.ring, now.accepted))
-        if len(now.states) < len(now.members):
+        if not sync.state_sent:
+            sync.accepted = self._store.accepted
+            sync.state_sent = self._multicast(self._state(sync.ring, sync.accepted))
+        if len(sync.states) < len(sync.members):
             return False
-        conclusion = self._concluded(now)
-        if conclusion.lacking and conclusion.holder == self._host.nodeid and not now.record_sent:
-            now.record_sent = self._multicast(Record(now.ring, encode_record(self._store.ledger, self._store.history)))
-            if not now.record_sent:
+        conclusion = self._concluded(sync)
+        if conclusion.lacking and conclusion.holder == self._host.nodeid and not sync.record_sent:
+            sync.record_sent = self._multicast(
+                Record(sync.ring, encode_record(self._store.ledger, self._store.history))
+            )
+            if not sync.record_sent:
                 return False
-        if not now.asked:
-            self._understand(now, conclusion)
-        return now.ready
+        if not sync.asked:
+            self._parse_target(sync, conclusion)
+        return sync.ready
 
     def state_received(self, sender: NodeId, message: State) -> None:
         """Record a member's state."""
-        if self._round is not None:
-            self._round.states[sender] = message
+        if self._sync is not None:
+            self._sync.states[sender] = message
 
     def record_received(self, sender: NodeId, message: Record) -> None:
         """Handle a RECORD message, which carries the latest configuration version: keep it for adoption if this node
         lacks that version."""
-        now = self._round
-        if now is None or len(now.states) < len(now.members):
+        sync = self._sync
+        if sync is None or len(sync.states) < len(sync.members):
             return
-        conclusion = self._concluded(now)
+        conclusion = self._concluded(sync)
         if sender != conclusion.holder or self._host.nodeid not in conclusion.lacking:
             return
         target, entries = decode_record(message.data)
@@ -140,14 +142,14 @@ class Synchronization:
                 "changes record of another version",
                 f"received configuration version {target.current.version} is not the one that the members agreed on",
             )
-        now.target, now.entries = target, entries
+        sync.target, sync.entries = target, entries
 
     def finish(self) -> None:
         """Activate the agreed version, now that all members are ready."""
-        now, self._round = self._round, None
-        if now is None or now.conclusion is None:
+        sync, self._sync = self._sync, None
+        if sync is None or sync.conclusion is None:
             return
-        conclusion = now.conclusion
+        conclusion = sync.conclusion
         self.highest, self.spares = conclusion.highest, conclusion.spares
         if conclusion.conflict:
             self._host.log(
@@ -157,21 +159,21 @@ class Synchronization:
             )
         if self._store.gone:
             return
-        if now.target is not None:
-            self._adopt(now.target, now.entries)
+        if sync.target is not None:
+            self._adopt(sync.target, sync.entries)
         if conclusion.doubtful is not None:
             # Use the acceptance reported in STATE, which the others rely on; a later one may not have been on disk.
-            mine = self._host.nodeid in conclusion.doubtful_holders and now.accepted is not None
-            change = now.accepted.change if mine and now.accepted is not None else None
+            mine = self._host.nodeid in conclusion.doubtful_holders and sync.accepted is not None
+            change = sync.accepted.change if mine and sync.accepted is not None else None
             self.in_doubt = InDoubt(conclusion.doubtful, conclusion.firm, conclusion.doubtful_holders, change)
         key_ring, self._key_ring = self._key_ring, None
         self._store.enforce(key_ring)
 
     def _adopt(self, target: Ledger, entries: list[HistoryEntry]) -> None:
-        news = target.current.ident != self._store.ledger.current.ident
+        is_new = target.current.ident != self._store.ledger.current.ident
         before = self._store.ledger.current.version
         self._store.adopt(target, entries)
-        if not news:
+        if not is_new:
             return
         self._host.log(
             "notice",
@@ -186,37 +188,37 @@ class Synchronization:
             # Otherwise keep the existing keys, which this node may just have received by catching up.
             self._key_ring = key_ring
 
-    def _concluded(self, now: _Round) -> Conclusion:
-        if now.conclusion is None:
-            now.conclusion = conclude(now.states)
-        return now.conclusion
+    def _concluded(self, sync: _SyncState) -> Conclusion:
+        if sync.conclusion is None:
+            sync.conclusion = conclude(sync.states)
+        return sync.conclusion
 
-    def _understand(self, now: _Round, conclusion: Conclusion) -> None:
+    def _parse_target(self, sync: _SyncState, conclusion: Conclusion) -> None:
         """Parse the text that will be activated."""
         if self._host.nodeid not in conclusion.lacking:
             ledger = self._store.ledger
-        elif now.target is not None:
-            ledger = now.target
+        elif sync.target is not None:
+            ledger = sync.target
         else:
             return
-        now.asked = True
+        sync.asked = True
         change = ledger.active
         try:
             listed = lists_node(change.text, self._host.nodeid)
         except ConfigError as error:
-            self._understood(now, change, str(error))
+            self._target_parsed(sync, change, str(error))
             return
         if listed:
-            self._store.understand(change, lambda meaning: self._understood(now, change, meaning))
+            self._store.understand(change, lambda parsed: self._target_parsed(sync, change, parsed))
         else:
-            now.ready = True
+            sync.ready = True
             self._store.end(change)
 
-    def _understood(self, now: _Round, change: Change, meaning: Meaning) -> None:
-        now.ready = True
-        if not isinstance(meaning, Configuration) and now is self._round:
+    def _target_parsed(self, sync: _SyncState, change: Change, parsed: Meaning) -> None:
+        sync.ready = True
+        if not isinstance(parsed, Configuration) and sync is self._sync:
             self._store.gone = True
-            text = f"configuration version {change.version} of the cluster cannot be used here: {meaning}"
+            text = f"configuration version {change.version} of the cluster cannot be used here: {parsed}"
             self._host.shut_down(text, status=1)
 
     def _state(self, ring: RingId, accepted: Accepted | None) -> State:
@@ -229,5 +231,5 @@ class Synchronization:
         flags |= FLAG_FIRM if accepted.firm else 0
         change = accepted.change
         version, ident = (0, NO_IDENT) if change is None else (change.version, change.ident)
-        place = (accepted.seq, accepted.number)
-        return State(*head, flags, ledger.highest, *place, version, ident, accepted.members)
+        ballot = (accepted.seq, accepted.number)
+        return State(*head, flags, ledger.highest, *ballot, version, ident, accepted.members)

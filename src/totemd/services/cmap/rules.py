@@ -123,13 +123,13 @@ def checked(entry: CmapEntry) -> CmapEntry:
     if entry.type in _INTEGER_BITS:
         low, high = _range(entry.type)
         if type(value) is not int or not low <= value <= high:
-            raise _misfit(entry, f"a whole number from {low} to {high}")
+            raise _invalid_value(entry, f"a whole number from {low} to {high}")
         return entry
     if entry.type is CmapType.STRING:
         return _checked_string(entry)
     if entry.type is CmapType.BINARY:
         if not isinstance(value, bytes) or len(value) > CMAP_VALUE_MAX:
-            raise _misfit(entry, f"at most {CMAP_VALUE_MAX} bytes")
+            raise _invalid_value(entry, f"at most {CMAP_VALUE_MAX} bytes")
         return entry
     return _checked_float(entry)
 
@@ -137,29 +137,29 @@ def checked(entry: CmapEntry) -> CmapEntry:
 def _checked_string(entry: CmapEntry) -> CmapEntry:
     value = entry.value
     if not isinstance(value, str) or "\0" in value:
-        raise _misfit(entry, "text without NUL")
+        raise _invalid_value(entry, "text without NUL")
     try:
         size = len(value.encode("utf-8"))
     except UnicodeEncodeError:
-        raise _misfit(entry, "text that can be encoded as UTF-8") from None
+        raise _invalid_value(entry, "text that can be encoded as UTF-8") from None
     if size > CMAP_VALUE_MAX:
-        raise _misfit(entry, f"text of at most {CMAP_VALUE_MAX} bytes")
+        raise _invalid_value(entry, f"text of at most {CMAP_VALUE_MAX} bytes")
     return entry
 
 
 def _checked_float(entry: CmapEntry) -> CmapEntry:
     if type(entry.value) not in (int, float):
-        raise _misfit(entry, "a number")
+        raise _invalid_value(entry, "a number")
     try:
         number = float(entry.value)
         if entry.type is CmapType.FLOAT:
             number = _FLOAT.unpack(_FLOAT.pack(number))[0]
     except OverflowError:
-        raise _misfit(entry, "a number that the type can hold") from None
+        raise _invalid_value(entry, "a number that the type can hold") from None
     return CmapEntry(entry.type, number)
 
 
-def _misfit(entry: CmapEntry, wanted: str) -> ServiceError:
+def _invalid_value(entry: CmapEntry, wanted: str) -> ServiceError:
     return ServiceError(Code.INVALID_PARAM, f"a value of type {entry.type.name} must be {wanted}")
 
 

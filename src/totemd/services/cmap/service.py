@@ -69,7 +69,7 @@ class Cmap:
 
     def get(self, key: str) -> CmapEntry:
         """Return the key's entry. ServiceError: NOT_EXIST."""
-        self._look(key)
+        self._refresh_live(key)
         entry = self._store.find(key)
         if entry is None:
             raise ServiceError(Code.NOT_EXIST, rules.why_missing(key))
@@ -84,7 +84,7 @@ class Cmap:
         self.check_writable(key)
         rules.check_key(key)
         entry = rules.checked(entry)
-        self._check_room(key, entry)
+        self._check_capacity(key, entry)
         self._put(key, entry)
 
     def set_value(self, key: str, value: CmapValue) -> None:
@@ -113,12 +113,12 @@ class Cmap:
     def iterate(self, prefix: str = "") -> list[tuple[str, CmapEntry]]:
         """Return a snapshot of all keys that start with `prefix`, in ASCII order. ServiceError: NAME_TOO_LONG."""
         rules.check_prefix(prefix)
-        self._look(prefix)
+        self._refresh_live(prefix)
         return self._store.with_prefix(prefix)
 
     def walk(self, prefix: str = "") -> Iterator[tuple[str, CmapEntry]]:
         """Iterate lazily over the keys that start with `prefix`, in ASCII order, reading each when it is reached."""
-        self._look(prefix)
+        self._refresh_live(prefix)
         return self._store.walk(prefix)
 
     def track(self, listener: Listener, key: str, kinds: TrackKind = ALL_KINDS, *, prefix: bool = False) -> int:
@@ -127,7 +127,7 @@ class Cmap:
         An invalid key name or an empty set of kinds is accepted, but never produces an event. ServiceError:
         INVALID_PARAM (unknown kind), NO_RESOURCES.
         """
-        self._look(key)
+        self._refresh_live(key)
         handle = self._trackers.add(listener, key, kinds, prefix)
         self._poll_live()
         return handle
@@ -145,7 +145,7 @@ class Cmap:
         if rules.is_read_only(key):
             raise ServiceError(Code.ACCESS, f"{key} is read-only")
 
-    def _check_room(self, key: str, entry: CmapEntry) -> None:
+    def _check_capacity(self, key: str, entry: CmapEntry) -> None:
         old = self._store.find(key)
         if old is None and len(self._store) >= CMAP_KEYS_MAX:
             raise ServiceError(
@@ -164,7 +164,7 @@ class Cmap:
         self._live.append(keys)
         self._write(keys)
 
-    def _look(self, prefix: str) -> None:
+    def _refresh_live(self, prefix: str) -> None:
         for keys in self._live:
             if keys.concern(prefix):
                 self._write(keys)

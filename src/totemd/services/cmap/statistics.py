@@ -97,7 +97,7 @@ class Statistics:
 
     def walk(self, prefix: str = "") -> Iterator[tuple[str, CmapEntry]]:
         """Iterate lazily over the keys with the prefix, in ASCII order, skipping those that disappear meanwhile."""
-        for source in self._with(prefix):
+        for source in self._sources_for(prefix):
             for key in source.names():
                 entry = source.find(key) if key.startswith(prefix) else None
                 if entry is not None:
@@ -149,7 +149,7 @@ class Statistics:
                 if entry is not None:
                     self._trackers.tell_prefixes(CmapChanged(TrackKind.DELETE, key, None, entry))
 
-    def _with(self, prefix: str) -> list[Source]:
+    def _sources_for(self, prefix: str) -> list[Source]:
         return [
             source for known, source in self._sources.items() if known.startswith(prefix) or prefix.startswith(known)
         ]

@@ -116,18 +116,18 @@ class LocalProcesses:
         process = self.by_endpoint.pop(id(endpoint), None)
         if process is not None:
             process.endpoint = None
-            self._silence(process)
+            self._stop_delivery(process)
         return process
 
     def retire(self, process: LocalProcess) -> None:
         """Remove a process that has left its group, so that its listener may join again."""
-        self._silence(process)
+        self._stop_delivery(process)
         del self._by_key[process.key]
         process.state = EndpointState.UNJOINED
         if process.endpoint is not None:
             del self.by_endpoint[id(process.endpoint)]
 
-    def _silence(self, process: LocalProcess) -> None:
+    def _stop_delivery(self, process: LocalProcess) -> None:
         rest = tuple(other for other in self.hearers(process.group) if other is not process)
         if rest:
             self.hearing[process.group] = rest

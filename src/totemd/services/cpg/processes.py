@@ -12,7 +12,7 @@ from totemd.limits import CPG_PROCESSES_MAX, CPG_PROCESSES_PER_NODE_MAX
 from totemd.services.cpg.events import CpgMember
 
 
-def _place(member: CpgMember) -> tuple[NodeId, int]:
+def _sort_key(member: CpgMember) -> tuple[NodeId, int]:
     return member.nodeid, member.pid
 
 
@@ -78,7 +78,7 @@ class ProcessTable:
             raise BadPacket("cpg too many processes", "in the cluster")
         group = self._groups.setdefault(name, _Group())
         group.known.add((nodeid, pid))
-        insort(group.members, CpgMember(nodeid, pid), key=_place)
+        insort(group.members, CpgMember(nodeid, pid), key=_sort_key)
         group.counts[nodeid] = group.counts.get(nodeid, 0) + 1
         self._per_node[nodeid] = self.count_of(nodeid) + 1
         self._total += 1
@@ -90,7 +90,7 @@ class ProcessTable:
         if group is None or (nodeid, pid) not in group.known:
             return False
         group.known.remove((nodeid, pid))
-        del group.members[bisect_left(group.members, (nodeid, pid), key=_place)]
+        del group.members[bisect_left(group.members, (nodeid, pid), key=_sort_key)]
         _decrement(group.counts, nodeid)
         _decrement(self._per_node, nodeid)
         self._total -= 1

@@ -47,7 +47,7 @@ from totemd.wire.groups import Buffer
 
 _PID_MAX: Final = 0xFFFFFFFF
 _REASONS: Final = {int(reason): reason for reason in CpgReason}
-_SPEAKING: Final = (EndpointState.JOIN_STARTED, EndpointState.JOIN_COMPLETED)
+_SENDING_STATES: Final = (EndpointState.JOIN_STARTED, EndpointState.JOIN_COMPLETED)
 
 
 class Cpg:
@@ -84,7 +84,7 @@ class Cpg:
         self._members: tuple[NodeId, ...] = ()
         self._round: Round | None = None
         self._heads = McastHeads()
-        self._dismissed: Callable[[], None] | None = None
+        self._on_all_left: Callable[[], None] | None = None
         """Callback for when no local process is left; set when the node starts to shut down."""
         self._observers: dict[bytes, Callable[[set[NodeId]], None]] = {}
 
@@ -122,7 +122,7 @@ class Cpg:
             raise ServiceError(Code.EXIST, f"process {pid} of this node is in the group already")
         if other is not None or (group, self._host.nodeid, pid) in self._table:
             raise ServiceError(Code.TRY_AGAIN, f"process {pid} of this node is still leaving the group")
-        if self._dismissed is not None:
+        if self._on_all_left is not None:
             raise ServiceError(Code.TRY_AGAIN, "the daemon is stopping")
         if len(self._local) >= CPG_PROCESSES_PER_NODE_MAX or len(self._table) >= CPG_PROCESSES_MAX:
             raise ServiceError(
@@ -158,7 +158,7 @@ class Cpg:
         call `gone` when they have left their groups."""
         for endpoint in (*self._connected.values(), *self._local.listeners()):
             self.disconnect(endpoint)
-        self._dismissed = gone
+        self._on_all_left = gone
         return len(self._local) > 0
 
     def multicast(self, endpoint: Listener, data: bytes, *, safe: bool = False) -> None:
@@ -166,7 +166,7 @@ class Cpg:
 
         ServiceError: NOT_EXIST (not in a group, or leaving); TOO_BIG; TRY_AGAIN (queue full, or synchronizing).
         """
-        process = self._speaker(endpoint)
+        process = self._sending_process(endpoint)
         if len(data) > CPG_DATA_MAX:
             raise ServiceError(Code.TOO_BIG, f"the message is too large: {len(data)} bytes, at most {CPG_DATA_MAX}")
         message = wire.Mcast(process.group, process.pid, self._host.nodeid, 0, data)
@@ -177,7 +177,7 @@ class Cpg:
 
         Fall back to `multicast` if a unicast is not possible. ServiceError: as for `multicast`.
         """
-        process = self._speaker(endpoint)
+        process = self._sending_process(endpoint)
         if not self._host.whisper(nodeid, process.group, process.pid, data):
             self.multicast(endpoint, data)
 
@@ -188,7 +188,7 @@ class Cpg:
         message was not queued, pass it to `multicast`.
         """
         process = self._local.by_endpoint.get(id(endpoint))
-        if process is None or process.state not in _SPEAKING:
+        if process is None or process.state not in _SENDING_STATES:
             return 0
         heads = []
         for piece in data:
@@ -207,7 +207,7 @@ class Cpg:
         ServiceError: as for `multicast`; INVALID_PARAM (total); INTERRUPT (the membership has changed since the first
         fragment, so start again).
         """
-        process = self._speaker(endpoint)
+        process = self._sending_process(endpoint)
         if len(fragment) > CPG_DATA_MAX:
             raise ServiceError(
                 Code.TOO_BIG, f"the message fragment is too large: {len(fragment)} bytes, at most {CPG_DATA_MAX}"
@@ -249,9 +249,9 @@ class Cpg:
             del self._unsent_leaves[key]
         return True
 
-    def _speaker(self, endpoint: Listener) -> LocalProcess:
+    def _sending_process(self, endpoint: Listener) -> LocalProcess:
         process = self._local.of(endpoint)
-        if process is None or process.state not in _SPEAKING:
+        if process is None or process.state not in _SENDING_STATES:
             raise ServiceError(Code.NOT_EXIST, "this client is not in a group")
         return process
 
@@ -328,7 +328,7 @@ class Cpg:
             return
         if not self._table.node_in_group(group, sender):
             for _ in heads:
-                self._may_speak(sender, group)
+                self._accepts_sender(sender, group)
             return
         run = CpgRun(sender, heads, bodies)
         events = None
@@ -381,7 +381,7 @@ class Cpg:
     def _receive_mcast(self, sender: NodeId, message: bytes) -> None:
         mcast = wire.decode_mcast(message)
         hearers = self._local.hearers(mcast.group)
-        if not hearers or not self._may_speak(sender, mcast.group):
+        if not hearers or not self._accepts_sender(sender, mcast.group):
             return
         event = CpgDelivered(mcast.group, sender, mcast.pid, mcast.payload)
         for process in hearers:
@@ -391,7 +391,7 @@ class Cpg:
     def whispered(self, sender: NodeId, pid: int, group: bytes, data: bytes) -> None:
         """Deliver an unordered unicast to the group's local processes."""
         hearers = self._local.hearers(group)
-        if hearers and self._may_speak(sender, group):
+        if hearers and self._accepts_sender(sender, group):
             event = CpgWhispered(group, sender, pid, data)
             for process in hearers:
                 if process.endpoint is not None:
@@ -400,7 +400,7 @@ class Cpg:
     def _receive_partial_mcast(self, sender: NodeId, message: bytes) -> None:
         mcast = wire.decode_partial_mcast(message)
         hearers = self._local.hearers(mcast.group)
-        if not hearers or not self._may_speak(sender, mcast.group):
+        if not hearers or not self._accepts_sender(sender, mcast.group):
             return
         kind = CpgFragment(mcast.kind)
         event = CpgPartialDelivered(mcast.group, sender, mcast.pid, kind, mcast.total, mcast.payload)
@@ -408,7 +408,7 @@ class Cpg:
             if process.endpoint is not None:
                 process.endpoint.push(event)
 
-    def _may_speak(self, sender: NodeId, group: bytes) -> bool:
+    def _accepts_sender(self, sender: NodeId, group: bytes) -> bool:
         # After a merge, a peer's queue may still hold a message from a process that is unknown here.
         if self._table.node_in_group(group, sender):
             return True
@@ -438,8 +438,8 @@ class Cpg:
     def _retire(self, process: LocalProcess) -> None:
         self._unsent_leaves.pop(process.key, None)
         self._local.retire(process)
-        if self._dismissed is not None and not len(self._local):
-            self._dismissed()
+        if self._on_all_left is not None and not len(self._local):
+            self._on_all_left()
 
     def _notify(self, group: bytes, *, joined: tuple[CpgChange, ...] = (), left: tuple[CpgChange, ...] = ()) -> None:
         if group in self._observers:

@@ -28,7 +28,7 @@ PATIENCE_S: Final = 5.0
 """How long to wait for all members to announce which history events they have (STATE), before sending missing events
 anyway."""
 
-_PATIENCE: Final = "patience"
+_STATE_TIMER: Final = "patience"
 
 Lasts: TypeAlias = dict[NodeId, int]
 """The number of the latest event that a member has, per originating node."""
@@ -66,62 +66,62 @@ class Exchange:
         self._takes_part = takes_part
         self._ring = NO_RING
         self._members: tuple[NodeId, ...] = ()
-        self._together: tuple[NodeId, ...] = ()
+        self._transitional: tuple[NodeId, ...] = ()
         """The members that come from the same ring as this node."""
         self._positions: dict[NodeId, Lasts] = {}
         """Each member's position in the history: the number of the latest event that it has from each node. Members
         with equal positions share one object."""
-        self._speaks_for: tuple[NodeId, ...] = ()
+        self._announces_for: tuple[NodeId, ...] = ()
         """The members on whose behalf this node must still announce which history events they have."""
         self._common: Lasts = {}
-        """The latest event number per originating node that all members in `_speaks_for` have. Used only if there are
+        """The latest event number per originating node that all members in `_announces_for` have. Used only if there are
         several such members."""
         self._sending = False
         """Whether an EVENTS message from this node is waiting for delivery."""
-        self._patient = False
+        self._awaiting_states = False
 
     def membership_changed(self, change: RingMembership) -> None:
         """Reset history replication for a new ring, and determine for which members this node must announce the events
         that they have."""
         if change.kind is MembershipKind.TRANSITIONAL:
-            self._together = change.members
+            self._transitional = change.members
             return
         me = self._host.nodeid
         self._ring, self._members, self._sending = change.ring, change.members, False
-        known = {member: lasts for member, lasts in self._positions.items() if member in self._together}
+        known = {member: lasts for member, lasts in self._positions.items() if member in self._transitional}
         self._positions = {}
-        self._speaks_for = (me,)
-        if set(self._members) <= set(self._together):
+        self._announces_for = (me,)
+        if set(self._members) <= set(self._transitional):
             # No node has joined, so all members have seen the same messages.
             self._positions = known
-            self._speaks_for = () if me in known else (me,)
+            self._announces_for = () if me in known else (me,)
         elif me in known and all(lasts is known[me] for lasts in known.values()):
-            self._speaks_for = tuple(sorted(known)) if me == min(known) else ()
+            self._announces_for = tuple(sorted(known)) if me == min(known) else ()
             self._common = known[me]
 
     def synchronized(self) -> None:
         """Start exchanging missing history events with the members, now that the ring has synchronized."""
-        self._patient = True
-        self._host.set_timer(_PATIENCE, PATIENCE_S, self._lose_patience)
+        self._awaiting_states = True
+        self._host.set_timer(_STATE_TIMER, PATIENCE_S, self._state_timed_out)
         self.go_on()
 
-    def _lose_patience(self) -> None:
-        self._patient = False
+    def _state_timed_out(self) -> None:
+        self._awaiting_states = False
         self.go_on()
 
     def go_on(self) -> bool:
         """Send the next pending message, if any. Return False if the send queue is full."""
         if self._host.sync_in_progress or self._sending:
             return True
-        if not any(self._knows(member) for member in self._members if member != self._host.nodeid):
+        if not any(self._replicates(member) for member in self._members if member != self._host.nodeid):
             self._store.settle()
             return True
-        if self._speaks_for:
-            lasts = self._store.lasts() if len(self._speaks_for) == 1 else self._common
-            if not self._send(Function.STATE, [list(self._speaks_for), lasts]):
+        if self._announces_for:
+            lasts = self._store.lasts() if len(self._announces_for) == 1 else self._common
+            if not self._send(Function.STATE, [list(self._announces_for), lasts]):
                 return False
-            self._speaks_for = ()
-        found = self._next()
+            self._announces_for = ()
+        found = self._next_chunk()
         if found is not None:
             node, after, entries = found
             self._sending = self._send(
@@ -140,12 +140,12 @@ class Exchange:
         # Ignore messages from an earlier ring. They are sent again if needed.
         if RingId(*map(_number, fields[:2])) == self._ring and sender in self._members:
             if function == Function.STATE:
-                self._take_state(*fields[2:4])
+                self._receive_state(*fields[2:4])
             elif function == Function.EVENTS and len(fields) > 4:
-                self._take_events(*fields[2:5])
+                self._receive_events(*fields[2:5])
         self.go_on()
 
-    def _knows(self, member: NodeId) -> bool:
+    def _replicates(self, member: NodeId) -> bool:
         return member in self._positions or self._takes_part(member)
 
     def _send(self, function: Function, fields: list[object]) -> bool:
@@ -155,7 +155,7 @@ class Exchange:
 
     # Tracking the members' positions
 
-    def _take_state(self, members: Any, lasts: Any) -> None:
+    def _receive_state(self, members: Any, lasts: Any) -> None:
         if type(members) is not list or type(lasts) is not dict or len(lasts) > PROCESSOR_COUNT_MAX:
             raise BadPacket(
                 "bad message about the history",
@@ -165,9 +165,9 @@ class Exchange:
         for member in members:
             if member in self._members:
                 self._positions[member] = found
-        self._unite()
+        self._share_equal_positions()
 
-    def _take_events(self, node: Any, after: Any, items: Any) -> None:
+    def _receive_events(self, node: Any, after: Any, items: Any) -> None:
         if type(items) is not list or not items:
             raise BadPacket(
                 "bad message about the history", "invalid EVENTS message: expected a non-empty list of events"
@@ -183,12 +183,12 @@ class Exchange:
         here = self._store.lasts().get(node, 0)
         if after <= here < last:
             self._store.take(node, (entry for entry in entries if entry.number > here))
-        self._unite()
+        self._share_equal_positions()
 
     def _distinct(self) -> list[Lasts]:
         return list({id(lasts): lasts for lasts in self._positions.values()}.values())
 
-    def _unite(self) -> None:
+    def _share_equal_positions(self) -> None:
         """Make members that have the same events share one record of event numbers, because comparing the records is
         slow with many nodes."""
         distinct: list[Lasts] = []
@@ -201,26 +201,26 @@ class Exchange:
 
     # Choosing what to send
 
-    def _next(self) -> tuple[NodeId, int, list[Entry]] | None:
+    def _next_chunk(self) -> tuple[NodeId, int, list[Entry]] | None:
         """Return the next chunk of history events that this member must send, as (originating node, number of the event
         before the chunk, events); None if there is nothing to send."""
         me, positions = self._host.nodeid, self._positions
-        if me not in positions or (self._patient and not all(map(self._has_spoken, self._members))):
+        if me not in positions or (self._awaiting_states and not all(map(self._has_announced, self._members))):
             return None
         distinct = self._distinct()
         nodes = set().union(*distinct) if len(distinct) > 1 else set()
         for node in sorted(nodes):
             has = [lasts.get(node, 0) for lasts in distinct]
             if min(has) < max(has) and self._sender_of(node, max(has)) == me:
-                return node, min(has), _piece(self._store.after(node, min(has)))
+                return node, min(has), _first_chunk(self._store.after(node, min(has)))
         shared = positions[me].get(me, 0)
         if shared < max(lasts.get(me, 0) for lasts in distinct):
             # This node has lost its disk and others have more of its events. New events must be numbered after those.
             return None
-        new = _piece(self._store.after(me, shared))
+        new = _first_chunk(self._store.after(me, shared))
         return (me, shared, new) if new else None
 
-    def _has_spoken(self, member: NodeId) -> bool:
+    def _has_announced(self, member: NodeId) -> bool:
         return member in self._positions or not self._takes_part(member)
 
     def _sender_of(self, node: NodeId, last: int) -> NodeId:
@@ -230,7 +230,7 @@ class Exchange:
         return node if node in having else min(having)
 
 
-def _piece(entries: Iterable[Entry]) -> list[Entry]:
+def _first_chunk(entries: Iterable[Entry]) -> list[Entry]:
     """Return as many leading entries as fit in one message, and at least one."""
     size = 0
 

@@ -46,7 +46,7 @@ class Repetitions:
         now = self._host.now
         repeated = self._known.get(what)
         if repeated is None or (repeated.latest is None and now - repeated.noted_at > AGAIN_S):
-            self._make_room()
+            self._evict_if_full()
             repeated = self._known[what] = _Repeated()
         if repeated.count < FIRST:
             repeated.count += 1
@@ -55,14 +55,14 @@ class Repetitions:
             return
         repeated.missed += 1
         repeated.latest = note
-        self._wait()
+        self._arm_timer()
 
-    def _wait(self) -> None:
+    def _arm_timer(self) -> None:
         due = [repeated.noted_at for repeated in self._known.values() if repeated.latest is not None]
         if due:
-            self._host.set_timer(_TIMER, max(0.0, min(due) + AGAIN_S - self._host.now), self._tell)
+            self._host.set_timer(_TIMER, max(0.0, min(due) + AGAIN_S - self._host.now), self._record_deferred)
 
-    def _tell(self) -> None:
+    def _record_deferred(self) -> None:
         """Record the deferred events that are due."""
         now = self._host.now
         for repeated in self._known.values():
@@ -71,9 +71,9 @@ class Repetitions:
                 missed, repeated.missed = repeated.missed, 0
                 repeated.noted_at = now
                 note(missed)
-        self._wait()
+        self._arm_timer()
 
-    def _make_room(self) -> None:
+    def _evict_if_full(self) -> None:
         if len(self._known) >= KNOWN_MAX:
             oldest = min(self._known, key=lambda what: self._known[what].noted_at)
             del self._known[oldest]

@@ -49,7 +49,7 @@ class History:
         self._host = host
         self.unix_time = unix_time
         self.logs: dict[NodeId, NodeLog] = {}
-        self._unshared: list[Entry] = []
+        self._unreplicated: list[Entry] = []
         """This node's events that are not yet replicated, in order. They may still be renumbered, if other nodes turn
         out to have later events of this node."""
         self._noted = 0
@@ -58,7 +58,7 @@ class History:
         self._settled = 0
         """Number of events recorded since startup that no longer wait for replication, because they were replicated or
         discarded."""
-        self._others_wait = False
+        self._others_dirty = False
         """Whether some events from other nodes are not on this disk yet."""
         self._listeners: list[Listener] = []
         self.on_stored: Callable[[str | None], None] = lambda error: None
@@ -79,19 +79,19 @@ class History:
         at: float | None = None,
     ) -> None:
         """Record an event that occurred now, or at time `at`. `nodes` are those concerned; empty for the whole ring."""
-        me, number = self._host.nodeid, self.own.last + len(self._unshared) + 1
+        me, number = self._host.nodeid, self.own.last + len(self._unreplicated) + 1
         time = max(0.0, self.unix_time() if at is None else at)
-        about, data = tuple(sorted(nodes)), _plain_map(details or {})
-        known = HistoryEvent(me, number, time, kind, about, _plain_text(text), data)
+        about, data = tuple(sorted(nodes)), _to_json_map(details or {})
+        known = HistoryEvent(me, number, time, kind, about, _encodable(text), data)
         encoded = encode_event(known)
         event = decode_event(me, number, encoded)
-        self._unshared.append(make_entry(event, encoded))
+        self._unreplicated.append(make_entry(event, encoded))
         self._noted += 1
-        if len(self._unshared) > UNSHARED_MAX:
-            del self._unshared[0]
+        if len(self._unreplicated) > UNSHARED_MAX:
+            del self._unreplicated[0]
             self._settled += 1
         self.store_own()
-        self._tell(event)
+        self._notify(event)
 
     def last_own(self, kind: str | None = None) -> HistoryEvent | None:
         """Return this node's latest event, optionally of a given kind."""
@@ -165,21 +165,21 @@ class History:
             return ()
         if log is not self.own:
             return log.after(number)
-        stored = self._unshared[: max(0, self._stored - self._settled)]
+        stored = self._unreplicated[: max(0, self._stored - self._settled)]
         return [*log.after(number), *self._numbered(stored)]
 
     def take(self, node: NodeId, entries: Iterable[Entry]) -> None:
         log = self.logs.get(node) or self._new_log(node)
         for entry in entries:
             log.append(entry)
-            if log is self.own and self._unshared and self._unshared[0].data == entry.data:
-                del self._unshared[0]
+            if log is self.own and self._unreplicated and self._unreplicated[0].data == entry.data:
+                del self._unreplicated[0]
                 self._settled += 1
                 continue
             # This may include this node's own events that its disk has lost.
-            self._tell(decode_event(node, entry.number, entry.data))
-            if not self._others_wait:
-                self._others_wait = True
+            self._notify(decode_event(node, entry.number, entry.data))
+            if not self._others_dirty:
+                self._others_dirty = True
                 self._host.set_timer(_OTHERS, OTHERS_S, self.store_others)
 
     def settle(self) -> None:
@@ -187,12 +187,12 @@ class History:
 
     # Internals
 
-    def _tell(self, event: HistoryEvent) -> None:
+    def _notify(self, event: HistoryEvent) -> None:
         for listener in self._listeners:
             listener.push(event)
 
     def _entries(self, log: NodeLog) -> Iterable[Entry]:
-        return [*log.after(0), *self._numbered(self._unshared)] if log is self.own else log.after(0)
+        return [*log.after(0), *self._numbered(self._unreplicated)] if log is self.own else log.after(0)
 
     def _numbered(self, entries: Iterable[Entry]) -> Iterable[Entry]:
         """Renumber this node's unshared events to follow the replicated ones."""
@@ -223,8 +223,8 @@ class History:
 
     def store_others(self) -> None:
         """Write the other nodes' events to disk. Call this at shutdown."""
-        if self._others_wait:
-            self._others_wait = False
+        if self._others_dirty:
+            self._others_dirty = False
             logs = {node: log.to_bytes() for node, log in self.logs.items() if log is not self.own}
             self._host.persist(others_file(self._host.nodeid), msgpack.packb(logs))
 
@@ -258,21 +258,21 @@ def _latest(log: NodeLog) -> float:
     return max((entry.time for entry in log.after(0)), default=0.0)
 
 
-def _plain_text(text: str) -> str:
+def _encodable(text: str) -> str:
     """Escape characters that cannot be encoded, such as those from non-UTF-8 file names."""
     return text.encode(errors="backslashreplace").decode()
 
 
-def _plain_map(details: Mapping[str, object]) -> dict[str, object]:
-    return {key: _plain(value) for key, value in details.items()}
+def _to_json_map(details: Mapping[str, object]) -> dict[str, object]:
+    return {key: _to_json(value) for key, value in details.items()}
 
 
-def _plain(value: object) -> object:
+def _to_json(value: object) -> object:
     """Convert a value to JSON-compatible types."""
     if isinstance(value, Mapping):
-        return {str(key): _plain(item) for key, item in value.items()}
+        return {str(key): _to_json(item) for key, item in value.items()}
     if isinstance(value, (list, tuple, set, frozenset)):
-        return [_plain(item) for item in value]
+        return [_to_json(item) for item in value]
     if value is None or isinstance(value, (bool, int, float)):
         return value
-    return _plain_text(str(value))
+    return _encodable(str(value))

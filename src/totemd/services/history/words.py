@@ -9,7 +9,7 @@ from totemd.totem.causes import Departure
 SHOWN_MAX: Final = 40
 """Maximum number of nodes named in a list."""
 
-_WAYS: Final = {
+_DEPARTURE_TEXTS: Final = {
     Departure.LEFT: ("left cleanly", "left cleanly"),
     Departure.CRASHED: (
         "crashed: its daemon exited unexpectedly",
@@ -70,28 +70,28 @@ def membership_text(
 
 
 def _departures(left: Mapping[NodeId, Departure], cuts: Collection[tuple[NodeId, NodeId]]) -> Iterator[str]:
-    for way, (of_one, of_several) in _WAYS.items():
+    for way, (singular, plural) in _DEPARTURE_TEXTS.items():
         nodes = [nodeid for nodeid, departure in left.items() if departure is way]
         if nodes and way is Departure.CUT_OFF:
             yield from (_cut_off(nodeid, cuts) for nodeid in nodes)
         elif nodes:
-            yield f"{listed(nodes)} {of_one if len(nodes) == 1 else of_several}"
+            yield f"{listed(nodes)} {singular if len(nodes) == 1 else plural}"
 
 
 def _cut_off(nodeid: NodeId, cuts: Collection[tuple[NodeId, NodeId]]) -> str:
     """Describe from which nodes a node is cut off, and in which direction."""
-    unheard = {speaker for speaker, listener in cuts if listener == nodeid}
-    deaf = {listener for speaker, listener in cuts if speaker == nodeid}
+    unheard = {sender for sender, receiver in cuts if receiver == nodeid}
+    unreached = {receiver for sender, receiver in cuts if sender == nodeid}
     ways = []
-    if both := unheard & deaf:
+    if both := unheard & unreached:
         ways.append(f"nothing passes between it and {listed(both)}")
-    if unheard - deaf:
-        ways.append(f"it does not hear {listed(unheard - deaf)}")
-    if others := deaf - unheard:
+    if unheard - unreached:
+        ways.append(f"it does not hear {listed(unheard - unreached)}")
+    if others := unreached - unheard:
         ways.append(f"{listed(others)} {'does' if len(others) == 1 else 'do'} not hear it")
     if not ways:
         return f"node {nodeid} is cut off by a broken link"
-    return f"node {nodeid} is cut off from {listed(unheard | deaf)}: {', and '.join(ways)}"
+    return f"node {nodeid} is cut off from {listed(unheard | unreached)}: {', and '.join(ways)}"
 
 
 def quorum_text(quorate: bool, present: int, expected: int, needed: int) -> str:

@@ -89,7 +89,7 @@ class QuorumDevice:
         ServiceError: ACCESS (the configuration forbids a device), EXIST (registered under another name), TRY_AGAIN (a
         registration is in progress), INVALID_PARAM (invalid name), NO_RESOURCES (the send queue is full).
         """
-        self._demand_allowed()
+        self._require_allowed()
         self._check_name(name)
         if self.registered:
             if name != self.name:
@@ -103,8 +103,8 @@ class QuorumDevice:
 
     def unregister(self, name: bytes) -> None:
         """Unregister the device. ServiceError: NOT_EXIST (none is registered), INVALID_PARAM (wrong name)."""
-        self._demand_registered()
-        self._demand_name(name)
+        self._require_registered()
+        self._require_name(name)
         self._host.cancel_timer(TIMER)
         self.holds_sync = False
         self._owner.change_own_flags(clear=_ALL_FLAGS)
@@ -113,8 +113,8 @@ class QuorumDevice:
 
     def update(self, old_name: bytes, new_name: bytes) -> None:
         """Rename the device on all nodes. ServiceError: as for `unregister`."""
-        self._demand_registered()
-        self._demand_name(old_name)
+        self._require_registered()
+        self._require_name(old_name)
         self._check_name(new_name)
         self._multicast(encode_qdevice_reconfigure(QdeviceReconfigure(old_name, new_name)))
 
@@ -124,13 +124,13 @@ class QuorumDevice:
         ServiceError: ACCESS (the configuration forbids a device), NOT_EXIST (none is registered), INVALID_PARAM (wrong
         name), MESSAGE_ERROR (`ring` is not the latest ring).
         """
-        self._demand_allowed()
-        self._demand_registered()
+        self._require_allowed()
+        self._require_registered()
         if ring != self.ring:
             raise ServiceError(
                 Code.MESSAGE_ERROR, f"the quorum device polled for ring {ring}, but the current ring is {self.ring}"
             )
-        self._demand_name(name)
+        self._require_name(name)
         self.holds_sync = False
         changed = self._owner.change_own_flags(
             set_=NODE_QDEVICE_ALIVE | (NODE_QDEVICE_CAST_VOTE if cast_vote else 0), clear=NODE_QDEVICE_CAST_VOTE
@@ -141,9 +141,9 @@ class QuorumDevice:
 
     def master_wins(self, name: bytes, allow: bool) -> None:
         """Set whether the device's vote alone makes a partition quorate. ServiceError: as for `poll`."""
-        self._demand_allowed()
-        self._demand_registered()
-        self._demand_name(name)
+        self._require_allowed()
+        self._require_registered()
+        self._require_name(name)
         flag = NODE_QDEVICE_MASTER_WINS
         self._owner.change_own_flags(set_=flag if allow else 0, clear=flag)
         self._owner.announce()
@@ -171,9 +171,9 @@ class QuorumDevice:
         both = NODE_QDEVICE_REGISTERED | NODE_QDEVICE_ALIVE
         self.holds_sync = self._flags & both == both
         if self.holds_sync:
-            patience_s = self._owner.electorate.settings.device_sync_timeout_s
-            self._host.log("info", f"waiting {patience_s:g} s at most for the quorum device to poll for ring {ring}")
-            self._host.set_timer(TIMER, patience_s, self._timed_out)
+            timeout_s = self._owner.electorate.settings.device_sync_timeout_s
+            self._host.log("info", f"waiting {timeout_s:g} s at most for the quorum device to poll for ring {ring}")
+            self._host.set_timer(TIMER, timeout_s, self._timed_out)
 
     def _own_registration_delivered(self, name: bytes) -> None:
         # Every synchronization repeats the registration, with no client waiting for it.
@@ -195,15 +195,15 @@ class QuorumDevice:
         if self._owner.change_own_flags(clear=NODE_QDEVICE_ALIVE | NODE_QDEVICE_CAST_VOTE):
             self._owner.announce()
 
-    def _demand_allowed(self) -> None:
+    def _require_allowed(self) -> None:
         if not self.can_operate:
             raise ServiceError(Code.ACCESS, "the options in section quorum do not allow a quorum device")
 
-    def _demand_registered(self) -> None:
+    def _require_registered(self) -> None:
         if not self.registered:
             raise ServiceError(Code.NOT_EXIST, "no quorum device is registered on this node")
 
-    def _demand_name(self, name: bytes) -> None:
+    def _require_name(self, name: bytes) -> None:
         if name != self.name:
             raise ServiceError(Code.INVALID_PARAM, "the registered quorum device has another name")
 

@@ -24,10 +24,10 @@ FORCED_S_MAX: Final = 86_400
 configuration."""
 
 TIMER: Final = "votequorum.forced"
-_AGAIN_S: Final = 2.0
+_RESTORE_RETRY_S: Final = 2.0
 """Interval at which the message that restores the configured expected votes is repeated, in case it is lost in a
 membership change."""
-_TURN_S: Final = 0.2
+_STAGGER_S: Final = 0.2
 """Time by which the members stagger their messages that restore the configured expected votes, so that usually only the
 first is sent."""
 
@@ -70,12 +70,12 @@ class ForcedExpectation:
         self._owner = owner
         self._until: float | None = None
         self._lowered = True
-        self._companions: frozenset[NodeId] = frozenset()
+        self._original_members: frozenset[NodeId] = frozenset()
         """The members when the votes were forced. Any other member is a node that has returned."""
         self._echoes: dict[NodeId, int] = {}
         """The expected votes that each node has just forced. That node repeats the value in an ordinary RECONFIGURE for
         corosync members, which totemd must ignore."""
-        self._heard_s: int | None = None
+        self._announced_left_s: int | None = None
         """The shortest remaining time of forced expected votes that any member has announced during this
         synchronization, in seconds."""
 
@@ -129,7 +129,9 @@ class ForcedExpectation:
         electorate = self._owner.electorate
         if votes == 0:
             if self._host.sync_in_progress:
-                self._heard_s = seconds if self._heard_s is None else min(seconds, self._heard_s)
+                self._announced_left_s = (
+                    seconds if self._announced_left_s is None else min(seconds, self._announced_left_s)
+                )
         elif electorate.own.expected_votes == electorate.settings.expected_votes:
             self._end("they were set to the configured value")
         else:
@@ -139,7 +141,7 @@ class ForcedExpectation:
     def announcement(self) -> bytes | None:
         """Return the message that tells a new ring how much longer the expected votes are forced; None if they are not
         forced."""
-        self._heard_s = None
+        self._announced_left_s = None
         if self._until is None:
             return None
         left_s = min(FORCED_S_MAX, max(1, ceil(self._until - self._host.now)))
@@ -148,18 +150,18 @@ class ForcedExpectation:
     def activated(self) -> None:
         """Update the forced expected votes after synchronization: end the override if returning nodes make it
         unnecessary, or adopt one that other members announced."""
-        electorate, heard_s, self._heard_s = self._owner.electorate, self._heard_s, None
-        if self._until is not None and self._lowered and set(electorate.members) - self._companions:
-            self._somebody_came(electorate)
+        electorate, announced_left_s, self._announced_left_s = self._owner.electorate, self._announced_left_s, None
+        if self._until is not None and self._lowered and set(electorate.members) - self._original_members:
+            self._end_if_quorate(electorate)
         self.check()
         # This also applies if a different override has just ended here.
-        if self._until is None and heard_s is not None and not _agrees(electorate, lowered=True):
-            self._begin(heard_s, electorate)
+        if self._until is None and announced_left_s is not None and not _is_redundant(electorate, lowered=True):
+            self._begin(announced_left_s, electorate)
 
     def check(self) -> None:
         """End the override of the expected votes if the configured value makes it redundant. Call this when the
         expected or configured votes may have changed."""
-        if self._until is not None and _agrees(self._owner.electorate, lowered=self._lowered):
+        if self._until is not None and _is_redundant(self._owner.electorate, lowered=self._lowered):
             self._end("the configured value makes the override unnecessary")
             self._owner.expects_as_configured()
 
@@ -174,7 +176,7 @@ class ForcedExpectation:
         expected, configured = electorate.own.expected_votes, electorate.settings.expected_votes
         self._until = self._host.now + seconds
         self._lowered = expected < configured
-        self._companions = frozenset(electorate.members)
+        self._original_members = frozenset(electorate.members)
         text = f"expected votes forced to {expected} instead of {configured} for {seconds} s"
         risk = "; nodes outside this partition may also have quorum" if self._lowered else ""
         self._host.log("warning", text + risk)
@@ -186,7 +188,7 @@ class ForcedExpectation:
             self._host.cancel_timer(TIMER)
             self._host.log("notice", f"expected votes are no longer forced: {why}")
 
-    def _somebody_came(self, electorate: Electorate) -> None:
+    def _end_if_quorate(self, electorate: Electorate) -> None:
         total = sum(voter.votes for voter in electorate.present())
         if total >= electorate.settings.expected_votes // 2 + 1:
             self._host.log("notice", "a node has come back, so quorum no longer needs the forced expected votes")
@@ -195,14 +197,14 @@ class ForcedExpectation:
     def _end_in(self, seconds: float) -> None:
         members = self._owner.electorate.members
         turn = members.index(self._host.nodeid) if self._host.nodeid in members else 0
-        self._host.set_timer(TIMER, seconds + turn * _TURN_S, self._revert)
+        self._host.set_timer(TIMER, seconds + turn * _STAGGER_S, self._revert)
 
     def _revert(self) -> None:
-        self._host.set_timer(TIMER, _AGAIN_S, self._revert)
+        self._host.set_timer(TIMER, _RESTORE_RETRY_S, self._revert)
         if not self._host.sync_in_progress:
             self._owner.send("forced", self._owner.state_expected)
 
 
-def _agrees(electorate: Electorate, *, lowered: bool) -> bool:
+def _is_redundant(electorate: Electorate, *, lowered: bool) -> bool:
     expected, configured = electorate.own.expected_votes, electorate.settings.expected_votes
     return expected >= configured if lowered else expected <= configured

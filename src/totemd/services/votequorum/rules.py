@@ -100,10 +100,10 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
     # all members have applied the same messages, so one queued before a change adds nothing.
     follow = says_quorate and not own and not electorate.quorate and electorate.synchronizing
     if follow:
-        electorate = _follow(electorate, info.expected_votes)
-    heeded = electorate.synchronizing and (says_quorate or electorate.settings.expected_votes_tracking)
-    expected_votes = info.expected_votes if heeded and not own else electorate.own.expected_votes
-    if says_quorate and not own and not heeded and before is not None and before.state is VoterState.MEMBER:
+        electorate = _adopt_expected(electorate, info.expected_votes)
+    use_announced = electorate.synchronizing and (says_quorate or electorate.settings.expected_votes_tracking)
+    expected_votes = info.expected_votes if use_announced and not own else electorate.own.expected_votes
+    if says_quorate and not own and not use_announced and before is not None and before.state is VoterState.MEMBER:
         # The stored value already includes all changes applied since the message was sent.
         expected_votes = before.expected_votes
     leaving = bool(info.flags & NODE_LEAVING)
@@ -129,7 +129,7 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
     return electorate
 
 
-def _follow(electorate: Electorate, expected_votes: int) -> Electorate:
+def _adopt_expected(electorate: Electorate, expected_votes: int) -> Electorate:
     """Adopt a quorate member's expected votes, also for the inquorate members that use this node's value.
 
     Otherwise the result would depend on the order of the members' messages.

@@ -135,7 +135,7 @@ class VoteQuorum:
         self._unlisted = 0
         """The votes of nodes that other members know but this node's file does not list. They are added to the
         configured expected votes."""
-        self._stated_expected: tuple[NodeId, int] | None = None
+        self._expected_in_flight: tuple[NodeId, int] | None = None
         """This node's id and the configured expected votes that it has multicast, until that message is delivered."""
         self._quorum_changed = quorum_changed
         stored = host.load(EV_TRACKING_FILE)
@@ -146,15 +146,15 @@ class VoteQuorum:
         self._listeners: list[Listener] = []
         self._ring = NO_RING
         self._to_synchronize: list[bytes] = []
-        self._nodelist_told = False
-        self._told_expected = 0
+        self._nodelist_pushed = False
+        self._announced_expected = 0
         """The expected votes that this node announced in this ring."""
-        self._told_quorate = False
+        self._announced_quorate = False
         """Whether this node announced itself as quorate, which makes inquorate members adopt its expected votes."""
-        self._most_heard = 0
+        self._highest_announced = 0
         """The highest expected votes that any member has announced in this ring."""
         self._window_is_over = False
-        self._doubtful = False
+        self._lease_lapsed = False
         """Whether this node lacks quorum under the quorum lease, because the members that grant it a lease have too few
         votes."""
         self._granted: Collection[NodeId] | None = None
@@ -163,7 +163,7 @@ class VoteQuorum:
         the quorum lease."""
         self._formed: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
         """The latest ring and its members. It may still be synchronizing."""
-        self._verdict = QuorumView(False, *self._formed)
+        self._published = QuorumView(False, *self._formed)
         """The last published quorum state."""
         self._unsent: dict[str, Callable[[], bytes]] = {}
         """The messages that did not fit in the send queue, the latest of each kind. Each is a function that builds the
@@ -176,12 +176,12 @@ class VoteQuorum:
     @property
     def quorate(self) -> bool:
         """Whether this node is quorate, taking the quorum lease into account."""
-        return self._electorate.quorate and not self._doubtful
+        return self._electorate.quorate and not self._lease_lapsed
 
     @property
     def claims_quorum(self) -> bool:
         """The quorate state last published to clients."""
-        return self._verdict.quorate
+        return self._published.quorate
 
     def would_be_quorate(self, members: Collection[NodeId]) -> bool:
         """Return whether these members would have quorum by themselves."""
@@ -195,35 +195,35 @@ class VoteQuorum:
         """Count only the votes of the members in `granted`, which grant this node a quorum lease; None means all
         members. The members in `withheld` have still granted their votes to a node outside the ring."""
         self._granted, self._withheld = granted, tuple(withheld)
-        if self._weigh_lease():
+        if self._update_lease_state():
             if not self._host.sync_in_progress:
                 self._publish()
-            elif self._doubtful:
-                self._retract()
+            elif self._lease_lapsed:
+                self._publish_quorum_loss()
 
-    def _weigh_lease(self) -> bool:
+    def _update_lease_state(self) -> bool:
         """Recompute whether the members that grant this node a quorum lease have too few votes for quorum. Return
         whether the answer has changed."""
-        granted, doubtful = self._granted, False
+        granted, lapsed = self._granted, False
         if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):
             if 2 * self._electorate.quorum <= self._expected:
                 # With two_node or lowered votes, two sides can have quorum anyway: withholding would protect nothing.
                 granted = {*granted, *self._withheld}
-            doubtful = not self.would_be_quorate(granted)
-        if doubtful == self._doubtful:
+            lapsed = not self.would_be_quorate(granted)
+        if lapsed == self._lease_lapsed:
             return False
-        self._doubtful = doubtful
-        if doubtful and self._verdict.quorate:
+        self._lease_lapsed = lapsed
+        if lapsed and self._published.quorate:
             self._host.log("warning", "no quorum: the lease has lapsed, and other nodes may continue without this one")
         return True
 
-    def _retract(self) -> None:
+    def _publish_quorum_loss(self) -> None:
         """Publish a loss of quorum during synchronization."""
-        if self._verdict.quorate:
-            self._verdict = QuorumView(False, *self._formed)
-            self._quorum_changed(self._verdict)
+        if self._published.quorate:
+            self._published = QuorumView(False, *self._formed)
+            self._quorum_changed(self._published)
             # Some members may not have announced their votes yet.
-            here, known = self._verdict.members, {node.nodeid: node for node in self.nodes()}
+            here, known = self._published.members, {node.nodeid: node for node in self.nodes()}
             found = (known.get(each, NodeStanding(each, VoterState.DEAD, 0)) for each in sorted({*here, *known}))
             states = (VoterState.DEAD, VoterState.MEMBER)
             self._push(QuorumChanged(False, tuple(replace(node, state=states[node.nodeid in here]) for node in found)))
@@ -366,7 +366,7 @@ class VoteQuorum:
         self._keys_changed()
         self.announce(device=True)
         if settings.votes != before.votes:
-            self.send("votes", self._state_votes)
+            self.send("votes", self._votes_message)
         if self.forced.now is not None:
             # An override lasts until it expires, even if a node is removed from the nodelist meanwhile.
             self.forced.check()
@@ -420,7 +420,7 @@ class VoteQuorum:
         self.forced.check()
         if self._to_synchronize:
             # Rebuild the unsent messages: with the old votes in them, the others would mix both configurations.
-            self._to_synchronize = self._state()
+            self._to_synchronize = self._sync_messages()
         self._keys_changed()
         self.announce(device=True)
 
@@ -512,19 +512,19 @@ class VoteQuorum:
             self._host.set_timer(_WINDOW_TIMER, delay_s, self._window_expired)
         self.device.enter_configuration(ring)
         # NODEINFO must carry the state at this point in the total order, not when the queue has room.
-        self._to_synchronize = self._state()
-        self._told_expected = self._electorate.own.expected_votes
-        self._told_quorate = self._electorate.quorate
-        self._most_heard = 0
-        self._nodelist_told = False
+        self._to_synchronize = self._sync_messages()
+        self._announced_expected = self._electorate.own.expected_votes
+        self._announced_quorate = self._electorate.quorate
+        self._highest_announced = 0
+        self._nodelist_pushed = False
 
     def sync_process(self) -> bool:
         while self._to_synchronize:
             if not self._host.multicast(self._to_synchronize[0]):
                 return False
             del self._to_synchronize[0]
-        if not self._nodelist_told:
-            self._nodelist_told = True
+        if not self._nodelist_pushed:
+            self._nodelist_pushed = True
             self._push(self._nodelist_event())
         return not self.device.holds_sync
 
@@ -536,48 +536,50 @@ class VoteQuorum:
         self._keys_changed()
         self.forced.activated()
         self.nodelists_changed()
-        if self._counts_too_much() or self._counts_otherwise() or self._stood_last_in_vain():
+        if self._expects_too_many() or self._members_may_disagree() or self._last_man_standing_is_stale():
             self._expect_as_configured()
-        self._weigh_lease()
+        self._update_lease_state()
         self._publish()
         if self._electorate.ends_waiting:
             self.announce()
 
-    def _counts_too_much(self) -> bool:
+    def _expects_too_many(self) -> bool:
         """Return whether the members expect too many votes after synchronization, because of a temporary value that no
         longer applies. The configured value must then be restored."""
         electorate = self._electorate
-        if electorate.settings.expected_votes_tracking and electorate.own.expected_votes < self._told_expected:
+        if electorate.settings.expected_votes_tracking and electorate.own.expected_votes < self._announced_expected:
             return True
         if electorate.expected_barrier != electorate.settings.expected_votes or self.forced.now is not None:
             return False
         stated = Reconfigure(BY_FILES, self._expected, RECONFIGURE_EXPECTED_VOTES)
         return apply_reconfigure(electorate, stated).quorum < electorate.quorum
 
-    def _counts_otherwise(self) -> bool:
+    def _members_may_disagree(self) -> bool:
         """Return whether members may disagree on the expected votes, because an operator set them in this node's
         inquorate partition and other nodes have now joined.
 
         Without a quorate member, no node adopts another's value, so the configured one must be restored.
         """
         electorate = self._electorate
-        if self._told_quorate or self.forced.now is not None or electorate.passing:
+        if self._announced_quorate or self.forced.now is not None or electorate.passing:
             return False
-        its_own = electorate.own.expected_votes == electorate.expected_barrier != electorate.settings.expected_votes
-        return its_own and not set(electorate.members) <= set(electorate.previous)
+        set_by_operator = (
+            electorate.own.expected_votes == electorate.expected_barrier != electorate.settings.expected_votes
+        )
+        return set_by_operator and not set(electorate.members) <= set(electorate.previous)
 
-    def _stood_last_in_vain(self) -> bool:
+    def _last_man_standing_is_stale(self) -> bool:
         """Return whether last_man_standing has left this node with a lower quorum than another member of the new ring.
 
         If no member arrived with quorum, no node adopts another's expected votes, so the configured value must be
         restored.
         """
         electorate = self._electorate
-        if not electorate.last_man_standing or self._told_quorate or self.forced.now is not None:
+        if not electorate.last_man_standing or self._announced_quorate or self.forced.now is not None:
             return False
         if any(voter.flags & NODE_QUORATE for voter in electorate.present() if voter.nodeid != electorate.own_nodeid):
             return False
-        needs_more = calculate_quorum(electorate, allow_decrease=True, max_expected=self._most_heard)
+        needs_more = calculate_quorum(electorate, allow_decrease=True, max_expected=self._highest_announced)
         return electorate.own.expected_votes < self._expected and electorate.quorum < needs_more
 
     def sync_abort(self) -> None:
@@ -601,8 +603,8 @@ class VoteQuorum:
         deliver the news, because the device may now vote for another partition."""
         if not self._host.sync_in_progress:
             self._adopt(recalculate(self._electorate))
-        elif not recalculate(self._electorate).quorate or (self._weigh_lease() and self._doubtful):
-            self._retract()
+        elif not recalculate(self._electorate).quorate or (self._update_lease_state() and self._lease_lapsed):
+            self._publish_quorum_loss()
 
     def announce(self, *, device: bool = False) -> None:
         """Multicast this node's votes and flags (NODEINFO). With `device`, first multicast the quorum device's votes.
@@ -619,7 +621,7 @@ class VoteQuorum:
 
     def state_expected(self) -> bytes:
         """Return the message that resets all members to the configured expected votes."""
-        self._stated_expected = self._host.nodeid, self._expected
+        self._expected_in_flight = self._host.nodeid, self._expected
         return encode_reconfigure(Reconfigure(BY_FILES, self._expected, RECONFIGURE_EXPECTED_VOTES))
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
@@ -638,7 +640,7 @@ class VoteQuorum:
         device_votes = self._electorate.device_votes
         # Ignore a NODEINFO that was queued in an earlier ring: synchronization has superseded it.
         if info.ring_seq in (NO_RING.seq, self._ring.seq):
-            self._most_heard = max(self._most_heard, info.expected_votes)
+            self._highest_announced = max(self._highest_announced, info.expected_votes)
             self._adopt(apply_nodeinfo(self._electorate, sender, info))
         if self._electorate.device_votes < device_votes and not self._host.sync_in_progress:
             self._expect_as_configured()
@@ -664,13 +666,13 @@ class VoteQuorum:
             self._push(ExpectedVotesChanged(expected))
         if change.param == RECONFIGURE_EXPECTED_VOTES and tracks_more(self._electorate, change.value):
             # All members must use the same expected votes.
-            self.send(_EXPECTED, self._tracked)
+            self.send(_EXPECTED, self._tracked_expected_message)
         if change.param == RECONFIGURE_EXPECTED_VOTES:
             self.forced.expected_votes_set(change.value)
         elif change.param == RECONFIGURE_FORCED:
             self.forced.forced(sender, change.nodeid, change.value)
-        if change.param == RECONFIGURE_EXPECTED_VOTES and (sender, change.value) == self._stated_expected:
-            self._stated_expected = None
+        if change.param == RECONFIGURE_EXPECTED_VOTES and (sender, change.value) == self._expected_in_flight:
+            self._expected_in_flight = None
             if change.value != self._expected:
                 # A change overtook this message in the queue, so it has overwritten newer values.
                 self._expect_as_configured()
@@ -690,7 +692,7 @@ class VoteQuorum:
             self._host.log("warning", "last_man_standing needs nodes of one vote each; it is now disabled")
         if after.own.expected_votes != before.own.expected_votes:
             self._push(ExpectedVotesChanged(after.own.expected_votes))
-        if not self._host.sync_in_progress and (self._weigh_lease() or after.quorate != before.quorate):
+        if not self._host.sync_in_progress and (self._update_lease_state() or after.quorate != before.quorate):
             self._publish()
 
     def _publish(self) -> None:
@@ -701,8 +703,8 @@ class VoteQuorum:
                 "notice",
                 f"waiting for all cluster members: {info.total_votes} of {info.expected_votes} votes are present",
             )
-        self._verdict = QuorumView(self.quorate, self._ring, electorate.members)
-        self._quorum_changed(self._verdict)
+        self._published = QuorumView(self.quorate, self._ring, electorate.members)
+        self._quorum_changed(self._published)
         self._push(self._quorum_event())
 
     def _window_expired(self) -> None:
@@ -738,7 +740,7 @@ class VoteQuorum:
             nodes = (NodeStanding(DEVICE_NODEID, state, self._electorate.device_votes), *nodes)
         return QuorumChanged(self.quorate, nodes)
 
-    def _state(self) -> list[bytes]:
+    def _sync_messages(self) -> list[bytes]:
         """Return the messages that this node sends during synchronization."""
         messages = [self._own_nodeinfo(), self._device_nodeinfo()]
         forced = self.forced.announcement()
@@ -755,11 +757,11 @@ class VoteQuorum:
     def _device_nodeinfo(self) -> bytes:
         return encode_nodeinfo(NodeInfo(DEVICE_NODEID, self._electorate.own.device_votes, 0, 0))
 
-    def _tracked(self) -> bytes:
+    def _tracked_expected_message(self) -> bytes:
         expected = self._electorate.own.expected_votes
         return encode_reconfigure(Reconfigure(self._host.nodeid, expected, RECONFIGURE_EXPECTED_VOTES))
 
-    def _state_votes(self) -> bytes:
+    def _votes_message(self) -> bytes:
         votes = self._electorate.settings.votes
         return encode_reconfigure(Reconfigure(self._host.nodeid, votes, RECONFIGURE_NODE_VOTES))
 

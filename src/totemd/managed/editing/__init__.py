@@ -1,0 +1,1 @@
+"""Edits to the text of corosync.conf that preserve its comments, order and formatting."""
