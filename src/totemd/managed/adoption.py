@@ -37,9 +37,10 @@ _TEXT_MAX: Final = 1024
 
 @record
 class Here:
-    """The message by which the node leading an adoption announces itself to each node that joins the process group.
+    """The message by which the leading `totemctl cluster adopt` command announces itself to those on the other nodes.
 
-    `digest` is a hash of the leader's configuration that ignores comments and formatting.
+    It is sent whenever one of them joins their process group. `digest` is a hash of the leader's configuration that
+    ignores comments and formatting.
     """
 
     digest: bytes
@@ -47,8 +48,7 @@ class Here:
 
 @record
 class Card:
-    """The message by which a node introduces itself for an adoption: its identity, totemd version
-    and configuration digest."""
+    """A node's registration for `totemctl cluster adopt`: its identity, totemd version and configuration digest."""
 
     name: str
     uuid: bytes
@@ -59,7 +59,7 @@ class Card:
 
 @record
 class Offer:
-    """The adoption leader's proposal: the new configuration text and the new cluster keys.
+    """The new configuration and cluster keys, as proposed to all nodes by the node that leads `totemctl cluster adopt`.
 
     `ident` is the offer's random id. `boxes` holds the keys, encrypted separately for each node by the owner of
     `public_key`.
@@ -73,14 +73,14 @@ class Offer:
 
 @record
 class Ready:
-    """A node's confirmation to the adoption leader that it has stored the offered configuration and keys on disk."""
+    """A node's confirmation, during `totemctl cluster adopt`, that it has stored the new configuration and keys."""
 
     ident: bytes
 
 
 @record
 class Unfit:
-    """A node's rejection of the configuration that the adoption leader offered, with the reason."""
+    """A node's rejection of the configuration proposed during `totemctl cluster adopt`, with the reason."""
 
     ident: bytes
     reason: str
@@ -88,7 +88,9 @@ class Unfit:
 
 @record
 class Go:
-    """The adoption leader's signal that all nodes have stored the new configuration and must now switch to it."""
+    """The final message of `totemctl cluster adopt`: all nodes have stored the new configuration and must switch to
+    it.
+    """
 
     ident: bytes
 
@@ -97,16 +99,18 @@ Message: TypeAlias = Here | Card | Offer | Ready | Unfit | Go
 
 
 class WrongCode(OperatorError):
-    """The node that leads the adoption uses a different adoption code (the shared secret) than this node."""
+    """Another node runs `totemctl cluster adopt` with a different code (shared secret) than the one given here."""
 
 
 def code_of(secret: bytes) -> str:
-    """Return the adoption code: the secret in a form that people can copy."""
+    """Encode `secret` as the code that the administrator passes to `totemctl cluster adopt` on the other nodes."""
     return CODE_PREFIX + base64.b32encode(secret).decode().rstrip("=").lower()
 
 
 def parse_code(text: str) -> bytes:
-    """Return the secret of the code in `text`, which may be surrounded by other text. Raises OperatorError."""
+    """Find the code printed by `totemctl cluster adopt` in pasted `text`, and return its secret. Raises
+    OperatorError.
+    """
     for body in candidates(text, CODE_PREFIX):
         try:
             secret = base64.b32decode(body.upper() + "=" * (-len(body) % 8))
@@ -121,16 +125,17 @@ def parse_code(text: str) -> bytes:
 
 
 def encode(secret: bytes, sender: NodeId, message: Message) -> bytes:
-    """Encode an adoption message from node `sender`, with a MAC keyed by the adoption code's `secret`."""
+    """Serialize a `totemctl cluster adopt` message from node `sender`, with a MAC keyed by the shared `secret`."""
     fields = {name: getattr(message, name) for name in message.__slots__}  # type: ignore[union-attr] # records have them
     body: bytes = msgpack.packb({"do": _TYPE_NAMES[type(message)], **fields})
     return _mac(secret, sender, body) + body
 
 
 def decode(secret: bytes, sender: NodeId, data: bytes) -> Message | None:
-    """Decode a message from node `sender`, or return None if it fails authentication.
+    """Decode a `totemctl cluster adopt` message from node `sender`, or return None if its MAC is wrong.
 
-    Raises WrongCode if the sender is a leader with a different code, and BadPacket if the message is malformed.
+    Raises WrongCode if the sender announces itself as the leader with a different secret, and BadPacket if the message
+    is malformed.
     """
     mac, body = data[:_MAC_SIZE], data[_MAC_SIZE:]
     try:
@@ -222,9 +227,10 @@ def _context(ident: bytes) -> bytes:
 
 
 class Leader:
-    """The state of the node that leads an adoption: which nodes take part, and which have accepted its offer.
+    """Coordinates the conversion of a hand-configured ring into a managed cluster (`totemctl cluster adopt`).
 
-    `compose` builds the new configuration text from the identities (`Card`) of all nodes, or raises OperatorError.
+    It tracks which nodes take part and which have accepted the new configuration. `compose` builds that configuration's
+    text from the identities of all nodes, or raises OperatorError.
     """
 
     def __init__(
@@ -240,7 +246,7 @@ class Leader:
         self.cards = {nodeid: card}
         self.offer: Offer | None = None
         self.unfit: dict[NodeId, str] = {}
-        """The nodes that rejected the offer, with their reasons."""
+        """The nodes that rejected the proposed configuration, with their reasons."""
         self._nodeids = nodeids
         self._nodeid = nodeid
         self._identity = identity
@@ -260,8 +266,7 @@ class Leader:
         return self.offer is not None and self._ready == self._nodeids
 
     def receive(self, sender: NodeId, message: Message) -> None:
-        """Record the identity (`Card`) that node `sender` announces, or its acceptance or rejection
-        of the current offer."""
+        """Record the identity that node `sender` announces, or its reply to the proposed configuration."""
         match message:
             case Card() if sender in self._nodeids and self.cards.get(sender) != message:
                 self.cards[sender] = message
@@ -272,7 +277,7 @@ class Leader:
                 self.unfit[sender] = message.reason
 
     def gone(self, nodeid: NodeId) -> None:
-        """Forget a node whose adopt command has exited, and discard the current offer."""
+        """Forget a node whose `totemctl cluster adopt` has exited, and discard the proposed configuration."""
         self.cards.pop(nodeid, None)
         self._forget_offer()
 

@@ -22,7 +22,7 @@ BOX_VERSION: Final = 1
 TAG_SIZE: Final = 16
 BOX_OVERHEAD_BYTES: Final = 1 + KEY_SIZE + TAG_SIZE
 BOX_DATA_MAX: Final = 64 * 1024
-"""Maximum plaintext bytes in one box (a secret encrypted for one node). Eight keys of the largest size need less."""
+"""Maximum size in bytes of a secret encrypted for one node. Enough for eight cluster keys of the largest size."""
 
 _NONCE: Final = bytes(12)
 
@@ -78,8 +78,7 @@ def seal_boxes(
     context: bytes,
     random_bytes: Callable[[int], bytes],
 ) -> dict[NodeId, bytes]:
-    """Encrypt `data` separately for each of `recipients` (public keys by node id), and return the
-    ciphertexts by node id."""
+    """Encrypt `data` separately for each public key in `recipients`, and return the ciphertexts by node id."""
     boxes = {}
     for nodeid, public_key in recipients.items():
         try:

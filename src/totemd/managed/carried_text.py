@@ -1,4 +1,4 @@
-"""Extraction of a ticket or adoption code from pasted or piped text: a command's whole output, JSON or an email."""
+"""Finds a join ticket, or the code for `totemctl cluster adopt`, in pasted text such as command output or an email."""
 
 import re
 from collections.abc import Iterator
@@ -6,10 +6,10 @@ from itertools import accumulate
 
 
 def candidates(text: str, prefix: str) -> Iterator[str]:
-    """Yield the strings that may be the ticket or adoption code following the first `prefix` in `text`, shortest first.
+    """Yield the possible bodies of a pasted join ticket or similar code: the first word after `prefix`, then the first
+    two joined, and so on.
 
-    The ticket or code may have been wrapped into lines, and prose may follow it, so only its parser can tell where it
-    ends.
+    The code may be wrapped over several lines and followed by prose, so only its parser can tell where it ends.
     """
     found = re.search(rf"{re.escape(prefix)}([A-Za-z0-9_\s-]*)", text)
     return accumulate(found[1].split() if found else ())

@@ -30,10 +30,10 @@ NOTHING: Final = 3
 
 NONCE_SIZE: Final = 16
 PIECE_SIZE: Final = 1100
-"""Bytes of the transferred configuration data that one PIECE message carries."""
+"""Size in bytes of the chunks in which the configuration is sent to an outdated node."""
 
 WINDOW_PIECES: Final = 8
-"""Maximum number of PIECE messages sent in reply to one FETCH request."""
+"""Maximum number of configuration chunks that a member sends in reply to one request."""
 
 ANSWER_S: Final = 0.3
 """How long to wait for the reply to a FETCH request before sending the request again."""
@@ -42,7 +42,7 @@ TRIES_MAX: Final = 10
 """How often a FETCH request is repeated without progress before another member is asked for the configuration."""
 
 FETCH_MAX_S: Final = 30.0
-"""How long a member may prolong the transfer of the configuration by sending its pieces slowly."""
+"""Time after which a slow configuration download may be abandoned, even if chunks are still arriving."""
 
 PAUSE_S: Final = 2.0
 """Delay before asking the members again when none of them has supplied the current configuration."""
@@ -52,19 +52,17 @@ SERVED_MAX: Final = 16
 """Maximum number of nodes to which a member sends the configuration at the same time."""
 
 NEW_PARCEL_S: Final = 0.5
-"""Minimum interval between building two encrypted copies of the configuration for the same node.
+"""Minimum interval between two configuration downloads by the same node.
 
-Building a copy costs more than requesting it.
+This limits CPU use: a request is cheap, but compressing and encrypting the reply is not.
 """
 
 PARCELS_PER_S: Final = 10
-"""How many encrypted copies of the configuration a member builds per second for all nodes, after a
-burst of SERVED_MAX."""
+"""Maximum number of configuration downloads that a member starts serving per second, after a burst of SERVED_MAX."""
 
 PIECES_PER_S: Final = 200.0
 BURST_PIECES: Final = 64
-"""The sustained rate and the burst size of PIECE messages to one node, so that its requests cannot
-flood the network."""
+"""Rate limit (per second, and burst) for configuration chunks sent to one node, to protect the network from floods."""
 
 _HEAD: Final = Struct("<B16s")
 _FETCH: Final = Struct("<B16sQI")
@@ -150,8 +148,7 @@ class CatchUp:
         return self._deadline
 
     def handle_timer(self, now: float) -> None:
-        """Send or repeat the request for the configuration when it is due, or ask another member
-        after too many retries."""
+        """Send or repeat the request for the configuration when due. After too many retries, ask another member."""
         if now < self._deadline:
             return
         fetch = self._fetch
@@ -206,8 +203,10 @@ class CatchUp:
         self._ask(self._fetch, now)
 
     def _can_trust(self, nodeid: NodeId) -> bool:
-        """Return whether a configuration from node `nodeid` may be trusted: its public key is
-        known, or nodes have no keys."""
+        """Return whether a configuration from node `nodeid` may be accepted.
+
+        That requires knowing the node's public key, unless this cluster's nodes have no key pairs.
+        """
         return self._identity is None or self._environment.public_key(nodeid) is not None
 
     def _ask(self, fetch: "_Fetch", now: float) -> None:
@@ -262,7 +261,7 @@ class CatchUp:
         return _CONTEXT + self._cluster_id + nonce + asker.to_bytes(4, "little")
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
-        """Send a catch-up reply to node `nodeid`, on behalf of `_Server`."""
+        """Send a reply to node `nodeid`, which is downloading the configuration."""
         self._environment.send(nodeid, body)
 
 
@@ -272,7 +271,7 @@ class _Fetch:
     def __init__(self, source: NodeId, nonce: bytes, until: float) -> None:
         self.source = source
         self.until = until
-        """The time after which new pieces no longer reset the retry count."""
+        """The time after which arriving chunks no longer reset the retry count, so that a slow download ends."""
         self.nonce = nonce
         self.tries = 0
         self._total = 0
@@ -298,8 +297,7 @@ class _Fetch:
         return offset
 
     def window_done(self) -> bool:
-        """Return whether all pieces asked for by the last FETCH have arrived. If so, start waiting
-        for the next batch."""
+        """Return whether all chunks of the last request have arrived. If so, advance to the next batch."""
         if self.first_missing() < min(self._asked_from + WINDOW_PIECES * PIECE_SIZE, self._total):
             return False
         self._asked_from = self.first_missing()

@@ -67,7 +67,7 @@ class Change:
     proposer: NodeId = 0
 
     def encode(self) -> bytes:
-        """Serialize the change. Raise ValueError if a field exceeds its bound."""
+        """Serialize the configuration change as msgpack. Raise ValueError if a field exceeds its limit."""
         fields = [_FORMAT, *_heading(self), self.text, dict(self.boxes), self.rollback_after_s, self.proposer]
         data: bytes = msgpack.packb(fields)
         try:
@@ -78,7 +78,7 @@ class Change:
 
     @staticmethod
     def decode(data: bytes) -> "Change":
-        """Parse a change. Raise BadPacket if `data` is invalid."""
+        """Parse a serialized configuration change. Raise BadPacket if `data` is invalid."""
         reader = _Reader(data, "change", 12, CHANGE_SIZE_MAX)
         if reader.number(1) != _FORMAT:
             raise reader.bad(f"unknown format version: expected {_FORMAT}")
@@ -94,9 +94,10 @@ class Change:
 class HistoryEntry:
     """An entry in the configuration history: one change and its outcome.
 
-    The outcome is committed, rejected, aborted, rolled-back, superseded or reverted. `reasons` come from the nodes that
-    rejected the change. `text`, the configuration, is kept only for the latest changes. `why` is a reason that belongs
-    to no single node, and is kept on the node where the change was rejected.
+    - `outcome`: committed, rejected, aborted, rolled-back, superseded or reverted.
+    - `reasons`: the error from each node that rejected the change.
+    - `text`: the configuration file's content, kept only for the latest changes.
+    - `why`: a cluster-wide cause of rejection, such as a timeout. It is not sent to nodes that catch up later.
     """
 
     ident: bytes

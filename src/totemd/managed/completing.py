@@ -56,8 +56,7 @@ class Completion:
     name: str
     votes: int = 0
     joins: bool = False
-    """For a change that gives a joining node a vote: its votes afterwards (`votes`), and whether
-    more follow (`joins`)."""
+    """Whether the joining node is due more votes after this change, which raises its quorum_votes to `votes`."""
     ends_two_node: bool = False
     """Whether the change also removes the option two_node, because it gives a vote to a third node.
 
@@ -77,9 +76,9 @@ class Completion:
         return f"{label} was not seen within {PATIENCE_S} s of joining"
 
     def edit(self, text: str, version: int) -> str:
-        """Return the text for configuration `version`, with this change applied.
+        """Apply this step of a join or departure to the corosync.conf `text`, for the new configuration `version`.
 
-        Raises OperatorError if the node is no longer listed, and Overtaken if another change has already settled it.
+        Raises OperatorError if the node is no longer listed, and Overtaken if another change has already done the step.
         """
         self._check_pending(text)
         if self.kind == "count":
@@ -102,7 +101,7 @@ class Completion:
 
 
 class Completing:
-    """One node's state machine for completing joins and departures."""
+    """Proposes the final configuration changes of joins and departures: granting votes, or removing the node."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -141,7 +140,7 @@ class Completing:
         self._due.sort(key=lambda due: (due[0], due[1].nodeid))
 
     def next_deadline(self) -> float:
-        """Return the time at which `decide` has a change to propose, or inf."""
+        """Return when the next configuration change to complete a join or departure is due; inf if there is none."""
         return max(self._due[0][0], self._not_before) if self._due else inf
 
     def decide(self, now: float) -> Completion | None:

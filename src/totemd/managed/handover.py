@@ -19,8 +19,10 @@ from totemd.managed.identity import Identity
 from totemd.record import record
 
 PARCEL_SIZE_MAX: Final = 1024 * 1024
-"""Maximum size in bytes of the packed configuration and keys. With encrypted keys for 384 nodes
-they need a fifth of it."""
+"""Maximum compressed size in bytes of the configuration and keys sent to an outdated node.
+
+A cluster of 384 nodes needs a fifth of this.
+"""
 
 HANDOVER_SIZE_MAX: Final = 4 * 1024 * 1024
 """Maximum size in bytes of the received configuration and keys after decompression."""
@@ -34,7 +36,7 @@ _LENGTH: Final = Struct("<I")
 class Handover:
     """The data that brings an outdated node up to date: the committed configuration and the cluster keys.
 
-    `record` is the configuration as the service "changes" records it. `key_ring` is None if the keys do not change.
+    `record` is the serialized configuration with its recent history. `key_ring` is None if the keys do not change.
     """
 
     record: bytes
@@ -73,7 +75,7 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
     """
     if identity is None:
         if parcel[:1] != _PLAIN:
-            raise BadPacket("bad handover", "the received configuration is encrypted, but this node has no private key")
+            raise BadPacket("bad handover", "the received configuration is encrypted, but this node has no key pair")
         return _unpack(parcel[1:])
     if parcel[:1] != _BOXED or sender_public_key is None:
         raise BadPacket(

@@ -38,7 +38,7 @@ VERSION: Final = 1
 
 PROVES_IDENTITY: Final = 2
 KNOWS_LINKS: Final = 3
-"""Join protocol revisions: from 2 the joiner proves its identity, and from 3 it can have several links."""
+"""The first revision of the join protocol that supports several links. Revision 2 added the proof of identity."""
 
 NEWEST: Final = 3
 """The newest join protocol revision that this version supports."""
@@ -46,7 +46,7 @@ NEWEST: Final = 3
 PROOF_SIZE: Final = 32
 LENGTH_SIZE: Final = 4
 FROM_JOINER_MAX: Final = 64 * 1024
-"""Maximum size in bytes of a message from a joining node. Only a probe report with many problems is large."""
+"""Maximum size in bytes of a message from a joining node. The largest is a report of many connectivity problems."""
 
 FIRST_MAX: Final = 2048
 """Maximum size in bytes of the first message on a join connection, whose sender is not authenticated yet."""

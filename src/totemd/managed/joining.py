@@ -59,9 +59,10 @@ class Close:
 
 @record
 class Propose:
-    """An instruction to the caller to propose the configuration change that `Sponsor.compose` returns.
+    """An action for the member that admits a node: propose the configuration change that adds or drops that node.
 
-    The caller reports the outcome by calling the sponsor's `committed` or `rejected`.
+    The caller gets the new text from `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or
+    `Sponsor.rejected`.
     """
 
     kind: str
@@ -86,8 +87,9 @@ class Store:
 
 @record
 class Finish:
-    """An instruction to the caller to start the daemon, which must appear in the ring within
-    `patience_s` to stay listed."""
+    """The last action of a join: start the daemon. If it is not in the ring within `patience_s` seconds, the cluster
+    drops the node from the nodelist.
+    """
 
     nodeid: NodeId
     patience_s: int
@@ -137,7 +139,7 @@ class Joiner:
         return [Send(self._hello)]
 
     def receive(self, message: Message) -> list[JoinerAction]:
-        """Handle a message from the member."""
+        """Handle a message from the member that admits this node, and return the actions to perform."""
         if isinstance(message, Refused):
             return [Fail(message.code, message.reasons, again=message.code == "busy")]
         if not isinstance(message, self._waiting_for):

@@ -13,8 +13,7 @@ from totemd.record import record
 
 PERIOD_S: Final = 0.1
 PATIENCE_S: Final = 3.0
-"""The interval between test datagrams, and the time after which a member reports even if it has not
-heard all others."""
+"""How long a member waits for the other members' test datagrams on a new link before it reports its result."""
 
 
 @record
@@ -122,8 +121,7 @@ def trial_problems(
 
 
 def _lost_kinds(one: NodeId, other: NodeId, heard: Mapping[NodeId, Heard]) -> tuple[Collection[int], Collection[int]]:
-    """Return the kinds of test datagram (unicast, multicast) lost from `one` to `other`, and those
-    lost the other way."""
+    """Return the kinds of test datagram (unicast, multicast) lost from `one` to `other`, and from `other` to `one`."""
 
     def kinds(sender: NodeId, receiver: NodeId) -> set[int]:
         found = heard[receiver]

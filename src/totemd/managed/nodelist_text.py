@@ -23,7 +23,7 @@ JOINING_VOTES: Final = "joining_votes"
 """The nodelist key that marks a joining node and holds the votes that it will get once it has been a ring member."""
 
 LEAVING: Final = "leaving"
-"""The key that marks a node that has given up its votes and will be removed as soon as it is gone."""
+"""The nodelist key that marks a departing node. It has no votes, and is removed once it has left the ring."""
 
 TWO_NODE: Final = "two_node"
 """The option that gives quorum to one of two nodes."""
@@ -31,7 +31,7 @@ TWO_NODE: Final = "two_node"
 _CLUSTER_NAME: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?")
 _NODE_NAME: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?")
 _WORD: Final = re.compile(r"[!-z|~]+")
-"""A single-line value without whitespace or braces."""
+"""The pattern of values that are safe to write into corosync.conf: printable ASCII without spaces or braces."""
 
 
 Links: TypeAlias = tuple[tuple[int, str], ...]
@@ -40,7 +40,7 @@ Links: TypeAlias = tuple[tuple[int, str], ...]
 
 @record
 class ListedNode:
-    """A node's nodelist entry. `joining_votes` is None for a node that already has all its votes."""
+    """A node's nodelist entry. `joining_votes` are the votes that it gets when its join completes; None afterwards."""
 
     nodeid: NodeId
     name: str

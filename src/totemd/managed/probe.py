@@ -38,7 +38,7 @@ ANSWERS_PER_S: Final = 500
 
 PERIOD_S: Final = 0.1
 PATIENCE_S: Final = 3.0
-"""The interval at which a joining node repeats its probes, and the total time that it waits for replies."""
+"""How long a joining node waits for replies to its connectivity probes, which it repeats every PERIOD_S."""
 
 MEMBERS_MAX: Final = 384
 
@@ -46,13 +46,15 @@ Way: TypeAlias = tuple[NodeId, int]
 """A network path that a joining node tests: a member's node id and the kind of probe (unicast, multicast or echo)."""
 
 Proofs: TypeAlias = tuple[tuple[NodeId, int, bytes], ...]
-"""The evidence that a joining node received the members' probe replies, as (member, probe kind,
-value from the reply)."""
+"""Evidence that a joining node received the members' probe replies: (member, probe kind, HMAC from the reply)."""
 
 
 @record
 class Probe:
-    """One probe datagram. `nodeid` is the member that is asked or replies (0 for all); `address` is the joiner's."""
+    """A datagram that tests connectivity between a joining node and a member.
+
+    `nodeid` is the member that is probed or replies (0 for all). `address` is the joining node's.
+    """
 
     kind: int
     asked: int
@@ -63,7 +65,7 @@ class Probe:
     """The number of the link under test, which also carries the reply."""
 
     def to_bytes(self, key: bytes, size: int, proof: bytes = b"") -> bytes:
-        """Return the datagram, padded to `size` bytes. `proof` is truncated if it does not fit."""
+        """Serialize the probe, padded to `size` bytes. A reply's proof of receipt is truncated if it does not fit."""
         packed = _packed(self.address)
         head = _HEAD.pack(MAGIC, self.kind, self.asked, self.link, self.probe_id, self.nodeid, packed)
         return (head + _mac(key, head) + proof[: max(0, size - PROBE_SIZE_MIN)]).ljust(size, b"\0")

@@ -76,8 +76,7 @@ def plan_leaving(configuration: Configuration) -> Removal:
 
 
 def advice_without(configuration: Configuration, nodeid: NodeId) -> str:
-    """Return advice for the operator if removing `nodeid` leaves two nodes that both must run for
-    quorum; otherwise ""."""
+    """Return a warning if removing `nodeid` leaves two nodes that are both needed for quorum; else an empty string."""
     left = [node for node in configuration.nodes if node.nodeid != nodeid]
     quorum = configuration.quorum
     if len(left) != 2 or quorum.provider is None or quorum.two_node or quorum.device_model is not None:

@@ -34,8 +34,7 @@ from totemd.managed.tickets import ABORTED_MAX, IssuedTicket, Tickets, TicketUse
 
 
 class ClusterView(Protocol):
-    """The interface through which the member that admits a joining node reads the cluster's
-    configuration, quorum and keys."""
+    """Read access to the cluster's configuration, quorum and keys, for the member that admits a joining node."""
 
     @property
     def configuration(self) -> Configuration:
@@ -62,8 +61,10 @@ class ClusterView(Protocol):
         """
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Return the probe reply values that a joining node at `address` must present for the link
-        that `order` tests."""
+        """Return the HMACs that members put into their replies to a joining node's connectivity probes on one link.
+
+        The node at `address` must present them to prove that it received the replies.
+        """
 
 
 class _SponsorState(Enum):
@@ -98,11 +99,11 @@ class Sponsor:
         self._random_bytes = random_bytes
         self._state = _SponsorState.HELLO
         self._unverified_hello: Hello | None = None
-        """The `Hello` message received on this connection, whether or not it was accepted."""
+        """The joining node's first message, with its claimed identity, whether or not it was accepted."""
         self._challenge: tuple[Hello, Examiner] | None = None
-        """The peer's `Hello` message and the check of its identity, once it has been asked to prove that identity."""
+        """The joining node's first message and the challenge sent to verify its identity; None before that."""
         self._hello: Hello | None = None
-        """The joiner's hello, once its identity is proven."""
+        """The joining node's first message, with its name, address and key; None until its identity is proven."""
         self._nodeid: NodeId = 0
         self._expected_proofs: Proofs = ()
         """The values from the members' probe replies that the joining node must present to prove its connectivity."""
@@ -111,7 +112,7 @@ class Sponsor:
         self._links: Links = ()
         """The joining node's addresses on the links other than link 0."""
         self._claimed = False
-        """Whether the ticket is marked as used while the configuration change that adds the node is still undecided."""
+        """Whether this join has reserved its ticket, pending the configuration change that adds the node."""
 
     @property
     def authenticated(self) -> bool:
@@ -125,7 +126,7 @@ class Sponsor:
 
     @property
     def ticket(self) -> str:
-        """The id of the presented ticket, for the history."""
+        """The id of the join ticket that the node presented, to be recorded in the configuration history."""
         return "" if self._hello is None else ticket_ident(secret_digest(self._hello.secret))
 
     @property
@@ -229,8 +230,10 @@ class Sponsor:
         return self._refuse("busy", reason)
 
     def _claim_ticket(self) -> list[SponsorAction]:
-        """Mark the ticket as used and propose adding the joining node. Marking it first admits only
-        one of several holders."""
+        """Mark the join ticket as used, then propose adding the node to the configuration.
+
+        This order admits only one node if several present the same ticket.
+        """
         assert self._hello is not None
         found = self._ticket_for(self._hello)
         if isinstance(found, Refused):
@@ -365,7 +368,7 @@ class Sponsor:
         return None
 
     def _pending(self) -> NodeEntry | None:
-        """Return the joiner's nodelist entry if it is still waiting for its votes."""
+        """Return the joining node's nodelist entry if it is listed but has not been given its votes yet; else None."""
         node = None if self._hello is None else self._listed()
         return node if node is not None and joining_votes(self._cluster.configuration, node) is not None else None
 

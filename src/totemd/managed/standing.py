@@ -5,7 +5,7 @@ from totemd.managed.nodelist_text import JOINING_VOTES, LEAVING
 
 
 def joining_votes(configuration: Configuration, node: NodeEntry) -> int | None:
-    """Return the votes that a joining node will get once it has been a member, or None if it is not joining."""
+    """Return the votes that a joining node will get after it first enters the ring; None if it is not joining."""
     entry = configuration.entries.get(f"nodelist.node.{node.position}.{JOINING_VOTES}")
     return entry.value if entry is not None and isinstance(entry.value, int) else None
 

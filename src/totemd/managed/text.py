@@ -70,9 +70,9 @@ def digest(text: str) -> bytes:
 
 
 def forgotten(old: str, new: str) -> list[str]:
-    """Return the names or ids of the removed nodes that configuration `old` records but `new` no longer does.
+    """Return the names or ids of the nodes that are in section `removed` of configuration `old`, but not of `new`.
 
-    Removed nodes are recorded in the section `removed`. Raises ConfigError if either text does not parse.
+    Raises ConfigError if either text does not parse.
     """
     kept = {_tombstone(section) for section in _removed(new)}
     lost = [section for section in _removed(old) if _tombstone(section) not in kept]

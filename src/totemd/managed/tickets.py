@@ -23,14 +23,13 @@ KEPT_S: Final = 86400
 """How long an expired ticket is remembered, so that its holder gets a precise error."""
 
 ABORTED_MAX: Final = 5
-"""The number of aborted joins after which a ticket is no longer accepted. Each adds two
-configuration history entries."""
+"""The number of aborted joins after which a ticket is refused, because each adds two configuration history entries."""
 
 
 USES_MAX: Final = 3
 WHO_MAX: Final = 112
 WHAT_MAX: Final = 80
-"""Limits on the uses recorded per ticket and on their text sizes in bytes, to keep the file below its size limit."""
+"""Maximum bytes of the result text stored for a join attempt. With the two limits above, it bounds the tickets file."""
 
 ALL: Final = "all"
 """The wildcard that may be given instead of a ticket id."""
@@ -76,7 +75,7 @@ class IssuedTicket:
         return ticket_ident(self.digest)
 
     def state(self, now: int) -> str:
-        """Return the ticket's state: open (still usable), used, void, revoked or expired."""
+        """Return the join ticket's state: open (usable), used, void (too many aborted joins), revoked or expired."""
         if self.revoked:
             return "revoked"
         if self.used_by is not None:

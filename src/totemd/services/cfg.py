@@ -57,11 +57,11 @@ class ShutdownTested:
     kind: ShutdownKind
     cancelled: bool
     caller_gone: bool = False
-    """Whether the vote was cancelled because the requesting client disconnected."""
+    """Whether the shutdown request was cancelled because the requesting client disconnected."""
 
 
 class _Vote:
-    """A shutdown vote in progress."""
+    """A shutdown request that is waiting for the approval of local clients."""
 
     def __init__(self, kind: ShutdownKind, caller: Listener, done: ShutdownDone) -> None:
         self.kind = kind
@@ -189,7 +189,7 @@ class Cfg:
         self._count_votes()
 
     def track_start(self, listener: Listener) -> None:
-        """Register the listener as a voter on shutdowns, including one that is already being voted on."""
+        """Register a client to be asked for approval of shutdown requests, including one that is already pending."""
         if id(listener) in self._trackers:
             return
         self._trackers[id(listener)] = listener
@@ -197,12 +197,14 @@ class Cfg:
             self._vote.ask(listener)
 
     def track_stop(self, listener: Listener) -> None:
-        """Unregister a voter. If it has not replied to a vote in progress, it counts as agreeing."""
+        """Stop asking a client to approve shutdowns. If it has not answered a pending request, it counts as
+        agreeing.
+        """
         if self._trackers.pop(id(listener), None) is not None:
             self._answer(listener, agreed=True)
 
     def reply_to_shutdown(self, listener: Listener, *, agreed: bool) -> None:
-        """Record a voter's reply; only the first counts. ServiceError: ACCESS (the listener was not asked)."""
+        """Record a client's first answer to a shutdown request. ServiceError: ACCESS (the client was not asked)."""
         if self._vote is None or id(listener) not in self._vote.answers:
             raise ServiceError(Code.ACCESS, "no shutdown request is waiting for this client's reply")
         self._answer(listener, agreed=agreed)

@@ -71,7 +71,7 @@ class NoNetwork:
 
 
 class Ring(Protocol):
-    """The node's addresses and membership, as `OneLink` needs them."""
+    """The addresses and ring membership from which the link status of the udp and udpu transports is derived."""
 
     @property
     def nodeid(self) -> NodeId:

@@ -11,19 +11,21 @@ from totemd.services.base import Host, ServiceId
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 PAUSE_MAX_S: Final = 60
-"""The longest allowed pause. All message delivery stalls during a pause."""
+"""The longest host stall that a node may announce. The whole ring delivers no messages while it waits for the node."""
 
 LOOK_S: Final = 0.02
 LOOKS: Final = 150
-"""How many times a node that announces a pause checks whether its quorum lease has been extended to cover the pause,
-before it replies to the client anyway."""
+"""Maximum number of polls for the members' consent to keep this node's quorum during a planned host stall.
+
+After that, the client that announced the stall gets its reply anyway.
+"""
 
 PAUSE_FUNCTION: Final = 2
 _SECONDS: Final = Struct("<H")
 
 
 class SilentRing(Protocol):
-    """The ring interface that pauses need."""
+    """The failure detector operations that let a ring wait for a node that has announced a stall of its host."""
 
     @property
     def notices_silence(self) -> bool:

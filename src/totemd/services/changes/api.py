@@ -1,4 +1,4 @@
-"""The results of the "changes" service, and the environment that it needs from the node."""
+"""The result type of the replicated configuration service, and the interface that it needs from its node."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -78,10 +78,15 @@ class Environment(Protocol):
         """Return the wall-clock time in seconds, for display only."""
 
     def open_box(self, change: Change) -> bytes | None:
-        """Decrypt the key ring that the change carries for this node; None if there is none. May raise BadPacket."""
+        """Decrypt the new cluster keys that a configuration change carries for this node.
+
+        Return None if it carries none. Raise BadPacket if decryption fails.
+        """
 
     def has_keys(self, key_ring: bytes) -> bool:
-        """Return whether this node already encrypts with the key ring's sending key, or does not encrypt at all."""
+        """Return whether no key switch is needed: this node already uses the active key of `key_ring`, or no
+        encryption.
+        """
 
     def accept_keys(self, key_ring: bytes) -> None:
         """Accept packets encrypted with the new key in `key_ring`, in addition to those encrypted with the current

@@ -1,4 +1,4 @@
-"""The state of one attempt, within one ring, to decide on the next configuration version."""
+"""The state of one two-phase commit of a configuration change. It lasts no longer than the ring in which it starts."""
 
 from dataclasses import dataclass, field
 from math import inf
@@ -18,11 +18,12 @@ SLOW_S: Final = 5.0
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """One round of voting on a proposed configuration change.
+    """One two-phase commit of a proposed configuration change, or of its rejection.
 
-    If `change` is None, the members are agreeing to keep the current version, after the vote on the change `refused`
-    failed. `firm` means that an earlier ring may already have committed the change. `voters` are the nodes that must
-    store it on disk: the ring's members, except those `unable` to.
+    - `change`: the proposal; None if the members are committing the rejection of the proposal `refused`.
+    - `firm`: whether an earlier ring may already have committed the change.
+    - `voters`: the members that must write the decision to disk.
+    - `unable`: the members whose disk write failed, with their errors.
     """
 
     number: int
@@ -33,16 +34,17 @@ class Attempt:
     refused: Change | None = None
     why: str = ""
     reasons: dict[NodeId, str] = field(default_factory=dict)
-    """Each rejecting node's reason for rejecting the change. When the members agree to keep the current version, these
-    come from the failed vote before."""
+    """The nodes that rejected the configuration change, each with its reason. Kept while the rejection is committed."""
     unable: dict[NodeId, str] = field(default_factory=dict)
     forgettable: bool = False
-    """Whether too few nodes can store the rejection of a change for it to be final. The change could then come back in
-    another ring, if a node outside this ring, or a member's disk, still has it."""
+    """Whether too few nodes could write the rejection of a configuration change to disk to make it final.
+
+    A later ring may then still commit the change, if any node has kept it.
+    """
     remembered: bool = False
     """Whether a member that reported a failed or slow write may nevertheless have the proposed change on its disk."""
     storing_since: float = inf
-    """When this node started writing the attempt to disk; inf if no write is pending."""
+    """When this node started writing its vote on the configuration change to disk; inf if no write is pending."""
     prepared: set[NodeId] = field(default_factory=set)
     answered: bool = False
     """Whether this node has sent its vote on the change, or is about to."""

@@ -1,4 +1,4 @@
-"""Runs the attempts to decide on the next configuration version, one at a time within a ring."""
+"""The two-phase commit by which a ring's members accept or reject configuration changes, one change at a time."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -49,8 +49,10 @@ class Attempts:
         self.current = None
 
     def synchronized(self, *, spares: bool) -> None:
-        """Record, after synchronization, whether all members support committing a change without a member that cannot
-        store it (`spares`)."""
+        """Record whether configuration changes may commit although a member's disk write fails.
+
+        `spares` is true if all members of the newly synchronized ring support that.
+        """
         self._tolerates_disk_failure = spares
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
@@ -98,8 +100,7 @@ class Attempts:
             self.current.reasons[sender] = clipped(message.reason) or "no reason given"
 
     def withdrawn(self, sender: NodeId, message: Withdraw) -> None:
-        """Handle the coordinator's withdrawal of a proposed change: start a new vote, in which the members agree to
-        keep the current version."""
+        """Handle the coordinator's abort of a configuration change, by starting a two-phase commit of the rejection."""
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
             return
@@ -114,10 +115,10 @@ class Attempts:
         self._accept(self.current)
 
     def unable(self, sender: NodeId, message: Unable) -> None:
-        """Handle a member's report that it cannot write the current proposal to disk.
+        """Handle a member's report that it cannot write the proposed configuration change to disk.
 
-        The other members continue without it if they are enough to remember the decision. They restart the vote, so
-        that the record each of them stores has the correct voters.
+        If the other members hold enough votes, they restart the two-phase commit without it. The restart is needed
+        because each stored vote lists the participants.
         """
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender not in attempt.voters:
@@ -171,8 +172,10 @@ class Attempts:
             self._prepare(self.current, self.current.change)
 
     def committed(self, sender: NodeId, message: Commit) -> Attempt | None:
-        """Handle the coordinator's COMMIT and return the finished vote; None if the message does not apply to the
-        current one. Raise BadPacket if not all voters have sent PREPARED."""
+        """Finish the two-phase commit of a configuration change on the coordinator's COMMIT, and return its state.
+
+        Return None for a stale or foreign message. Raise BadPacket if not all participants have sent PREPARED.
+        """
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
             return None

@@ -17,9 +17,10 @@ PATIENCE_S: Final = 10.0
 
 
 class Checks:
-    """Runs this node's dry runs and answers those of other nodes.
+    """Dry runs of configuration changes: asks all members to validate a configuration, and answers their requests.
 
-    `send` multicasts a message. `examine` checks a text and calls back with the problem, or "" if there is none.
+    `send` multicasts a message. `examine` validates a configuration text and calls back with the error, or "" if there
+    is none.
     """
 
     def __init__(

@@ -19,8 +19,7 @@ class Conclusion:
     reverted: bool
     highest: int
     holder: NodeId
-    """The member with the lowest id among those that have the winning configuration version. It sends that version to
-    the members in `lacking`."""
+    """The member that sends the agreed configuration version to outdated members: the lowest id that has it."""
     lacking: frozenset[NodeId]
     doubtful: bytes | None
     """The id of a change that an earlier ring left undecided and that must be voted on again; None if there is none."""
@@ -74,11 +73,10 @@ def _holder_count(states: dict[NodeId, State], ident: bytes) -> int:
 
 
 def _in_doubt(states: dict[NodeId, State]) -> tuple[bytes | None, tuple[NodeId, ...], bool]:
-    """Return the id of the last accepted but uncommitted change, the nodes that have it, and whether it may have been
-    committed elsewhere.
+    """Find the latest configuration change that members prepared but did not see committed.
 
-    It may have been if all present nodes that voted on it accepted it, or if it was already marked as possibly
-    committed (firm) in that vote.
+    Return its id, the nodes that have it, and whether another partition may have committed it. That is possible if
+    every participant that is present prepared it, or if an earlier recovery already found it possible.
     """
     accepted = {nodeid: state for nodeid, state in states.items() if state.accepted_seq}
     if not accepted:

@@ -19,7 +19,10 @@ from totemd.wire.changes import ChangesMessage, Confirm, Revert
 
 CONFIRM_AFTER_MIN_S: Final = 0.1
 CONFIRM_AFTER_MAX_S: Final = 5.0
-"""Bounds on how long a ring must be stable before it confirms a version, nominally one token timeout."""
+"""Upper bound on how long a ring must keep quorum before a new configuration is safe from automatic rollback.
+
+Within the bounds, that time is one token timeout.
+"""
 
 ROLLBACK_AGAIN_S: Final = 10.0
 
@@ -40,12 +43,12 @@ class Confirmation:
         self._rolled_back_at = -inf
 
     def ring_formed(self) -> None:
-        """Restart the confirmation delay after a ring has synchronized."""
+        """Restart the period for which the ring must be stable before a new configuration counts as working."""
         self._stable_since = self._host.now
         self._decision_sent = False
 
     def activated(self) -> None:
-        """Restart the confirmation and rollback delays for a newly active version."""
+        """Start the timers that decide whether a newly activated configuration is kept or rolled back."""
         self.ring_formed()
         self._inquorate_since = None
 
@@ -89,8 +92,10 @@ class Confirmation:
         )
 
     def ring_begins(self) -> None:
-        """Revert to the previous configuration version at the start of synchronization, if a revert is due and could
-        not be done within the previous ring. Called before the members exchange their states."""
+        """Roll back to the previous configuration if a rollback is overdue, when a new ring starts to synchronize.
+
+        Call this before the members exchange their configuration versions.
+        """
         if self._revert_is_due or self._revert_deferred:
             self._revert_deferred = False
             self._revert()
@@ -112,8 +117,10 @@ class Confirmation:
             self._environment.form_ring(Cause(CauseKind.VERSION_REVERTED, (), (message.version,)))
 
     def rollback(self, members: tuple[NodeId, ...], version: int) -> Change | None:
-        """Return a change that makes a revert permanent by committing the previous text as a new version; None if this
-        node should not propose it now."""
+        """Build the change that makes an automatic rollback permanent: the previous configuration as a new version.
+
+        Return None if this node should not propose it now.
+        """
         ledger, now = self._store.ledger, self._host.now
         if (
             not self._is_coordinator(members)

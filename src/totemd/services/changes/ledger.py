@@ -22,12 +22,12 @@ STATE_FILE: Final = "state"
 HISTORY_FILE: Final = "history"
 
 HISTORY_MAX: Final = 100
-"""Maximum number of history entries. The next two constants limit the number and total size of their texts."""
+"""Maximum number of entries in the configuration history. Only the latest keep a copy of the configuration file."""
 
 HISTORY_TEXTS_MAX: Final = 20
 HISTORY_TEXT_BYTES_MAX: Final = 1024 * 1024
 HANDED_OVER_MAX: Final = 50
-"""Number of history entries, without texts and reasons, that are sent to a node that catches up."""
+"""Number of configuration history entries sent to an outdated node, without file contents and rejection reasons."""
 
 _FORMAT: Final = 1
 _U64_MAX: Final = 2**64 - 1
@@ -35,12 +35,12 @@ _U64_MAX: Final = 2**64 - 1
 
 @record
 class Accepted:
-    """This node's stored vote on what follows the committed configuration version: a change, or None to keep that
-    version.
+    """This node's durable vote (the prepare record of a two-phase commit) on the next configuration version.
 
-    `seq` (the ring number) and `number` (the vote within that ring) order these records. `members` are the nodes that
-    took part in the vote. `firm` means that an earlier ring may already have committed the change, so it can no longer
-    be rejected.
+    - `change`: the accepted change, or None to keep the current version.
+    - `seq`, `number`: the ring's sequence number and a counter within that ring, which order the votes.
+    - `members`: the participants.
+    - `firm`: whether an earlier ring may already have committed the change, so that it can no longer be rejected.
     """
 
     seq: int
@@ -68,20 +68,24 @@ class Ledger:
 
     @property
     def active(self) -> Change:
-        """The change whose text is active."""
+        """The configuration version in use: the committed one, or the previous one after an automatic rollback."""
         return self.previous if self.reverted and self.previous is not None else self.current
 
     def committed(self, change: Change) -> "Ledger":
-        """Return the ledger after `change` has been committed."""
+        """Return a copy of this record with `change` as the current configuration version, still subject to
+        rollback.
+        """
         previous = replace(self.active, boxes={})
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
     def handed_over(self) -> "Ledger":
-        """Return a copy of the ledger to send to another node, without this node's own vote on the next change."""
+        """Return a copy of the configuration versions for another node, without this node's vote on a pending
+        change.
+        """
         return replace(self, accepted=None)
 
     def encode(self) -> bytes:
-        """Return the content of the "state" file."""
+        """Serialize the configuration versions and this node's pending vote, for the file "state"."""
         accepted = self.accepted
         fields = [
             _FORMAT,
@@ -105,7 +109,7 @@ class Ledger:
 
     @staticmethod
     def decode(data: bytes) -> "Ledger":
-        """Decode a ledger. Raise BadPacket if `data` is invalid."""
+        """Parse a serialized record of configuration versions. Raise BadPacket if `data` is invalid."""
         if len(data) > 3 * CHANGE_SIZE_MAX + 64 * 1024:
             raise _bad(f"the record of configuration versions is too long: {len(data)} bytes")
         match _unpacked(data):
@@ -138,7 +142,9 @@ def _accepted(fields: object) -> Accepted:
 
 
 def load(stored: Mapping[str, bytes]) -> Ledger | None:
-    """Return the ledger that the previous incarnation stored; None on first start. Raise BadPacket if corrupt."""
+    """Load the configuration versions from the daemon's state files; None on first start. Raise BadPacket if
+    corrupt.
+    """
     if COMMITTED_FILE not in stored:
         return None
     active = Change.decode(stored[COMMITTED_FILE])
@@ -181,7 +187,7 @@ class WriteOrder:
 
 @dataclass(slots=True)
 class History:
-    """The latest changes and their outcomes, oldest first."""
+    """The latest configuration changes and their outcomes, oldest first."""
 
     entries: list[HistoryEntry] = field(default_factory=list)
 
@@ -234,7 +240,7 @@ def decode_entries(data: bytes) -> list[HistoryEntry]:
 
 
 def encode_record(ledger: Ledger, history: History) -> bytes:
-    """Return the record that an outdated node needs to catch up to the current version."""
+    """Serialize the current and previous configuration and the recent history, for sending to an outdated node."""
     data: bytes = msgpack.packb([ledger.handed_over().encode(), encode_entries(history.latest())])
     return data
 

@@ -106,7 +106,7 @@ def problem(old: Configuration, new: Configuration, members: Collection[NodeId])
 
 
 def _pending_votes(configuration: Configuration, node: NodeEntry) -> int:
-    """Return the additional votes that a joining node gets once it has been a member."""
+    """Return the additional votes that a joining node will get after it first enters the ring."""
     wanted = joining_votes(configuration, node)
     return 0 if wanted is None else max(0, wanted - node.quorum_votes)
 
@@ -138,8 +138,10 @@ def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]
 
 
 def can_decide_without_others(configuration: Configuration, nodes: Collection[NodeId]) -> bool:
-    """Return whether it is enough for only `nodes` to store a configuration decision. It is if every later ring that
-    can commit changes must include one of them."""
+    """Return whether a decision on a configuration change is durable if only `nodes` write it to disk.
+
+    That is the case if every future ring that can commit changes must include one of them.
+    """
     votes = configuration.votes
     present = sum(votes.get(nodeid, 0) for nodeid in nodes)
     return present > 0 if configuration.quorum.two_node else 2 * present > sum(votes.values())

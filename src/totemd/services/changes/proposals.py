@@ -21,8 +21,9 @@ NOBODY_WAITS: Final = "the requesting client has disconnected"
 class Proposal:
     """A configuration change that a local client has requested and that is not decided yet.
 
-    `on_its_way`: sent but not yet delivered. `uncertain`: some node may have it, so it can no longer be modified.
-    `elsewhere`: a node outside this ring may have it.
+    - `on_its_way`: multicast, but not delivered yet.
+    - `uncertain`: some node may have stored the change, so it can no longer be modified.
+    - `elsewhere`: a node outside this ring may have stored it.
     """
 
     change: Change
@@ -37,7 +38,7 @@ class Proposal:
 
 
 class Proposals:
-    """A FIFO queue of proposals, of which only the first is sent."""
+    """The queue of configuration changes requested by local clients. They are proposed to the ring one at a time."""
 
     def __init__(self) -> None:
         self._queue: deque[Proposal] = deque()
@@ -69,8 +70,10 @@ class Proposals:
                     self.finish(proposal, Outcome(False, why=NOBODY_WAITS))
 
     def ring_changed(self) -> None:
-        """Mark the proposals already sent as uncertain after a membership change. They are lost with the old ring,
-        unless some node has accepted them."""
+        """Note that the outcome of configuration changes proposed in the previous ring is unknown.
+
+        They are lost with that ring unless some node has stored them.
+        """
         for proposal in self._queue:
             proposal.uncertain |= proposal.on_its_way
             proposal.on_its_way = False

@@ -51,8 +51,7 @@ from totemd.wire.changes import (
 
 TICK_S: Final = 0.5
 TELL_AFTER_S: Final = 3.0
-"""How long to wait for all members to store the rejection of a change, before the client is given the reasons
-anyway."""
+"""Maximum delay before a client learns why its configuration change was rejected, if members are slow to store that."""
 
 GONE: Final = "this node is no longer in the nodelist"
 _TICK: Final = "tick"
@@ -119,11 +118,13 @@ class ReplicatedConfiguration:
         return list(self._store.history.entries)
 
     def current(self) -> Change:
-        """Return the committed change."""
+        """Return the latest committed configuration version."""
         return self._store.ledger.current
 
     def active(self) -> Change:
-        """Return the active change: the committed one, or the previous one while this node has reverted."""
+        """Return the configuration version in use: the committed one, or the previous one after an automatic
+        rollback.
+        """
         return self._store.ledger.active
 
     def obstacle(self) -> str:
@@ -132,12 +133,12 @@ class ReplicatedConfiguration:
 
     @property
     def confirmed(self) -> bool:
-        """Whether a quorate ring has worked with the committed version."""
+        """Whether a ring has kept quorum with the committed configuration, so that it will not be rolled back."""
         return self._store.ledger.confirmed
 
     @property
     def settled(self) -> bool:
-        """Whether the committed version is confirmed and active, and no decision is pending."""
+        """Whether the committed configuration is active and safe from automatic rollback, and no change is pending."""
         return self._store.ledger.confirmed and not self._has_pending_work
 
     def pending(self) -> dict[str, object] | None:
@@ -173,9 +174,10 @@ class ReplicatedConfiguration:
         return record.active.version
 
     def _is_worth_adopting(self, record: Ledger, key_ring: bytes | None) -> bool:
-        """Return whether a member's record of the version that this node already has is still worth adopting, which
-        requires a new ring. It is if it brings new keys, a confirmation or the end of a revert, or if the version is
-        not applied here yet."""
+        """Return whether a fetched configuration justifies forming a new ring, although this node has the same version.
+
+        It does if it brings new keys, rules out or undoes an automatic rollback, or is not applied here yet.
+        """
         own = self._store.ledger
         if own.active.ident != self._store.in_force or (
             key_ring is not None and not self._environment.has_keys(key_ring)
@@ -411,7 +413,7 @@ class ReplicatedConfiguration:
             first = self._proposals.first
 
     def _expire_proposals(self, attempt: Attempt) -> None:
-        """Fail the local proposals whose deadline has passed while the vote `attempt` is still undecided."""
+        """Fail the local clients' configuration changes that have timed out while `attempt` is still being voted on."""
         missing = sorted(set(attempt.voters) - attempt.prepared)
         waits = f"version {attempt.subject.version} is waiting for node {', '.join(map(str, missing))}"
         # By then the reasons for the rejection are known, although not all members have stored it.
@@ -427,7 +429,9 @@ class ReplicatedConfiguration:
         return self._host.nodeid == holders[0] and not self._environment.obstacle()
 
     def _advance_proposal(self, proposal: Proposal) -> bool:
-        """Send or finish the proposal at the head of the queue. Return True if it is finished."""
+        """Multicast the first queued configuration change, fail it, or let it wait. Return True if it left the
+        queue.
+        """
         now, ledger, change = self._host.now, self._store.ledger, proposal.change
         in_doubt = self._synchronization.in_doubt
         if proposal.on_its_way or (in_doubt is not None and in_doubt.ident == change.ident):

@@ -35,7 +35,7 @@ REASON_KEPT_MAX: Final = 256
 UNDER_WAY_MAX: Final = 64
 
 Meaning: TypeAlias = Configuration | str | None
-"""The result of parsing a text on this node: a configuration, an error text, or None if the node is not listed."""
+"""The result of parsing a corosync.conf: the configuration, an error message, or None if it does not list this node."""
 
 
 class ChangeStore:
@@ -55,7 +55,7 @@ class ChangeStore:
             self.history.add(entry_of(ledger.current, "committed"))
         self.in_force = ledger.active.ident
         self._on_disk = [ledger]
-        """The version record (ledger) that is known to be on disk, followed by the newer ones still being written."""
+        """Snapshots of the configuration state: first the one known to be on disk, then those still being written."""
         self.gone = False
         """Whether this node has been removed from the cluster."""
         self._host = host
@@ -68,7 +68,7 @@ class ChangeStore:
         self._parse_callbacks: dict[bytes, list[Callable[[Meaning], None]]] = {}
 
     def prepare(self) -> None:
-        """Parse the previous version's text in advance, in case of a revert."""
+        """Parse the previous configuration in advance, so that an automatic rollback can activate it at once."""
         ledger = self.ledger
         if not ledger.confirmed and not ledger.reverted and ledger.previous is not None:
             self.understand(ledger.previous, lambda meaning: None)
@@ -76,7 +76,7 @@ class ChangeStore:
     # Parsing
 
     def understand(self, change: Change, then: Callable[[Meaning], None]) -> None:
-        """Call `then` with the change's parsed text, possibly before this returns."""
+        """Parse the configuration in `change`, or use the cached result, and pass it to `then`, possibly at once."""
         known = self._parsed.get(change.ident)
         if known is not None:
             then(known)
@@ -172,7 +172,7 @@ class ChangeStore:
 
     @property
     def remembers(self) -> bool:
-        """Whether the disk may hold a change that was accepted as the successor of the committed version."""
+        """Whether this node's disk may contain its vote for a configuration change that is not committed yet."""
         current = self.ledger.current.ident
         known = [ledger.accepted for ledger in self._on_disk if ledger.current.ident == current]
         return any(accepted is not None and accepted.change is not None for accepted in known)
@@ -225,15 +225,17 @@ class ChangeStore:
         self.store_all()
 
     def confirm(self) -> None:
-        """Record that a quorate ring has worked with the current version."""
+        """Record that a ring has kept quorum with the current configuration, so that it will not be rolled back."""
         self.ledger = replace(self.ledger, confirmed=True)
         self._store_ledger(self._retry_on_error)
         self._prune_parsed()
 
     @property
     def can_revert(self) -> bool:
-        """Whether this node may go back to the previous configuration version on its own. This requires that the
-        unconfirmed version changed neither the vote counting nor the keys."""
+        """Whether this node may roll back to the previous configuration without agreement from the others.
+
+        It may if the new version has not proven to work yet, and changed neither the quorum rules nor the keys.
+        """
         ledger = self.ledger
         if ledger.confirmed or ledger.reverted or ledger.current.boxes:
             return False

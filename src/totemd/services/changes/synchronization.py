@@ -1,8 +1,8 @@
-"""Synchronization of the replicated configuration: afterwards, all members have the same active version.
+"""Brings all members of a new ring to the same configuration version during service synchronization.
 
-Each member multicasts its state (STATE). If any member lacks the latest version, a member that has it sends it
-(RECORD), and the receivers hold up the round until they have parsed the text. The round also identifies an in-doubt
-change, which must be decided again.
+Each member multicasts its version (STATE). If any member lacks the latest one, a member that has it sends it (RECORD),
+and synchronization waits until the receivers have parsed it. The exchange also finds any change that an earlier ring
+left undecided, which must be voted on again.
 """
 
 from collections.abc import Callable
@@ -71,11 +71,10 @@ class Synchronization:
         multicast: Callable[[ChangesMessage], bool],
     ) -> None:
         self.highest = max(store.ledger.highest, store.ledger.current.version)
-        """The highest version that this ring has seen."""
+        """The highest configuration version number that any member has seen, whether committed or only proposed."""
         self.in_doubt: InDoubt | None = None
         self.spares = False
-        """Whether all members of this ring support committing a change without a member that cannot write it to
-        disk."""
+        """Whether all members support committing a configuration change although one member's disk write fails."""
         self._host = host
         self._environment = environment
         self._store = store
@@ -102,7 +101,7 @@ class Synchronization:
                 self._store.adopt(ledger, entries)
 
     def process(self) -> bool:
-        """Send this node's state and obtain any missing version. Return True when done."""
+        """Announce this node's configuration version, and send or receive the latest one. Return True when done."""
         sync = self._sync
         if sync is None:
             return True
@@ -123,7 +122,7 @@ class Synchronization:
         return sync.ready
 
     def state_received(self, sender: NodeId, message: State) -> None:
-        """Record a member's state."""
+        """Record a member's announcement of its configuration version and of its vote on any undecided change."""
         if self._sync is not None:
             self._sync.states[sender] = message
 
@@ -194,7 +193,7 @@ class Synchronization:
         return sync.conclusion
 
     def _parse_target(self, sync: _SyncState, conclusion: Conclusion) -> None:
-        """Parse the text that will be activated."""
+        """Parse the configuration that becomes active when synchronization ends. Stop the node if it is not listed."""
         if self._host.nodeid not in conclusion.lacking:
             ledger = self._store.ledger
         elif sync.target is not None:

@@ -134,7 +134,7 @@ class Statistics:
     # for the daemon itself
 
     def came(self, keys: Iterable[str]) -> None:
-        """Notify prefix trackers of keys that a source has just added."""
+        """Notify the clients that track a key prefix of statistics keys that have just been added."""
         if self._trackers:
             for key in keys:
                 entry = self._find(key)
@@ -142,7 +142,7 @@ class Statistics:
                     self._trackers.tell_prefixes(CmapChanged(TrackKind.ADD, key, entry, None))
 
     def goes(self, keys: Iterable[str]) -> None:
-        """Notify prefix trackers of keys that a source is about to remove."""
+        """Notify the clients that track a key prefix of statistics keys that are about to be removed."""
         if self._trackers:
             for key in keys:
                 entry = self._find(key)
@@ -178,7 +178,7 @@ _CLEARABLE: Final = ("knet", "ipc", "totem", "schedmiss", "all")
 
 
 class _Polled:
-    """A key with its own tracker, and its value at the last poll."""
+    """A statistics key that a client tracks by name, and its value at the last poll."""
 
     def __init__(self, key: str, entry: CmapEntry | None) -> None:
         self.key = key

@@ -42,7 +42,7 @@ class CpgDelivered:
 
 @record
 class CpgWhispered:
-    """An unordered unicast to a group's processes on this node."""
+    """Event: a group message that was sent to this node only, outside the total order."""
 
     group: bytes
     nodeid: NodeId

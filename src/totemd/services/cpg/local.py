@@ -23,7 +23,7 @@ class EndpointState(Enum):
 
 
 class LocalProcess:
-    """One (group, pid) of this node."""
+    """A local client's membership in a process group, identified by group name and pid."""
 
     __slots__ = (
         "endpoint",
@@ -54,7 +54,7 @@ class LocalProcess:
         """Whether the group's membership has changed since this process sent the first fragment of a fragmented
         message. It must then start that message again."""
         self.unsent_leave: CpgReason | None = None
-        """The reason code of a leave that could not be queued yet."""
+        """The cpg reason code of this process's leave message, while that waits to be sent; otherwise None."""
         self.head = b""
         """The cached message header for a payload of `head_size` bytes."""
         self.head_size = -1
@@ -69,8 +69,10 @@ class LocalProcesses:
 
     def __init__(self) -> None:
         self.by_endpoint: dict[int, LocalProcess] = {}
-        """The local processes, by the `id` of their listener. This and `hearing` are public so that the fast path can
-        read them; do not modify them."""
+        """The local group members, keyed by `id()` of their client's listener.
+
+        This index and `hearing`, the receivers by group, are public for speed. Callers must not modify them.
+        """
         self._by_key: dict[tuple[bytes, int], LocalProcess] = {}
         self.hearing: dict[bytes, tuple[LocalProcess, ...]] = {}
 
@@ -78,11 +80,11 @@ class LocalProcesses:
         return len(self._by_key)
 
     def of(self, endpoint: Listener) -> LocalProcess | None:
-        """Return the listener's process; None if it is unjoined."""
+        """Return the group membership of the client behind `endpoint`; None if it is in no group."""
         return self.by_endpoint.get(id(endpoint))
 
     def find(self, group: bytes, pid: int) -> LocalProcess | None:
-        """Return the process, even if its client has disconnected."""
+        """Return the local member `pid` of `group`, even if its client has disconnected; None if there is none."""
         return self._by_key.get((group, pid))
 
     def hearers(self, group: bytes) -> tuple[LocalProcess, ...]:

@@ -1,4 +1,4 @@
-"""The cpg state of one synchronization round: the join lists sent and received."""
+"""The lists of group members (join lists) sent and received while cpg synchronizes a new ring."""
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId

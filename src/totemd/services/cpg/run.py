@@ -28,7 +28,9 @@ class McastHead:
         """The payload size in bytes."""
         self.encoded = b""
         self.mapped = b""
-        """Cache slots for the header's encoding: `encoded` for the libcpg front end, `mapped` for the native socket."""
+        """This header as encoded for clients of totemd's own socket, cached. `encoded` is the same for libcpg
+        clients.
+        """
 
 
 class McastHeads:
@@ -41,7 +43,7 @@ class McastHeads:
         self._last_bytes = b""
 
     def read(self, sender: NodeId, bodies: list[bytes]) -> list[McastHead] | None:
-        """Return the messages' headers; None unless every message is a plain client message."""
+        """Return the decoded headers of cpg messages; None unless all are valid, unfragmented client multicasts."""
         head, head_bytes = self._last, self._last_bytes
         if sender != self._last_sender:
             head = None

@@ -287,7 +287,7 @@ class Cpg:
         handler(sender, message)
 
     def receive_mcasts(self, sender: NodeId, messages: list[bytes]) -> bool:
-        """Fast path: deliver a batch of messages if all of them are plain client messages.
+        """Fast path: deliver a batch of cpg messages if all of them are unfragmented client multicasts.
 
         Otherwise return False without delivering any; the caller must then pass each to `receive`.
         """
@@ -306,12 +306,12 @@ class Cpg:
         return True
 
     def head_of(self, sender: NodeId, message: bytes) -> McastHead | None:
-        """Return the header of a plain client message; None for any other message."""
+        """Return the decoded header of an unfragmented client multicast; None for any other cpg message."""
         heads = self._heads.read(sender, [message])
         return heads[0] if heads else None
 
     def receive_known(self, sender: NodeId, head: McastHead, message: bytes) -> None:
-        """Deliver a client message whose header `head` came from `head_of`."""
+        """Deliver a client multicast to the local group members, given its header as already decoded by `head_of`."""
         self._deliver_run(sender, head.group, [head], [message])
 
     def who_hears(self, sender: NodeId, group: bytes) -> list[Listener] | None:

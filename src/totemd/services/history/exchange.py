@@ -22,7 +22,7 @@ from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 PIECE_BYTES: Final = 8 * 1024
-"""Maximum total size of the events in one message, unless it has only one."""
+"""Maximum total size of the history events in one message. A single larger event is sent alone."""
 
 PATIENCE_S: Final = 5.0
 """How long to wait for all members to announce which history events they have (STATE), before sending missing events
@@ -46,13 +46,15 @@ class Store(Protocol):
         """Return, for each originating node, the number of its latest event that this node has."""
 
     def after(self, node: NodeId, number: int) -> Iterable[Entry]:
-        """Return a node's events after `number`; for this node, also those that are on disk but not yet sent."""
+        """Return the events recorded by `node` with numbers above `number`, including own events stored but not yet
+        sent.
+        """
 
     def take(self, node: NodeId, entries: Iterable[Entry]) -> None:
         """Append received events that originated on `node`. They must follow the last one stored locally."""
 
     def settle(self) -> None:
-        """Mark this node's stored events as shared, because there is no member to send them to."""
+        """Treat this node's stored events as replicated. Called when no other member supports the event history."""
 
 
 class Exchange:
@@ -72,17 +74,20 @@ class Exchange:
         """Each member's position in the history: the number of the latest event that it has from each node. Members
         with equal positions share one object."""
         self._announces_for: tuple[NodeId, ...] = ()
-        """The members on whose behalf this node must still announce which history events they have."""
+        """The members whose latest event numbers this node still has to announce in the new ring.
+
+        When partitions merge, one node announces for all members of its partition if they have the same events.
+        """
         self._common: Lasts = {}
-        """The latest event number per originating node that all members in `_announces_for` have. Used only if there are
-        several such members."""
+        """The latest event number per originating node, if this node announces them for its whole former partition."""
         self._sending = False
         """Whether an EVENTS message from this node is waiting for delivery."""
         self._awaiting_states = False
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Reset history replication for a new ring, and determine for which members this node must announce the events
-        that they have."""
+        """Reset history replication for a new ring, and decide whether this node must announce its latest event
+        numbers.
+        """
         if change.kind is MembershipKind.TRANSITIONAL:
             self._transitional = change.members
             return
@@ -189,8 +194,10 @@ class Exchange:
         return list({id(lasts): lasts for lasts in self._positions.values()}.values())
 
     def _share_equal_positions(self) -> None:
-        """Make members that have the same events share one record of event numbers, because comparing the records is
-        slow with many nodes."""
+        """Deduplicate the members' tables of latest event numbers, so that equal tables can be compared by identity.
+
+        Comparing them by value is slow with many nodes.
+        """
         distinct: list[Lasts] = []
         for member, lasts in self._positions.items():
             same = next((other for other in distinct if other is lasts or other == lasts), None)

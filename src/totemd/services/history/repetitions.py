@@ -24,7 +24,7 @@ Note: TypeAlias = Callable[[int], None]
 
 
 class _Repeated:
-    """The rate-limiting state of one subject."""
+    """The rate-limiting state of one recurring history event, such as one link going down."""
 
     def __init__(self) -> None:
         self.count = 0

@@ -50,14 +50,15 @@ class History:
         self.unix_time = unix_time
         self.logs: dict[NodeId, NodeLog] = {}
         self._unreplicated: list[Entry] = []
-        """This node's events that are not yet replicated, in order. They may still be renumbered, if other nodes turn
-        out to have later events of this node."""
+        """This node's events that have not been replicated yet, oldest first.
+
+        Their numbers are provisional: after a disk loss, other nodes may hold events of this node with those numbers.
+        """
         self._noted = 0
-        """Number of events recorded in this incarnation. `_stored` counts those whose write has completed or failed."""
+        """Number of events recorded since startup. `_stored` counts those whose disk write has completed or failed."""
         self._stored = 0
         self._settled = 0
-        """Number of events recorded since startup that no longer wait for replication, because they were replicated or
-        discarded."""
+        """Number of events recorded since startup that have been replicated or discarded."""
         self._others_dirty = False
         """Whether some events from other nodes are not on this disk yet."""
         self._listeners: list[Listener] = []
@@ -195,7 +196,7 @@ class History:
         return [*log.after(0), *self._numbered(self._unreplicated)] if log is self.own else log.after(0)
 
     def _numbered(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Renumber this node's unshared events to follow the replicated ones."""
+        """Number this node's unreplicated events consecutively after its last replicated event."""
         return (
             Entry(number, entry.time, entry.kind, entry.data) for number, entry in enumerate(entries, self.own.last + 1)
         )

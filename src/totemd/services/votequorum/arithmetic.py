@@ -158,7 +158,7 @@ def _with_verdict(electorate: Electorate, quorate: bool) -> Electorate:
 
 
 def with_own_verdict_flags(electorate: Electorate) -> Electorate:
-    """Return the electorate with this node's announced flags matching `quorate` and `waiting_for_all`."""
+    """Return the quorum state with this node's NODEINFO flags updated to match `quorate` and `waiting_for_all`."""
     flags = (NODE_QUORATE if electorate.quorate else 0) | (NODE_WAITING_FOR_ALL if electorate.waiting_for_all else 0)
     if electorate.own.flags & (NODE_QUORATE | NODE_WAITING_FOR_ALL) == flags:
         return electorate
@@ -178,8 +178,10 @@ def _wins_tie(electorate: Electorate, count: Tally) -> bool:
 
 
 def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
-    """Return whether this partition keeps the quorum that it had before a nodelist or quorum option changed. It does if
-    it has at least half of the expected votes and has lost no member."""
+    """Return whether a partition keeps its quorum while auto_tie_breaker is suspended by differing configurations.
+
+    It does if it has at least half of the expected votes and has lost no member since it was last quorate.
+    """
     if not (electorate.quorate and electorate.unsure_of_ties) or 2 * count.votes < electorate.own.expected_votes:
         return False
     return {voter.nodeid for voter in electorate.present()}.issuperset(electorate.last_quorate)

@@ -93,8 +93,10 @@ class Electorate:
     tracked_expected: int = 0
     """expected_votes_tracking: the highest expected_votes ever seen, kept on disk; 0 without tracking."""
     passing: int = 0
-    """The expected votes if they are only temporary (forced, or raised because nodelists differ); otherwise 0.
-    expected_votes_tracking must not store this value."""
+    """A temporary value of expected votes, which expected_votes_tracking must not persist; 0 if there is none.
+
+    It comes from an operator's time-limited override, or from nodelists that differ between nodes.
+    """
     last_quorate: tuple[NodeId, ...] = ()
     """The members when this node was last quorate, which the tie breaker must remember."""
     lowest: NodeId = 0
@@ -136,8 +138,10 @@ class Electorate:
 
     @property
     def ends_waiting(self) -> bool:
-        """Whether this node must announce its quorum to end another member's wait_for_all. That is the case if this
-        node is quorate while a member, whose file may list other nodes, is still waiting."""
+        """Whether this node is quorate while another member is still blocked by wait_for_all.
+
+        That can happen if their nodelists differ. This node must then announce its quorum to unblock the member.
+        """
         return self.quorate and any(voter.flags & NODE_WAITING_FOR_ALL for voter in self.present())
 
     @property
@@ -151,8 +155,10 @@ class Electorate:
 
     @property
     def device_votes(self) -> int:
-        """The votes to expect for the quorum device: the most that any member gives it, since the device may vote for
-        that member alone."""
+        """The quorum device's share of the expected votes: the highest value configured on any member.
+
+        The highest counts because the device may vote for that member alone.
+        """
         return max(self.own.device_votes, self.voters.device_votes)
 
     def with_device_votes(self, votes: int) -> "Electorate":
@@ -192,7 +198,7 @@ class Electorate:
 
 
 def first_electorate(settings: QuorumSettings, own_nodeid: NodeId, tracked_expected: int = 0) -> Electorate:
-    """Return the electorate of a node that has just started. `tracked_expected` is from ev_tracking (0: none)."""
+    """Return a node's quorum state at startup. `tracked_expected` is from the ev_tracking file (0: none)."""
     expected = max(settings.expected_votes, tracked_expected) if settings.expected_votes_tracking else 0
     own = Voter(
         nodeid=own_nodeid,

@@ -28,8 +28,7 @@ _RESTORE_RETRY_S: Final = 2.0
 """Interval at which the message that restores the configured expected votes is repeated, in case it is lost in a
 membership change."""
 _STAGGER_S: Final = 0.2
-"""Time by which the members stagger their messages that restore the configured expected votes, so that usually only the
-first is sent."""
+"""Delay between the members' timers for ending an expected votes override, so that usually only one sends the reset."""
 
 
 @record
@@ -54,8 +53,9 @@ class Owner(Protocol):
         """Return the message that resets all members to the configured expected votes."""
 
     def expects_as_configured(self) -> None:
-        """Note that the expected votes are no longer forced, although no message reset them, so that the quorum may
-        decrease again."""
+        """Recompute quorum, allowing it to decrease, after an expected votes override has ended without a
+        RECONFIGURE.
+        """
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
         """Multicast the result of `build` when the queue has room, replacing any unsent message of this kind."""
@@ -71,10 +71,12 @@ class ForcedExpectation:
         self._until: float | None = None
         self._lowered = True
         self._original_members: frozenset[NodeId] = frozenset()
-        """The members when the votes were forced. Any other member is a node that has returned."""
+        """The members at the time when an operator overrode the expected votes, used to detect returning nodes."""
         self._echoes: dict[NodeId, int] = {}
-        """The expected votes that each node has just forced. That node repeats the value in an ordinary RECONFIGURE for
-        corosync members, which totemd must ignore."""
+        """The expected votes override that each node has just sent, kept to recognize and ignore its duplicate.
+
+        The sender repeats each override as an ordinary RECONFIGURE, which corosync members understand.
+        """
         self._announced_left_s: int | None = None
         """The shortest remaining time of forced expected votes that any member has announced during this
         synchronization, in seconds."""
@@ -108,8 +110,10 @@ class ForcedExpectation:
         )
 
     def repeats(self, sender: NodeId, votes: int) -> bool:
-        """Return whether a RECONFIGURE with these expected votes is only the copy, meant for corosync members, of a
-        value that `sender` has just forced."""
+        """Return whether a RECONFIGURE only duplicates the expected votes override that `sender` has just sent.
+
+        Such duplicates are meant for corosync members, which do not understand time-limited overrides.
+        """
         return self._echoes.pop(sender, None) == votes
 
     def expected_votes_set(self, votes: int) -> None:
@@ -120,10 +124,10 @@ class ForcedExpectation:
             self._host.log("warning", f"{text}; nodes outside this partition may also have quorum")
 
     def forced(self, sender: NodeId, votes: int, seconds: int) -> None:
-        """Start or end the time limit for forced expected votes, after a member's message that forces them has been
-        applied.
+        """Start the expiry timer of an expected votes override that node `sender` has multicast.
 
-        If `votes` is 0, the sender only announces the remaining time of an existing override.
+        The value is already applied. If it equals the configured one, any override ends instead. If `votes` is 0, the
+        sender only announces the remaining time of an existing override.
         """
         seconds = min(seconds, FORCED_S_MAX)
         electorate = self._owner.electorate

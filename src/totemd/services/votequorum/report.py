@@ -1,4 +1,4 @@
-"""External views of an electorate: the reply to GETINFO and the cmap's runtime keys."""
+"""Presents a node's quorum state to clients: the reply to votequorum_getinfo, and the runtime.votequorum cmap keys."""
 
 from totemd.config.model import CmapEntry, CmapType, TieBreaker
 from totemd.errors import Code, ServiceError

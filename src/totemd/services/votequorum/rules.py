@@ -1,6 +1,6 @@
-"""Pure functions that apply votequorum's messages and events to an electorate (protocol/, chapter "Services").
+"""Pure functions that apply votequorum's messages and events to a node's quorum state (protocol/, chapter "Services").
 
-Every node applies the same messages in the same order, so the members of one configuration decide alike.
+Every node applies the same messages in the same order, so the members of one ring reach the same result.
 """
 
 from collections.abc import Mapping
@@ -130,9 +130,9 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
 
 
 def _adopt_expected(electorate: Electorate, expected_votes: int) -> Electorate:
-    """Adopt a quorate member's expected votes, also for the inquorate members that use this node's value.
+    """Adopt a quorate member's expected votes for this node, and for its records of the other inquorate members.
 
-    Otherwise the result would depend on the order of the members' messages.
+    Without the latter, the result would depend on the order of the members' NODEINFO messages.
     """
     if not electorate.settings.expected_votes_tracking:
         for voter in electorate.present():

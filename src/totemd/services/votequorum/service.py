@@ -136,7 +136,7 @@ class VoteQuorum:
         """The votes of nodes that other members know but this node's file does not list. They are added to the
         configured expected votes."""
         self._expected_in_flight: tuple[NodeId, int] | None = None
-        """This node's id and the configured expected votes that it has multicast, until that message is delivered."""
+        """This node's id and the expected votes in the RECONFIGURE that it has sent; None once that is delivered."""
         self._quorum_changed = quorum_changed
         stored = host.load(EV_TRACKING_FILE)
         tracked_expected = None if stored is None else decode_ev_tracking(stored)
@@ -155,12 +155,10 @@ class VoteQuorum:
         """The highest expected votes that any member has announced in this ring."""
         self._window_is_over = False
         self._lease_lapsed = False
-        """Whether this node lacks quorum under the quorum lease, because the members that grant it a lease have too few
-        votes."""
+        """Whether quorum is suspended because too few members have renewed their time-limited votes for this node."""
         self._granted: Collection[NodeId] | None = None
         self._withheld: Collection[NodeId] = ()
-        """The members that withhold their votes, because they have still granted them to a node outside the ring under
-        the quorum lease."""
+        """The members whose votes do not count yet, because a node outside the ring may still hold a lease on them."""
         self._formed: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
         """The latest ring and its members. It may still be synchronizing."""
         self._published = QuorumView(False, *self._formed)
@@ -175,7 +173,9 @@ class VoteQuorum:
 
     @property
     def quorate(self) -> bool:
-        """Whether this node is quorate, taking the quorum lease into account."""
+        """Whether the members have enough votes for quorum, counting only votes on which this node has a valid
+        lease.
+        """
         return self._electorate.quorate and not self._lease_lapsed
 
     @property
@@ -192,8 +192,12 @@ class VoteQuorum:
         return alone.quorate and tally(alone).votes - electorate.own.votes >= alone.quorum
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Count only the votes of the members in `granted`, which grant this node a quorum lease; None means all
-        members. The members in `withheld` have still granted their votes to a node outside the ring."""
+        """Restrict quorum to the members in `granted`, which have leased their votes to this node; None means all
+        members.
+
+        A lease is a member's time-limited promise not to vote in a ring without this node. The members in `withheld`
+        are still bound by such a promise to a node outside the ring.
+        """
         self._granted, self._withheld = granted, tuple(withheld)
         if self._update_lease_state():
             if not self._host.sync_in_progress:
@@ -202,8 +206,7 @@ class VoteQuorum:
                 self._publish_quorum_loss()
 
     def _update_lease_state(self) -> bool:
-        """Recompute whether the members that grant this node a quorum lease have too few votes for quorum. Return
-        whether the answer has changed."""
+        """Recompute whether the votes currently leased to this node suffice for quorum. Return True if that changed."""
         granted, lapsed = self._granted, False
         if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):
             if 2 * self._electorate.quorum <= self._expected:
@@ -375,7 +378,7 @@ class VoteQuorum:
 
     @property
     def _expected(self) -> int:
-        """The expected votes according to the files of this node and the other members."""
+        """The expected votes according to the configuration files of this node and the other members."""
         return self._expects(self._electorate)
 
     @property
@@ -396,7 +399,10 @@ class VoteQuorum:
             self.send(_EXPECTED, self.state_expected)
 
     def nodelists_changed(self) -> None:
-        """Update the expected votes from the members' nodelists. Lower them only if no node relies on them."""
+        """Recompute the expected votes after a change in the members' nodelists, which may list nodes unknown here.
+
+        The expected votes are lowered only if no node still relies on the higher value.
+        """
         before = self._unlisted
         self._unlisted = self._unlisted_votes(self._electorate.members)
         # The node whose file raised the expected votes may have left before lowering them again.
