@@ -7,10 +7,10 @@ configuration", section "Catching up").
     FETCH(nonce, version, 8)        ---->
                                     <----    PIECE(nonce, 8..n-1 of n)
 
-The payload, called a parcel (`totemd.managed.handover`), is encrypted from the member's node key to the stale node's,
-so the cluster key alone is not enough to forge or read it. The parcel is bound to the nonce, so an old reply cannot be
-replayed. The messages travel in the encryption layer's control datagrams, which pass between nodes that have
-authenticated each other and differ only in their configuration version.
+The payload, called a parcel (`totemd.managed.handover`), is encrypted from the member's node key to the stale
+node's, so the cluster key alone is not enough to forge or read it. The parcel is bound to the nonce, so an
+old reply cannot be replayed. The messages travel in the encryption layer's control datagrams, which pass
+between nodes that have authenticated each other and differ only in their configuration version.
 """
 
 from collections.abc import Callable

@@ -13,9 +13,9 @@ The member's state machine is in `sponsor`.
 
 Members running early versions send no challenge, so `Prove` and `Proof` are skipped.
 
-The node then enters the ring, and `completing` gives it its votes. A lost message or a crash at any step leaves at most
-a listed node without votes, which `completing` removes again. The joiner may retry with the same ticket and gets the
-same answers.
+The node then enters the ring, and `totemd.managed.completing` gives it its votes. A lost message or a crash
+at any step leaves at most a listed node without votes, which that module removes again. The joiner may retry
+with the same ticket and gets the same answers.
 """
 
 from typing import Final, TypeAlias

@@ -2,9 +2,9 @@
 
     "TPRB" | kind | asked | link | probe id (16) | node id (4) | joiner's address (16) | MAC (16) | proof (16) | zeros
 
-The joiner and the members use the ring's own sockets, and a probe is as large as the ring's largest datagram. ASK_ALONE
-is sent to one member and ASK_GROUP to the multicast address; both are answered by unicast. ASK_ECHO is sent to one
-member, which answers to the multicast address.
+The joiner and the members use the ring's own sockets, and a probe is as large as the ring's largest datagram.
+ASK_ALONE is sent to one member and ASK_GROUP to the multicast address; both are answered by unicast. ASK_ECHO
+is sent to one member, which answers to the multicast address.
 
 The MAC key is derived from the cluster key and the probe id. Members can therefore answer without knowing about the
 join, and they answer no one else. Each reply contains a proof that only members can compute, which the joiner must
