@@ -7,10 +7,10 @@ configuration", section "Catching up").
     FETCH(nonce, version, 8)        ---->
                                     <----    PIECE(nonce, 8..n-1 of n)
 
-The payload, called a parcel (`totemd.managed.handover`), is encrypted from the member's node key to the stale node's,
-so the cluster key alone is not enough to forge or read it. The parcel is bound to the nonce, so an old reply cannot be
-replayed. The messages travel in the encryption layer's control datagrams, which pass between nodes that have
-authenticated each other and differ only in their configuration version.
+The payload, called a parcel (`totemd.managed.handover`), is encrypted from the member's node key to the stale
+node's, so the cluster key alone is not enough to forge or read it. The parcel is bound to the nonce, so an
+old reply cannot be replayed. The messages travel in the encryption layer's control datagrams, which pass
+between nodes that have authenticated each other and differ only in their configuration version.
 """
 
 from collections.abc import Callable
@@ -30,10 +30,10 @@ NOTHING: Final = 3
 
 NONCE_SIZE: Final = 16
 PIECE_SIZE: Final = 1100
-"""Bytes of the transferred configuration data that one PIECE message carries."""
+"""Size in bytes of the chunks in which the configuration is sent to an outdated node."""
 
 WINDOW_PIECES: Final = 8
-"""Maximum number of PIECE messages sent in reply to one FETCH request."""
+"""Maximum number of configuration chunks that a member sends in reply to one request."""
 
 ANSWER_S: Final = 0.3
 """How long to wait for the reply to a FETCH request before sending the request again."""
@@ -42,7 +42,7 @@ TRIES_MAX: Final = 10
 """How often a FETCH request is repeated without progress before another member is asked for the configuration."""
 
 FETCH_MAX_S: Final = 30.0
-"""How long a member may prolong the transfer of the configuration by sending its pieces slowly."""
+"""Time after which a slow configuration download may be abandoned, even if chunks are still arriving."""
 
 PAUSE_S: Final = 2.0
 """Delay before asking the members again when none of them has supplied the current configuration."""
@@ -52,19 +52,17 @@ SERVED_MAX: Final = 16
 """Maximum number of nodes to which a member sends the configuration at the same time."""
 
 NEW_PARCEL_S: Final = 0.5
-"""Minimum interval between building two encrypted copies of the configuration for the same node.
+"""Minimum interval between two configuration downloads by the same node.
 
-Building a copy costs more than requesting it.
+This limits CPU use: a request is cheap, but compressing and encrypting the reply is not.
 """
 
 PARCELS_PER_S: Final = 10
-"""How many encrypted copies of the configuration a member builds per second for all nodes, after a
-burst of SERVED_MAX."""
+"""Maximum number of configuration downloads that a member starts serving per second, after a burst of SERVED_MAX."""
 
 PIECES_PER_S: Final = 200.0
 BURST_PIECES: Final = 64
-"""The sustained rate and the burst size of PIECE messages to one node, so that its requests cannot
-flood the network."""
+"""Rate limit (per second, and burst) for configuration chunks sent to one node, to protect the network from floods."""
 
 _HEAD: Final = Struct("<B16s")
 _FETCH: Final = Struct("<B16sQI")
@@ -117,7 +115,7 @@ class CatchUp:
         identity: Identity | None,
         random_bytes: Callable[[int], bytes],
     ) -> None:
-        self._around = environment
+        self._environment = environment
         self._cluster_id = cluster_id
         self._nodeid = nodeid
         self._identity = identity
@@ -126,7 +124,7 @@ class CatchUp:
         self._candidates: dict[NodeId, int] = {}
         """The members known to have a newer configuration than this node, each with its configuration version."""
         self._asked: set[NodeId] = set()
-        self._told: tuple[NodeId, int] | None = None
+        self._last_logged: tuple[NodeId, int] | None = None
         self._fetch: _Fetch | None = None
         self._deadline = inf
 
@@ -150,8 +148,7 @@ class CatchUp:
         return self._deadline
 
     def handle_timer(self, now: float) -> None:
-        """Send or repeat the request for the configuration when it is due, or ask another member
-        after too many retries."""
+        """Send or repeat the request for the configuration when due. After too many retries, ask another member."""
         if now < self._deadline:
             return
         fetch = self._fetch
@@ -186,9 +183,9 @@ class CatchUp:
 
         When all such members have been asked, start over after a pause.
         """
-        mine = self._around.version
+        own_version = self._environment.version
         self._fetch = None
-        self._candidates = {nodeid: version for nodeid, version in self._candidates.items() if version > mine}
+        self._candidates = {nodeid: version for nodeid, version in self._candidates.items() if version > own_version}
         left = [nodeid for nodeid in self._candidates if nodeid not in self._asked and self._can_trust(nodeid)]
         if not left:
             self._asked.clear()
@@ -197,22 +194,25 @@ class CatchUp:
         source = max(left, key=lambda nodeid: (self._candidates[nodeid], -nodeid))
         self._asked.add(source)
         self._fetch = _Fetch(source, self._random_bytes(NONCE_SIZE), now + FETCH_MAX_S)
-        if self._told != (source, mine):
-            self._told = (source, mine)
-            self._around.log(
-                "notice", f"configuration version {mine} is out of date; requesting the current one from node {source}"
+        if self._last_logged != (source, own_version):
+            self._last_logged = (source, own_version)
+            self._environment.log(
+                "notice",
+                f"configuration version {own_version} is out of date; requesting the current one from node {source}",
             )
         self._ask(self._fetch, now)
 
     def _can_trust(self, nodeid: NodeId) -> bool:
-        """Return whether a configuration from node `nodeid` may be trusted: its public key is
-        known, or nodes have no keys."""
-        return self._identity is None or self._around.public_key(nodeid) is not None
+        """Return whether a configuration from node `nodeid` may be accepted.
+
+        That requires knowing the node's public key, unless this cluster's nodes have no key pairs.
+        """
+        return self._identity is None or self._environment.public_key(nodeid) is not None
 
     def _ask(self, fetch: "_Fetch", now: float) -> None:
         self._deadline = now + ANSWER_S
-        body = _FETCH.pack(FETCH, fetch.nonce, self._around.version, fetch.first_missing())
-        self._around.send(fetch.source, body)
+        body = _FETCH.pack(FETCH, fetch.nonce, self._environment.version, fetch.first_missing())
+        self._environment.send(fetch.source, body)
 
     def _piece(self, nodeid: NodeId, nonce: bytes, total: int, offset: int, data: bytes, now: float) -> None:
         fetch = self._fetch
@@ -228,13 +228,13 @@ class CatchUp:
         self._deadline = now + PAUSE_S
         try:
             context = self._context(nonce, self._nodeid)
-            handed = unwrap(fetch.whole(), self._identity, self._around.public_key(nodeid), context)
+            handed = unwrap(fetch.whole(), self._identity, self._environment.public_key(nodeid), context)
         except BadPacket as problem:
-            self._around.log("warning", f"cannot use the configuration received from node {nodeid}: {problem}")
+            self._environment.log("warning", f"cannot use the configuration received from node {nodeid}: {problem}")
             self._begin(now)
             return
         # If that version is not active after the pause, it is fetched again.
-        self._candidates[nodeid] = self._around.take(nodeid, handed)
+        self._candidates[nodeid] = self._environment.take(nodeid, handed)
 
     # Server side
 
@@ -243,26 +243,26 @@ class CatchUp:
 
         Return None if there is nothing to send to that node.
         """
-        handed = self._around.handover()
+        handed = self._environment.handover()
         # A node that asks with the current version was still told that it is stale, so it lacks the keys.
-        if handed is None or self._around.version < version:
+        if handed is None or self._environment.version < version:
             return None
-        public_key = self._around.public_key(nodeid)
+        public_key = self._environment.public_key(nodeid)
         if self._identity is not None and public_key is None:
             # Never send an unboxed parcel in a cluster whose nodes have their own keys.
             return None
         try:
             return wrap(handed, self._identity, public_key, self._context(nonce, nodeid), self._random_bytes)
         except (BadPacket, ValueError) as problem:
-            self._around.log("err", f"cannot send the configuration to node {nodeid}: {problem}")
+            self._environment.log("err", f"cannot send the configuration to node {nodeid}: {problem}")
             return None
 
     def _context(self, nonce: bytes, asker: NodeId) -> bytes:
         return _CONTEXT + self._cluster_id + nonce + asker.to_bytes(4, "little")
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
-        """Send a catch-up reply to node `nodeid`, on behalf of `_Server`."""
-        self._around.send(nodeid, body)
+        """Send a reply to node `nodeid`, which is downloading the configuration."""
+        self._environment.send(nodeid, body)
 
 
 class _Fetch:
@@ -271,7 +271,7 @@ class _Fetch:
     def __init__(self, source: NodeId, nonce: bytes, until: float) -> None:
         self.source = source
         self.until = until
-        """The time after which new pieces no longer reset the retry count."""
+        """The time after which arriving chunks no longer reset the retry count, so that a slow download ends."""
         self.nonce = nonce
         self.tries = 0
         self._total = 0
@@ -297,8 +297,7 @@ class _Fetch:
         return offset
 
     def window_done(self) -> bool:
-        """Return whether all pieces asked for by the last FETCH have arrived. If so, start waiting
-        for the next batch."""
+        """Return whether all chunks of the last request have arrived. If so, advance to the next batch."""
         if self.first_missing() < min(self._asked_from + WINDOW_PIECES * PIECE_SIZE, self._total):
             return False
         self._asked_from = self.first_missing()
@@ -308,7 +307,7 @@ class _Fetch:
         return b"".join(self._pieces[offset] for offset in sorted(self._pieces))
 
 
-class _Served:
+class _Upload:
     """A member's state for one node that is downloading the configuration: the data to send and the rate limit."""
 
     def __init__(self, nonce: bytes, parcel: bytes | None, now: float) -> None:
@@ -324,41 +323,41 @@ class _Server:
 
     def __init__(self, catch_up: CatchUp) -> None:
         self._catch_up = catch_up
-        self._served: dict[NodeId, _Served] = {}
+        self._uploads: dict[NodeId, _Upload] = {}
         self._parcels = Limiter(PARCELS_PER_S, SERVED_MAX)
 
     def answer(self, nodeid: NodeId, nonce: bytes, version: int, offset: int, now: float) -> None:
-        served = self._served.get(nodeid)
-        if served is None or served.nonce != nonce:
-            if served is not None and now - served.made_at < NEW_PARCEL_S:
+        upload = self._uploads.get(nodeid)
+        if upload is None or upload.nonce != nonce:
+            if upload is not None and now - upload.made_at < NEW_PARCEL_S:
                 return
             if not self._parcels.allow(now):
                 return
-            served = _Served(nonce, self._catch_up.parcel(nodeid, nonce, version), now)
-            self._served.pop(nodeid, None)
-            self._served[nodeid] = served
-            if len(self._served) > SERVED_MAX:
-                del self._served[next(iter(self._served))]
-        if served.parcel is None:
-            if _spend(served, now):
+            upload = _Upload(nonce, self._catch_up.parcel(nodeid, nonce, version), now)
+            self._uploads.pop(nodeid, None)
+            self._uploads[nodeid] = upload
+            if len(self._uploads) > SERVED_MAX:
+                del self._uploads[next(iter(self._uploads))]
+        if upload.parcel is None:
+            if _charge_rate_limit(upload, now):
                 self._catch_up.send(nodeid, _HEAD.pack(NOTHING, nonce))
             return
         start = offset - offset % PIECE_SIZE
-        for at in range(start, min(start + WINDOW_PIECES * PIECE_SIZE, len(served.parcel)), PIECE_SIZE):
-            if not _spend(served, now):
+        for at in range(start, min(start + WINDOW_PIECES * PIECE_SIZE, len(upload.parcel)), PIECE_SIZE):
+            if not _charge_rate_limit(upload, now):
                 return
-            head = _PIECE.pack(PIECE, nonce, len(served.parcel), at)
-            self._catch_up.send(nodeid, head + served.parcel[at : at + PIECE_SIZE])
+            head = _PIECE.pack(PIECE, nonce, len(upload.parcel), at)
+            self._catch_up.send(nodeid, head + upload.parcel[at : at + PIECE_SIZE])
 
 
-def _spend(served: _Served, now: float) -> bool:
+def _charge_rate_limit(upload: _Upload, now: float) -> bool:
     """Charge one datagram to the requesting node's rate limit. Return False if the limit allows none now."""
-    earned = (now - served.credit_at) * PIECES_PER_S
-    served.credit = min(float(BURST_PIECES), served.credit + earned)
-    served.credit_at = now
-    if served.credit < 1.0:
+    earned = (now - upload.credit_at) * PIECES_PER_S
+    upload.credit = min(float(BURST_PIECES), upload.credit + earned)
+    upload.credit_at = now
+    if upload.credit < 1.0:
         return False
-    served.credit -= 1.0
+    upload.credit -= 1.0
     return True
 
 

@@ -56,8 +56,7 @@ class Completion:
     name: str
     votes: int = 0
     joins: bool = False
-    """For a change that gives a joining node a vote: its votes afterwards (`votes`), and whether
-    more follow (`joins`)."""
+    """Whether the joining node is due more votes after this change, which raises its quorum_votes to `votes`."""
     ends_two_node: bool = False
     """Whether the change also removes the option two_node, because it gives a vote to a third node.
 
@@ -77,9 +76,9 @@ class Completion:
         return f"{label} was not seen within {PATIENCE_S} s of joining"
 
     def edit(self, text: str, version: int) -> str:
-        """Return the text for configuration `version`, with this change applied.
+        """Apply this step of a join or departure to the corosync.conf `text`, for the new configuration `version`.
 
-        Raises OperatorError if the node is no longer listed, and Overtaken if another change has already settled it.
+        Raises OperatorError if the node is no longer listed, and Overtaken if another change has already done the step.
         """
         self._check_pending(text)
         if self.kind == "count":
@@ -96,20 +95,22 @@ class Completion:
             votes = int(setting(text, self.nodeid, "quorum_votes") or 1)
             pending = setting(text, self.nodeid, JOINING_VOTES) is not None and votes == max(0, self.votes - 1)
         if not pending:
-            raise Overtaken(f"another change has already decided the state of node {self.nodeid} ({self.name})")
+            raise Overtaken(
+                f"another change has already completed the join or removal of node {self.nodeid} ({self.name})"
+            )
 
 
 class Completing:
-    """One node's state machine for completing joins and departures."""
+    """Proposes the final configuration changes of joins and departures: granting votes, or removing the node."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self._due: list[tuple[float, Completion]] = []
         self._absent_since: dict[NodeId, float] = {}
         self._not_before = -inf
-        self._stands: tuple[object, ...] = ()
+        self._last_view: tuple[object, ...] = ()
         """The configuration version, members and quorum state last seen. When they change, the retry delay is reset."""
-        self._pause_s = RETRY_S
+        self._retry_delay_s = RETRY_S
 
     def update(self, configuration: Configuration, members: Collection[NodeId], quorate: bool, now: float) -> None:
         """Work out which joins and departures this node must complete, given the current configuration, members and
@@ -117,37 +118,37 @@ class Completing:
 
         `members` are those of the synchronized ring.
         """
-        stands = (configuration.config_version, frozenset(members), quorate)
-        if stands != self._stands:
-            self._stands, self._pause_s = stands, RETRY_S
+        view = (configuration.config_version, frozenset(members), quorate)
+        if view != self._last_view:
+            self._last_view, self._retry_delay_s = view, RETRY_S
             self._not_before = min(self._not_before, now + RETRY_S)
-        half_in = {
+        joining_or_leaving = {
             node.nodeid: node
             for node in configuration.nodes
             if joining_votes(configuration, node) is not None or is_leaving(configuration, node)
         }
-        wholly_in = [nodeid for nodeid in members if nodeid not in half_in]
+        full_members = [nodeid for nodeid in members if nodeid not in joining_or_leaving]
         self._due = []
-        if not quorate or not wholly_in or self._me != min(wholly_in):
+        if not quorate or not full_members or self._me != min(full_members):
             # Reset the timers, so that a member that starts acting gives each joiner its full timeout.
             self._absent_since = {}
             return
-        absent = half_in.keys() - set(members)
+        absent = joining_or_leaving.keys() - set(members)
         self._absent_since = {nodeid: self._absent_since.get(nodeid, now) for nodeid in absent}
-        for node in half_in.values():
+        for node in joining_or_leaving.values():
             self._plan(configuration, node)
         self._due.sort(key=lambda due: (due[0], due[1].nodeid))
 
     def next_deadline(self) -> float:
-        """Return the time at which `decide` has a change to propose, or inf."""
+        """Return when the next configuration change to complete a join or departure is due; inf if there is none."""
         return max(self._due[0][0], self._not_before) if self._due else inf
 
     def decide(self, now: float) -> Completion | None:
         """Return the next configuration change that completes a join or departure, or None if none is due yet."""
         if now < self.next_deadline():
             return None
-        self._not_before = now + self._pause_s
-        self._pause_s = min(2 * self._pause_s, RETRY_MAX_S)
+        self._not_before = now + self._retry_delay_s
+        self._retry_delay_s = min(2 * self._retry_delay_s, RETRY_MAX_S)
         return self._due[0][1]
 
     def _plan(self, configuration: Configuration, node: NodeEntry) -> None:

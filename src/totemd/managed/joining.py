@@ -13,9 +13,9 @@ The member's state machine is in `sponsor`.
 
 Members running early versions send no challenge, so `Prove` and `Proof` are skipped.
 
-The node then enters the ring, and `completing` gives it its votes. A lost message or a crash at any step leaves at most
-a listed node without votes, which `completing` removes again. The joiner may retry with the same ticket and gets the
-same answers.
+The node then enters the ring, and `totemd.managed.completing` gives it its votes. A lost message or a crash
+at any step leaves at most a listed node without votes, which that module removes again. The joiner may retry
+with the same ticket and gets the same answers.
 """
 
 from typing import Final, TypeAlias
@@ -59,9 +59,10 @@ class Close:
 
 @record
 class Propose:
-    """An instruction to the caller to propose the configuration change that `Sponsor.compose` returns.
+    """An action for the member that admits a node: propose the configuration change that adds or drops that node.
 
-    The caller reports the outcome by calling the sponsor's `committed` or `rejected`.
+    The caller gets the new text from `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or
+    `Sponsor.rejected`.
     """
 
     kind: str
@@ -86,8 +87,9 @@ class Store:
 
 @record
 class Finish:
-    """An instruction to the caller to start the daemon, which must appear in the ring within
-    `patience_s` to stay listed."""
+    """The last action of a join: start the daemon. If it is not in the ring within `patience_s` seconds, the cluster
+    drops the node from the nodelist.
+    """
 
     nodeid: NodeId
     patience_s: int
@@ -137,18 +139,18 @@ class Joiner:
         return [Send(self._hello)]
 
     def receive(self, message: Message) -> list[JoinerAction]:
-        """Handle a message from the member."""
+        """Handle a message from the member that admits this node, and return the actions to perform."""
         if isinstance(message, Refused):
             return [Fail(message.code, message.reasons, again=message.code == "busy")]
         if not isinstance(message, self._waiting_for):
             return [Fail("protocol", (f"the member sent an unexpected {type(message).__name__} message",))]
         self._waiting_for = ()
         try:
-            return self._heed(message)
+            return self._handle_expected(message)
         except BadPacket as error:
-            return [Fail("protocol", (f"the member sent data that is not for this node: {error}",))]
+            return [Fail("protocol", (f"the member sent data that this node cannot decrypt: {error}",))]
 
-    def _heed(self, message: Message) -> list[JoinerAction]:
+    def _handle_expected(self, message: Message) -> list[JoinerAction]:
         """Return the actions for a message expected from the member. Raise BadPacket if its content cannot be
         decrypted."""
         if isinstance(message, Prove):

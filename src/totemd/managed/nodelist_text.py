@@ -23,7 +23,7 @@ JOINING_VOTES: Final = "joining_votes"
 """The nodelist key that marks a joining node and holds the votes that it will get once it has been a ring member."""
 
 LEAVING: Final = "leaving"
-"""The key that marks a node that has given up its votes and will be removed as soon as it is gone."""
+"""The nodelist key that marks a departing node. It has no votes, and is removed once it has left the ring."""
 
 TWO_NODE: Final = "two_node"
 """The option that gives quorum to one of two nodes."""
@@ -31,7 +31,7 @@ TWO_NODE: Final = "two_node"
 _CLUSTER_NAME: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?")
 _NODE_NAME: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?")
 _WORD: Final = re.compile(r"[!-z|~]+")
-"""A single-line value without whitespace or braces."""
+"""The pattern of values that are safe to write into corosync.conf: printable ASCII without spaces or braces."""
 
 
 Links: TypeAlias = tuple[tuple[int, str], ...]
@@ -40,7 +40,7 @@ Links: TypeAlias = tuple[tuple[int, str], ...]
 
 @record
 class ListedNode:
-    """A node's nodelist entry. `joining_votes` is None for a node that already has all its votes."""
+    """A node's nodelist entry. `joining_votes` are the votes that it gets when its join completes; None afterwards."""
 
     nodeid: NodeId
     name: str
@@ -129,8 +129,8 @@ def add_node(text: str, node: ListedNode) -> str:
     if nodelist is None:
         raise OperatorError("the configuration has no nodelist")
     outer, inner = _indents(file, nodelist)
-    behind = file.nodes[-1].end + 1 if file.nodes else nodelist.end
-    file.lines[behind:behind] = _node_lines(node, outer, inner)
+    insert_at = file.nodes[-1].end + 1 if file.nodes else nodelist.end
+    file.lines[insert_at:insert_at] = _node_lines(node, outer, inner)
     return file.checked()
 
 
@@ -263,5 +263,8 @@ def _check_votes(votes: int) -> None:
 def _settings(settings: Iterable[tuple[str, str]], indent: str) -> list[str]:
     for key, value in settings:
         if not _WORD.fullmatch(value):
-            raise OperatorError(f"{key}: {value[:80]!r} cannot be written into the configuration")
+            raise OperatorError(
+                f"{key}: {value[:80]!r} cannot be written into the configuration: "
+                "use printable ASCII without spaces or braces"
+            )
     return [f"{indent}{key}: {value}" for key, value in settings]

@@ -38,9 +38,9 @@ def find_listed(configuration: Configuration, wanted: str) -> NodeEntry:
         raise OperatorError(
             f'"{wanted}" is ambiguous: it matches {_listed(found)}; give a unique id, or rename one node first'
         )
-    for tomb in configuration.removed:
-        if wanted in (tomb.name, str(tomb.nodeid)):
-            raise OperatorError(f"node {wanted} was already removed in configuration version {tomb.version}")
+    for removed_node in configuration.removed:
+        if wanted in (removed_node.name, str(removed_node.nodeid)):
+            raise OperatorError(f"node {wanted} was already removed in configuration version {removed_node.version}")
     raise OperatorError(f'"{wanted}" is not a node of this cluster; its nodes are: {_listed(configuration.nodes)}')
 
 
@@ -76,8 +76,7 @@ def plan_leaving(configuration: Configuration) -> Removal:
 
 
 def advice_without(configuration: Configuration, nodeid: NodeId) -> str:
-    """Return advice for the operator if removing `nodeid` leaves two nodes that both must run for
-    quorum; otherwise ""."""
+    """Return a warning if removing `nodeid` leaves two nodes that are both needed for quorum; else an empty string."""
     left = [node for node in configuration.nodes if node.nodeid != nodeid]
     quorum = configuration.quorum
     if len(left) != 2 or quorum.provider is None or quorum.two_node or quorum.device_model is not None:

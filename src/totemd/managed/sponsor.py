@@ -34,8 +34,7 @@ from totemd.managed.tickets import ABORTED_MAX, IssuedTicket, Tickets, TicketUse
 
 
 class ClusterView(Protocol):
-    """The interface through which the member that admits a joining node reads the cluster's
-    configuration, quorum and keys."""
+    """Read access to the cluster's configuration, quorum and keys, for the member that admits a joining node."""
 
     @property
     def configuration(self) -> Configuration:
@@ -62,8 +61,10 @@ class ClusterView(Protocol):
         """
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Return the probe reply values that a joining node at `address` must present for the link
-        that `order` tests."""
+        """Return the HMACs that members put into their replies to a joining node's connectivity probes on one link.
+
+        The node at `address` must present them to prove that it received the replies.
+        """
 
 
 class _SponsorState(Enum):
@@ -97,21 +98,21 @@ class Sponsor:
         self._fingerprint = fingerprint
         self._random_bytes = random_bytes
         self._state = _SponsorState.HELLO
-        self._visitor: Hello | None = None
-        """The `Hello` message received on this connection, whether or not it was accepted."""
-        self._asked: tuple[Hello, Examiner] | None = None
-        """The peer's `Hello` message and the check of its identity, once it has been asked to prove that identity."""
+        self._unverified_hello: Hello | None = None
+        """The joining node's first message, with its claimed identity, whether or not it was accepted."""
+        self._challenge: tuple[Hello, Examiner] | None = None
+        """The joining node's first message and the challenge sent to verify its identity; None before that."""
         self._hello: Hello | None = None
-        """The joiner's hello, once its identity is proven."""
+        """The joining node's first message, with its name, address and key; None until its identity is proven."""
         self._nodeid: NodeId = 0
-        self._wanted: Proofs = ()
+        self._expected_proofs: Proofs = ()
         """The values from the members' probe replies that the joining node must present to prove its connectivity."""
-        self._further: tuple[ProbeOrder, ...] = ()
+        self._extra_link_orders: tuple[ProbeOrder, ...] = ()
         """The instructions for the joining node's connectivity test on the links other than link 0."""
         self._links: Links = ()
         """The joining node's addresses on the links other than link 0."""
         self._claimed = False
-        """Whether the ticket is marked as used while the configuration change that adds the node is still undecided."""
+        """Whether this join has reserved its ticket, pending the configuration change that adds the node."""
 
     @property
     def authenticated(self) -> bool:
@@ -125,7 +126,7 @@ class Sponsor:
 
     @property
     def ticket(self) -> str:
-        """The id of the presented ticket, for the history."""
+        """The id of the join ticket that the node presented, to be recorded in the configuration history."""
         return "" if self._hello is None else ticket_ident(secret_digest(self._hello.secret))
 
     @property
@@ -136,11 +137,11 @@ class Sponsor:
     def receive(self, message: Message) -> list[SponsorAction]:
         """Handle a message from the joiner."""
         if self._state is _SponsorState.HELLO and isinstance(message, Hello):
-            return self._greet(message)
+            return self._handle_hello(message)
         if self._state is _SponsorState.PROOF and isinstance(message, Proof):
-            return self._examine(message)
+            return self._handle_proof(message)
         if self._state is _SponsorState.REPORT and isinstance(message, Report):
-            return self._weigh(message)
+            return self._handle_report(message)
         if self._state is _SponsorState.STORED and isinstance(message, Stored):
             self._state = _SponsorState.DONE
             return [Send(Welcome()), Close()]
@@ -183,7 +184,7 @@ class Sponsor:
         assert self._hello is not None
         self._claimed = False
         if self._state is _SponsorState.DONE:
-            self._note("gave up, and was taken out again")
+            self._record_use("did not complete its join, and was dropped from the nodelist")
             self._tickets.release(self._hello.uuid, aborted=True)
             self.forget()
             return []
@@ -228,9 +229,11 @@ class Sponsor:
             return []
         return self._refuse("busy", reason)
 
-    def _claim(self) -> list[SponsorAction]:
-        """Mark the ticket as used and propose adding the joining node. Marking it first admits only
-        one of several holders."""
+    def _claim_ticket(self) -> list[SponsorAction]:
+        """Mark the join ticket as used, then propose adding the node to the configuration.
+
+        This order admits only one node if several present the same ticket.
+        """
         assert self._hello is not None
         found = self._ticket_for(self._hello)
         if isinstance(found, Refused):
@@ -256,8 +259,8 @@ class Sponsor:
             return Refused("void", (text,))
         return ticket
 
-    def _greet(self, hello: Hello) -> list[SponsorAction]:
-        self._visitor = hello
+    def _handle_hello(self, hello: Hello) -> list[SponsorAction]:
+        self._unverified_hello = hello
         ticket = self._ticket_for(hello)
         if isinstance(ticket, Refused):
             return self._refuse(ticket.code, *ticket.reasons)
@@ -270,7 +273,7 @@ class Sponsor:
             return self._refuse("votes", f"{text}, not {hello.votes}; get another with invite --votes {hello.votes}")
         name = self._cluster.configuration.cluster_name
         if hello.cluster != name:
-            return self._refuse("cluster", f'this is the cluster "{name}"')
+            return self._refuse("cluster", f'the ticket is for another cluster: this is the cluster "{name}"')
         networks = len(self._cluster.configuration.local.links)
         if networks > 1 and PROVES_IDENTITY <= hello.newest < KNOWS_LINKS:
             text = (
@@ -290,13 +293,13 @@ class Sponsor:
         except BadPacket as error:
             return self._refuse("protocol", str(error))
         # The claimed identity may come from a world-readable file, so reserve and reveal nothing until it is proven.
-        self._asked = hello, examiner
+        self._challenge = hello, examiner
         self._state = _SponsorState.PROOF
         return [Send(question)]
 
-    def _examine(self, proof: Proof) -> list[SponsorAction]:
-        assert self._asked is not None
-        hello, examiner = self._asked
+    def _handle_proof(self, proof: Proof) -> list[SponsorAction]:
+        assert self._challenge is not None
+        hello, examiner = self._challenge
         if not examiner.is_proven(proof):
             return self._refuse("identity", "this host does not have the private key of the node that it claims to be")
         if _claims(hello) & self._tickets.busy:
@@ -328,32 +331,32 @@ class Sponsor:
         if found:
             return self._refuse("duplicate", *found)
         self._state = _SponsorState.REPORT
-        order, self._wanted = self._cluster.probe_order(hello.address)
-        self._further = order.further
+        order, self._expected_proofs = self._cluster.probe_order(hello.address)
+        self._extra_link_orders = order.further
         return [Send(order)]
 
-    def _weigh(self, report: Report) -> list[SponsorAction]:
+    def _handle_report(self, report: Report) -> list[SponsorAction]:
         """Check the joining node's connectivity report, and propose adding the node if all is well.
 
         A report of success is accepted only with the values from the members' probe replies.
         """
         if report.problems:
             return self._refuse("unreachable", *report.problems)
-        if [number for number, _ in report.links] != [order.link for order in self._further]:
-            return self._refuse("protocol", "the report does not have an address on each of the cluster's links")
+        if [number for number, _ in report.links] != [order.link for order in self._extra_link_orders]:
+            return self._refuse("protocol", "the joining node did not report an address on each of the cluster's links")
         assert self._hello is not None
         found = objections(self._cluster.configuration, _candidate(self._hello, report.links))
         if found:
             return self._refuse("duplicate", *found)
         self._links = report.links
-        wanted = set(self._wanted)
-        for order, (_, address) in zip(self._further, report.links, strict=True):
+        wanted = set(self._expected_proofs)
+        for order, (_, address) in zip(self._extra_link_orders, report.links, strict=True):
             wanted.update(self._cluster.proofs(order, address))
         missing = sorted({nodeid for nodeid, _, _ in wanted - set(report.proofs)})
         if missing:
             nodes = f"node{'s' * (len(missing) > 1)} {', '.join(map(str, missing))}"
-            return self._refuse("unreachable", f"the report has no probe results for {nodes}")
-        return self._claim()
+            return self._refuse("unreachable", f"the joining node reported no probe results for {nodes}")
+        return self._claim_ticket()
 
     def _listed(self) -> NodeEntry | None:
         """Return the nodelist entry that matches the joiner's uuid, public key and address, if any."""
@@ -365,33 +368,35 @@ class Sponsor:
         return None
 
     def _pending(self) -> NodeEntry | None:
-        """Return the joiner's nodelist entry if it is still waiting for its votes."""
+        """Return the joining node's nodelist entry if it is listed but has not been given its votes yet; else None."""
         node = None if self._hello is None else self._listed()
         return node if node is not None and joining_votes(self._cluster.configuration, node) is not None else None
 
     def _reserve(self) -> list[SponsorAction]:
         node = self._listed()
         if node is None:
-            return self._refuse("busy", "the configuration has changed again meanwhile")
-        assert self._asked is not None
-        _, examiner = self._asked
+            return self._refuse("busy", "another configuration change has dropped the joining node; try again")
+        assert self._challenge is not None
+        _, examiner = self._challenge
         keys = examiner.box_keys(self._cluster.key_ring())
         self._nodeid = node.nodeid
-        self._note(f"has its place as node {node.nodeid}", node.nodeid)
+        self._record_use(f"was added as node {node.nodeid}", node.nodeid)
         self._state = _SponsorState.STORED
         return [Send(Reservation(node.nodeid, self._cluster.record(), keys, PATIENCE_S))]
 
     def _refuse(self, code: str, *reasons: str) -> list[SponsorAction]:
         if code != "busy":
-            self._note(f"was refused ({code})")
+            self._record_use(f"was refused ({code})")
         self._state = _SponsorState.DONE
         return [Send(Refused(code, reasons)), Close()]
 
-    def _note(self, what: str, nodeid: NodeId = 0) -> None:
+    def _record_use(self, what: str, nodeid: NodeId = 0) -> None:
         """Record this join attempt and its result `what` in the ticket's list of uses."""
-        if self._visitor is not None:
-            who = f"{self._visitor.name} ({self._visitor.address})"
-            self._tickets.note(secret_digest(self._visitor.secret), TicketUse(self._unix_now(), who, what, nodeid))
+        if self._unverified_hello is not None:
+            who = f"{self._unverified_hello.name} ({self._unverified_hello.address})"
+            self._tickets.note(
+                secret_digest(self._unverified_hello.secret), TicketUse(self._unix_now(), who, what, nodeid)
+            )
 
 
 def _candidate(hello: Hello, links: Links = ()) -> Candidate:

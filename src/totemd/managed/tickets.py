@@ -23,14 +23,13 @@ KEPT_S: Final = 86400
 """How long an expired ticket is remembered, so that its holder gets a precise error."""
 
 ABORTED_MAX: Final = 5
-"""The number of aborted joins after which a ticket is no longer accepted. Each adds two
-configuration history entries."""
+"""The number of aborted joins after which a ticket is refused, because each adds two configuration history entries."""
 
 
 USES_MAX: Final = 3
 WHO_MAX: Final = 112
 WHAT_MAX: Final = 80
-"""Limits on the uses recorded per ticket and on their text sizes in bytes, to keep the file below its size limit."""
+"""Maximum bytes of the result text stored for a join attempt. With the two limits above, it bounds the tickets file."""
 
 ALL: Final = "all"
 """The wildcard that may be given instead of a ticket id."""
@@ -76,7 +75,7 @@ class IssuedTicket:
         return ticket_ident(self.digest)
 
     def state(self, now: int) -> str:
-        """Return the ticket's state: open (still usable), used, void, revoked or expired."""
+        """Return the join ticket's state: open (usable), used, void (too many aborted joins), revoked or expired."""
         if self.revoked:
             return "revoked"
         if self.used_by is not None:
@@ -205,13 +204,13 @@ class Tickets:
 def _read(row: dict[str, Any]) -> IssuedTicket:
     used_by, name = row["used_by"], row["node_name"]
     if type(row["expires"]) is not int or type(row["votes"]) is not int or not (name is None or isinstance(name, str)):
-        raise ValueError("a ticket without its expiry or votes")
+        raise ValueError("a stored ticket has an invalid expiry time, number of votes or node name")
     aborted = row.get("aborted", 0)
     if type(aborted) is not int:
-        raise ValueError("a ticket without its count of aborted joins")
+        raise ValueError("a stored ticket has an invalid count of aborted joins")
     uuid = None if used_by is None else bytes.fromhex(used_by)
     if uuid is not None and len(uuid) != UUID_SIZE:
-        raise ValueError("a ticket used by nobody")
+        raise ValueError(f"a stored ticket has an invalid uuid in used_by: {len(uuid)} bytes, expected {UUID_SIZE}")
     # Older versions write neither field.
     revoked, uses = row.get("revoked", False) is True, tuple(_read_use(use) for use in row.get("uses", [])[:USES_MAX])
     digest = bytes.fromhex(row["digest"])
@@ -222,4 +221,4 @@ def _read_use(use: Any) -> TicketUse:
     match use:
         case [int() as when, str() as who, str() as what, int() as nodeid]:
             return TicketUse(when, clipped(who, WHO_MAX), clipped(what, WHAT_MAX), nodeid)
-    raise ValueError("a ticket with an invalid use record")
+    raise ValueError("a stored ticket has an invalid record of a join attempt")

@@ -57,11 +57,11 @@ class ShutdownTested:
     kind: ShutdownKind
     cancelled: bool
     caller_gone: bool = False
-    """Whether the vote was cancelled because the requesting client disconnected."""
+    """Whether the shutdown request was cancelled because the requesting client disconnected."""
 
 
 class _Vote:
-    """A shutdown vote in progress."""
+    """A shutdown request that is waiting for the approval of local clients."""
 
     def __init__(self, kind: ShutdownKind, caller: Listener, done: ShutdownDone) -> None:
         self.kind = kind
@@ -112,7 +112,7 @@ class Cfg:
         self._shutdown_unsent = False
         self._cookies = count(1)
         self.rounds = ReloadRounds(host, tells)
-        self.on_crypto_reconfig: Callable[[NodeId, wire.CryptoReconfig], None] = _nobody
+        self.on_crypto_reconfig: Callable[[NodeId, wire.CryptoReconfig], None] = _ignore_crypto_reconfig
         """Callback for the members' rekeying messages, in total order."""
         self._reload_callers: dict[int, ReloadDone] = {}
         """Callbacks for this node's reload requests that the ring has not delivered yet, by request id (cookie)."""
@@ -165,7 +165,9 @@ class Cfg:
         if not self._cmap.is_joined(nodeid):
             raise ServiceError(Code.NOT_EXIST, f"node {nodeid} is not in the ring")
         if len(reason.encode("utf-8", "replace")) > wire.KILL_REASON_MAX:
-            raise ServiceError(Code.NAME_TOO_LONG, f"a reason has at most {wire.KILL_REASON_MAX} bytes")
+            raise ServiceError(
+                Code.NAME_TOO_LONG, f"the reason for killing the node is too long: at most {wire.KILL_REASON_MAX} bytes"
+            )
         self._multicast(wire.encode_kill_node(wire.KillNode(nodeid, reason)))
 
     def try_shutdown(self, kind: ShutdownKind, caller: Listener, done: ShutdownDone) -> None:
@@ -178,7 +180,7 @@ class Cfg:
             done(Code.OK)
             return
         if self._vote is not None:
-            raise ServiceError(Code.EXIST, "another shutdown is being voted on")
+            raise ServiceError(Code.EXIST, "another shutdown request is still waiting for the clients' approval")
         self._vote = vote = _Vote(kind, caller, done)
         for voter in self._trackers.values():
             if voter is not caller:
@@ -187,7 +189,7 @@ class Cfg:
         self._count_votes()
 
     def track_start(self, listener: Listener) -> None:
-        """Register the listener as a voter on shutdowns, including one that is already being voted on."""
+        """Register a client to be asked for approval of shutdown requests, including one that is already pending."""
         if id(listener) in self._trackers:
             return
         self._trackers[id(listener)] = listener
@@ -195,14 +197,16 @@ class Cfg:
             self._vote.ask(listener)
 
     def track_stop(self, listener: Listener) -> None:
-        """Unregister a voter. If it has not replied to a vote in progress, it counts as agreeing."""
+        """Stop asking a client to approve shutdowns. If it has not answered a pending request, it counts as
+        agreeing.
+        """
         if self._trackers.pop(id(listener), None) is not None:
             self._answer(listener, agreed=True)
 
     def reply_to_shutdown(self, listener: Listener, *, agreed: bool) -> None:
-        """Record a voter's reply; only the first counts. ServiceError: ACCESS (the listener was not asked)."""
+        """Record a client's first answer to a shutdown request. ServiceError: ACCESS (the client was not asked)."""
         if self._vote is None or id(listener) not in self._vote.answers:
-            raise ServiceError(Code.ACCESS, "this client was not asked about a shutdown")
+            raise ServiceError(Code.ACCESS, "no shutdown request is waiting for this client's reply")
         self._answer(listener, agreed=agreed)
 
     def disconnect(self, listener: Listener) -> None:
@@ -210,7 +214,7 @@ class Cfg:
         if self._vote is not None and self._vote.caller is listener:
             vote, self._vote = self._vote, None
             self._host.cancel_timer(_TIMER)
-            self._tell_cancelled(vote, caller_gone=True)
+            self._notify_cancelled(vote, caller_gone=True)
         self.track_stop(listener)
 
     def reload(self, done: ReloadDone) -> None:
@@ -269,10 +273,10 @@ class Cfg:
             return
         vote = self._vote
         vote.answers = {voter: bool(answer) for voter, answer in vote.answers.items()}
-        self._tell_cancelled(vote)
+        self._notify_cancelled(vote)
         self._end_vote(vote)
 
-    def _tell_cancelled(self, vote: _Vote, *, caller_gone: bool = False) -> None:
+    def _notify_cancelled(self, vote: _Vote, *, caller_gone: bool = False) -> None:
         for listener in self._trackers.values():
             if id(listener) in vote.answers:
                 listener.push(ShutdownTested(vote.kind, cancelled=True, caller_gone=caller_gone))
@@ -367,5 +371,5 @@ class Cfg:
         self.rounds.members_changed(change.members)
 
 
-def _nobody(sender: NodeId, reconfig: wire.CryptoReconfig) -> None:
+def _ignore_crypto_reconfig(sender: NodeId, reconfig: wire.CryptoReconfig) -> None:
     """Do nothing (the default callback)."""

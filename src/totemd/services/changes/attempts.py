@@ -1,4 +1,4 @@
-"""Runs the attempts to decide on the next configuration version, one at a time within a ring."""
+"""The two-phase commit by which a ring's members accept or reject configuration changes, one change at a time."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -38,20 +38,22 @@ class Attempts:
         self._ring: RingId | None = None
         self._members: tuple[NodeId, ...] = ()
         self._number = 0
-        self._spares = False
+        self._tolerates_disk_failure = False
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
         """Discard the current vote on a change when a new ring forms. Synchronization recovers any change that the
         previous ring left undecided."""
         self._ring, self._members = ring, members
         self._number = 0
-        self._spares = False
+        self._tolerates_disk_failure = False
         self.current = None
 
     def synchronized(self, *, spares: bool) -> None:
-        """Record, after synchronization, whether all members support committing a change without a member that cannot
-        store it (`spares`)."""
-        self._spares = spares
+        """Record whether configuration changes may commit although a member's disk write fails.
+
+        `spares` is true if all members of the newly synchronized ring support that.
+        """
+        self._tolerates_disk_failure = spares
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
         """Start the vote on a proposed configuration change.
@@ -98,8 +100,7 @@ class Attempts:
             self.current.reasons[sender] = clipped(message.reason) or "no reason given"
 
     def withdrawn(self, sender: NodeId, message: Withdraw) -> None:
-        """Handle the coordinator's withdrawal of a proposed change: start a new vote, in which the members agree to
-        keep the current version."""
+        """Handle the coordinator's abort of a configuration change, by starting a two-phase commit of the rejection."""
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
             return
@@ -114,10 +115,10 @@ class Attempts:
         self._accept(self.current)
 
     def unable(self, sender: NodeId, message: Unable) -> None:
-        """Handle a member's report that it cannot write the current proposal to disk.
+        """Handle a member's report that it cannot write the proposed configuration change to disk.
 
-        The other members continue without it if they are enough to remember the decision. They restart the vote, so
-        that the record each of them stores has the correct voters.
+        If the other members hold enough votes, they restart the two-phase commit without it. The restart is needed
+        because each stored vote lists the participants.
         """
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender not in attempt.voters:
@@ -135,9 +136,9 @@ class Attempts:
         elif not enough and attempt.change is not None:
             attempt.reasons[sender] = f"{NOT_STORED}: {reason}"
         else:
-            self._begin_without(attempt, sender, reason, voters, enough=enough, remembers=message.remembers)
+            self._restart_without(attempt, sender, reason, voters, enough=enough, remembers=message.remembers)
 
-    def _begin_without(
+    def _restart_without(
         self,
         attempt: Attempt,
         sender: NodeId,
@@ -148,7 +149,7 @@ class Attempts:
         remembers: bool,
     ) -> None:
         self._number += 1
-        understood = attempt.answered and attempt.configuration is not None
+        already_checked = attempt.answered and attempt.configuration is not None
         self.current = replace(
             attempt,
             number=self._number,
@@ -165,14 +166,16 @@ class Attempts:
         if self._host.nodeid not in voters:
             # This node has already found the change acceptable, and will activate it along with the others.
             self.current.answered = True
-        elif self.current.change is None or understood:
+        elif self.current.change is None or already_checked:
             self._accept(self.current)
         else:
             self._prepare(self.current, self.current.change)
 
     def committed(self, sender: NodeId, message: Commit) -> Attempt | None:
-        """Handle the coordinator's COMMIT and return the finished vote; None if the message does not apply to the
-        current one. Raise BadPacket if not all voters have sent PREPARED."""
+        """Finish the two-phase commit of a configuration change on the coordinator's COMMIT, and return its state.
+
+        Return None for a stale or foreign message. Raise BadPacket if not all participants have sent PREPARED.
+        """
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
             return None
@@ -192,13 +195,13 @@ class Attempts:
             self._refuse(attempt, str(error))
             return
         if listed:
-            self._store.understand(change, lambda meaning: self._understood(attempt, change, meaning))
+            self._store.understand(change, lambda meaning: self._parsed(attempt, change, meaning))
         elif empty and not attempt.firm:
             self._refuse(attempt, "none of the present nodes would remain in the nodelist")
         else:
             self._accept(attempt)
 
-    def _understood(self, attempt: Attempt, change: Change, meaning: Meaning) -> None:
+    def _parsed(self, attempt: Attempt, change: Change, meaning: Meaning) -> None:
         if attempt is not self.current or attempt.answered:
             return
         if isinstance(meaning, str):
@@ -216,7 +219,9 @@ class Attempts:
         members = () if attempt.firm else self._members
         reason = self.objection(meaning, members)
         if meaning.config_version != change.version:
-            reason = f"the text has version {meaning.config_version}, not {change.version}"
+            reason = (
+                f"the proposed configuration has config_version {meaning.config_version}, expected {change.version}"
+            )
         if reason:
             self._refuse(attempt, reason)
             return
@@ -237,8 +242,8 @@ class Attempts:
     def _accept(self, attempt: Attempt) -> None:
         attempt.answered = True
         attempt.storing_since = self._host.now
-        place = (self._own_ring.seq, attempt.number, attempt.voters)
-        self._store.accept(Accepted(*place, attempt.firm, attempt.change), lambda e: self._accepted(attempt, e))
+        ballot = (self._own_ring.seq, attempt.number, attempt.voters)
+        self._store.accept(Accepted(*ballot, attempt.firm, attempt.change), lambda e: self._accepted(attempt, e))
 
     def _accepted(self, attempt: Attempt, error: str | None) -> None:
         if attempt is not self.current:
@@ -246,12 +251,12 @@ class Attempts:
         attempt.storing_since = inf
         if error is None:
             self._send(Prepared(self._own_ring, attempt.number))
-        elif self._spares:
+        elif self._tolerates_disk_failure:
             self._send(Unable(self._own_ring, attempt.number, self._store.remembers, clipped(error)))
         elif attempt.change is not None and not attempt.firm:
             self._send(Rejected(self._own_ring, attempt.number, clipped(f"{NOT_STORED}: {error}")))
         else:
-            self._host.log("err", f"the decided change cannot be stored, retrying: {error}")
+            self._host.log("err", f"the decision on a configuration change cannot be stored, retrying: {error}")
             self._host.set_timer(_ACCEPT, AGAIN_S, lambda: self._accept_again(attempt))
 
     def _accept_again(self, attempt: Attempt) -> None:
@@ -269,7 +274,7 @@ class Attempts:
         """Advance the vote on a change. On the coordinator, send COMMIT once all voters have prepared, or WITHDRAW
         after a rejection or timeout. On any member, report a local disk write that takes too long."""
         attempt = self.current
-        if attempt is not None and self._spares and self._host.now >= attempt.storing_since + SLOW_S:
+        if attempt is not None and self._tolerates_disk_failure and self._host.now >= attempt.storing_since + SLOW_S:
             attempt.storing_since = inf
             reason = f"the disk has not responded for {SLOW_S:g} s"
             self._send(Unable(self._own_ring, attempt.number, True, reason))

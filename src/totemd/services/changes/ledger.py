@@ -22,12 +22,12 @@ STATE_FILE: Final = "state"
 HISTORY_FILE: Final = "history"
 
 HISTORY_MAX: Final = 100
-"""Maximum number of history entries. The next two constants limit the number and total size of their texts."""
+"""Maximum number of entries in the configuration history. Only the latest keep a copy of the configuration file."""
 
 HISTORY_TEXTS_MAX: Final = 20
 HISTORY_TEXT_BYTES_MAX: Final = 1024 * 1024
 HANDED_OVER_MAX: Final = 50
-"""Number of history entries, without texts and reasons, that are sent to a node that catches up."""
+"""Number of configuration history entries sent to an outdated node, without file contents and rejection reasons."""
 
 _FORMAT: Final = 1
 _U64_MAX: Final = 2**64 - 1
@@ -35,12 +35,12 @@ _U64_MAX: Final = 2**64 - 1
 
 @record
 class Accepted:
-    """This node's stored vote on what follows the committed configuration version: a change, or None to keep that
-    version.
+    """This node's durable vote (the prepare record of a two-phase commit) on the next configuration version.
 
-    `seq` (the ring number) and `number` (the vote within that ring) order these records. `members` are the nodes that
-    took part in the vote. `firm` means that an earlier ring may already have committed the change, so it can no longer
-    be rejected.
+    - `change`: the accepted change, or None to keep the current version.
+    - `seq`, `number`: the ring's sequence number and a counter within that ring, which order the votes.
+    - `members`: the participants.
+    - `firm`: whether an earlier ring may already have committed the change, so that it can no longer be rejected.
     """
 
     seq: int
@@ -68,20 +68,24 @@ class Ledger:
 
     @property
     def active(self) -> Change:
-        """The change whose text is active."""
+        """The configuration version in use: the committed one, or the previous one after an automatic rollback."""
         return self.previous if self.reverted and self.previous is not None else self.current
 
     def committed(self, change: Change) -> "Ledger":
-        """Return the ledger after `change` has been committed."""
+        """Return a copy of this record with `change` as the current configuration version, still subject to
+        rollback.
+        """
         previous = replace(self.active, boxes={})
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
     def handed_over(self) -> "Ledger":
-        """Return a copy of the ledger to send to another node, without this node's own vote on the next change."""
+        """Return a copy of the configuration versions for another node, without this node's vote on a pending
+        change.
+        """
         return replace(self, accepted=None)
 
     def encode(self) -> bytes:
-        """Return the content of the "state" file."""
+        """Serialize the configuration versions and this node's pending vote, for the file "state"."""
         accepted = self.accepted
         fields = [
             _FORMAT,
@@ -105,16 +109,16 @@ class Ledger:
 
     @staticmethod
     def decode(data: bytes) -> "Ledger":
-        """Decode a ledger. Raise BadPacket if `data` is invalid."""
+        """Parse a serialized record of configuration versions. Raise BadPacket if `data` is invalid."""
         if len(data) > 3 * CHANGE_SIZE_MAX + 64 * 1024:
-            raise _bad("too long")
+            raise _bad(f"the record of configuration versions is too long: {len(data)} bytes")
         match _unpacked(data):
             case [1, bytes(current), bytes() | None as previous, bool(confirmed), bool(reverted), int(highest), last]:
                 pass
             case _:
-                raise _bad("unexpected fields")
+                raise _bad("the record of configuration versions has unexpected fields")
         if not 0 <= highest <= VERSION_MAX or (reverted and previous is None):
-            raise _bad("impossible values")
+            raise _bad("the highest version is out of range, or the version to revert to is missing")
         return Ledger(
             current=Change.decode(current),
             previous=None if previous is None else Change.decode(previous),
@@ -130,15 +134,17 @@ def _accepted(fields: object) -> Accepted:
         case [int(seq), int(number), list(members), bool(firm), bytes() | None as change]:
             pass
         case _:
-            raise _bad("not what was accepted")
+            raise _bad("the stored vote on the next configuration version has unexpected fields")
     numbers = [seq, number, *members]
     if not all(isinstance(n, int) and 0 <= n <= _U64_MAX for n in numbers) or len(members) > PROCESSOR_COUNT_MAX:
-        raise _bad("impossible numbers")
+        raise _bad("the stored vote on the next configuration version has a number out of range, or too many nodes")
     return Accepted(seq, number, tuple(members), firm, None if change is None else Change.decode(change))
 
 
 def load(stored: Mapping[str, bytes]) -> Ledger | None:
-    """Return the ledger that the previous incarnation stored; None on first start. Raise BadPacket if corrupt."""
+    """Load the configuration versions from the daemon's state files; None on first start. Raise BadPacket if
+    corrupt.
+    """
     if COMMITTED_FILE not in stored:
         return None
     active = Change.decode(stored[COMMITTED_FILE])
@@ -163,21 +169,25 @@ class WriteOrder:
     """
 
     def __init__(self) -> None:
-        self._behind = False
+        self._committed_write_failed = False
 
     def objection(self, name: str) -> str:
         """Return why this file must not be written now; "" if it may be."""
-        return "the current version has not been written yet" if self._behind and name == STATE_FILE else ""
+        return (
+            "the current version has not been written yet"
+            if self._committed_write_failed and name == STATE_FILE
+            else ""
+        )
 
     def written(self, name: str, *, stored: bool) -> None:
         """Record whether the write of a file succeeded."""
         if name == COMMITTED_FILE:
-            self._behind = not stored
+            self._committed_write_failed = not stored
 
 
 @dataclass(slots=True)
 class History:
-    """The latest changes and their outcomes, oldest first."""
+    """The latest configuration changes and their outcomes, oldest first."""
 
     entries: list[HistoryEntry] = field(default_factory=list)
 
@@ -225,12 +235,12 @@ def decode_entries(data: bytes) -> list[HistoryEntry]:
     """Decode history entries. Raise BadPacket if `data` is invalid."""
     fields = _unpacked(data)
     if not isinstance(fields, list) or not all(isinstance(entry, bytes) for entry in fields):
-        raise _bad("expected a list of entries")
+        raise _bad("the configuration history is not a list of entries")
     return [HistoryEntry.decode(entry) for entry in fields]
 
 
 def encode_record(ledger: Ledger, history: History) -> bytes:
-    """Return the record that an outdated node needs to catch up to the current version."""
+    """Serialize the current and previous configuration and the recent history, for sending to an outdated node."""
     data: bytes = msgpack.packb([ledger.handed_over().encode(), encode_entries(history.latest())])
     return data
 
@@ -242,7 +252,7 @@ def decode_record(data: bytes) -> tuple[Ledger, list[HistoryEntry]]:
         case [bytes(ledger), bytes(entries)]:
             return replace(Ledger.decode(ledger), accepted=None), decode_entries(entries)
         case _:
-            raise _bad("expected a record")
+            raise _bad("invalid data from another node: expected its configuration versions and their history")
 
 
 def _unpacked(data: bytes) -> Any:

@@ -35,7 +35,7 @@ REASON_KEPT_MAX: Final = 256
 UNDER_WAY_MAX: Final = 64
 
 Meaning: TypeAlias = Configuration | str | None
-"""The result of parsing a text on this node: a configuration, an error text, or None if the node is not listed."""
+"""The result of parsing a corosync.conf: the configuration, an error message, or None if it does not list this node."""
 
 
 class ChangeStore:
@@ -48,27 +48,27 @@ class ChangeStore:
         """Load the stored state. Raise BadPacket if it is corrupt or missing."""
         ledger = load(stored)
         if ledger is None:
-            raise BadPacket("bad configuration state", "there is no committed change")
+            raise BadPacket("bad configuration state", "the state directory has no committed configuration")
         self.ledger = ledger
         self.history = History(decode_entries(stored[HISTORY_FILE]) if HISTORY_FILE in stored else [])
         if self.history.outcome(ledger.current.ident) is None:
             self.history.add(entry_of(ledger.current, "committed"))
         self.in_force = ledger.active.ident
         self._on_disk = [ledger]
-        """The version record (ledger) that is known to be on disk, followed by the newer ones still being written."""
+        """Snapshots of the configuration state: first the one known to be on disk, then those still being written."""
         self.gone = False
         """Whether this node has been removed from the cluster."""
         self._host = host
         self._environment = environment
-        self._tickets = count(1)
+        self._write_ids = count(1)
         self._storing: dict[bytes, Callable[[str | None], None]] = {}
-        self._unstored = ""
+        self._write_error = ""
         """The last error from writing the configuration state, while that write is being retried; otherwise ""."""
-        self._meanings: dict[bytes, Configuration] = {ledger.active.ident: configuration}
-        self._asked: dict[bytes, list[Callable[[Meaning], None]]] = {}
+        self._parsed: dict[bytes, Configuration] = {ledger.active.ident: configuration}
+        self._parse_callbacks: dict[bytes, list[Callable[[Meaning], None]]] = {}
 
     def prepare(self) -> None:
-        """Parse the previous version's text in advance, in case of a revert."""
+        """Parse the previous configuration in advance, so that an automatic rollback can activate it at once."""
         ledger = self.ledger
         if not ledger.confirmed and not ledger.reverted and ledger.previous is not None:
             self.understand(ledger.previous, lambda meaning: None)
@@ -76,46 +76,46 @@ class ChangeStore:
     # Parsing
 
     def understand(self, change: Change, then: Callable[[Meaning], None]) -> None:
-        """Call `then` with the change's parsed text, possibly before this returns."""
-        known = self._meanings.get(change.ident)
+        """Parse the configuration in `change`, or use the cached result, and pass it to `then`, possibly at once."""
+        known = self._parsed.get(change.ident)
         if known is not None:
             then(known)
             return
 
-        def learnt(meaning: Meaning) -> None:
+        def on_parsed(meaning: Meaning) -> None:
             if isinstance(meaning, Configuration):
-                self._meanings[change.ident] = meaning
+                self._parsed[change.ident] = meaning
             then(meaning)
 
-        self.examine(change.ident, change.text, learnt)
+        self.examine(change.ident, change.text, on_parsed)
 
     def examine(self, ident: bytes, text: str, then: Callable[[Meaning], None]) -> None:
         """Parse a configuration text and call `then` with the result. Concurrent requests with the same id (`ident`)
         share one parse."""
-        waiting = self._asked.get(ident, [])
-        if (not waiting and len(self._asked) >= UNDER_WAY_MAX) or len(waiting) >= UNDER_WAY_MAX:
-            then("too many texts are being checked here; try again")
+        waiting = self._parse_callbacks.get(ident, [])
+        if (not waiting and len(self._parse_callbacks) >= UNDER_WAY_MAX) or len(waiting) >= UNDER_WAY_MAX:
+            then("too many configuration checks are running on this node; try again")
             return
-        self._asked[ident] = waiting
+        self._parse_callbacks[ident] = waiting
         waiting.append(then)
         if len(waiting) == 1:
             self._environment.check(ident, text)
 
     def configuration_checked(self, ident: bytes, meaning: Meaning) -> None:
         """Pass a parse result to the waiting callbacks."""
-        for then in self._asked.pop(ident, []):
+        for then in self._parse_callbacks.pop(ident, []):
             then(meaning)
 
     def meaning(self, change: Change | None) -> Configuration | None:
         """Return a change's configuration if it has already been parsed."""
-        return None if change is None else self._meanings.get(change.ident)
+        return None if change is None else self._parsed.get(change.ident)
 
     # Persistence
 
     def store(self, name: str, data: bytes, done: Callable[[str | None], None] | None = None) -> None:
         """Write a file. Without `done`, a failed write is retried until it succeeds."""
-        ticket = next(self._tickets).to_bytes(8, "big")
-        self._storing[ticket] = self._store_again if done is None else done
+        ticket = next(self._write_ids).to_bytes(8, "big")
+        self._storing[ticket] = self._retry_on_error if done is None else done
         self._environment.store(name, data, ticket)
 
     def change_stored(self, ticket: bytes, error: str | None) -> None:
@@ -128,22 +128,22 @@ class ChangeStore:
     def store_all(self) -> None:
         """Write all three state files: the active configuration, the version record (ledger) and the history."""
         self.store(COMMITTED_FILE, self.ledger.active.encode())
-        self._store_ledger(self._store_again)
+        self._store_ledger(self._retry_on_error)
         self.store_history()
 
     def store_history(self) -> None:
         """Write the history file."""
         self.store(HISTORY_FILE, encode_entries(self.history.entries))
 
-    def _store_again(self, error: str | None) -> None:
+    def _retry_on_error(self, error: str | None) -> None:
         if error is not None:
-            if not self._unstored:
+            if not self._write_error:
                 self._host.log("err", f"the configuration state cannot be stored, retrying: {error}")
-            self._unstored = error
+            self._write_error = error
             self._host.set_timer(_STORE, STORE_AGAIN_S, self.store_all)
-        elif self._unstored and not self._storing:
+        elif self._write_error and not self._storing:
             self._host.log("notice", "the configuration state has now been stored")
-            self._unstored = ""
+            self._write_error = ""
 
     def accept(self, accepted: Accepted, done: Callable[[str | None], None]) -> None:
         """Store on disk this node's vote on the next configuration version, then call `done` with None or the error."""
@@ -172,7 +172,7 @@ class ChangeStore:
 
     @property
     def remembers(self) -> bool:
-        """Whether the disk may hold a change that was accepted as the successor of the committed version."""
+        """Whether this node's disk may contain its vote for a configuration change that is not committed yet."""
         current = self.ledger.current.ident
         known = [ledger.accepted for ledger in self._on_disk if ledger.current.ident == current]
         return any(accepted is not None and accepted.change is not None for accepted in known)
@@ -197,9 +197,9 @@ class ChangeStore:
         if configuration is None:
             self.end(change)
         else:
-            self._meanings[change.ident] = configuration
+            self._parsed[change.ident] = configuration
             self.enforce(key_ring)
-        self._forget_meanings()
+        self._prune_parsed()
 
     def refuse(self, change: Change, why: str, reasons: Mapping[NodeId, str]) -> HistoryEntry:
         """Record that `change` was rejected, and return its history entry."""
@@ -225,15 +225,17 @@ class ChangeStore:
         self.store_all()
 
     def confirm(self) -> None:
-        """Record that a quorate ring has worked with the current version."""
+        """Record that a ring has kept quorum with the current configuration, so that it will not be rolled back."""
         self.ledger = replace(self.ledger, confirmed=True)
-        self._store_ledger(self._store_again)
-        self._forget_meanings()
+        self._store_ledger(self._retry_on_error)
+        self._prune_parsed()
 
     @property
     def can_revert(self) -> bool:
-        """Whether this node may go back to the previous configuration version on its own. This requires that the
-        unconfirmed version changed neither the vote counting nor the keys."""
+        """Whether this node may roll back to the previous configuration without agreement from the others.
+
+        It may if the new version has not proven to work yet, and changed neither the quorum rules nor the keys.
+        """
         ledger = self.ledger
         if ledger.confirmed or ledger.reverted or ledger.current.boxes:
             return False
@@ -253,7 +255,7 @@ class ChangeStore:
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:
             return
-        configuration = self._meanings[active.ident]
+        configuration = self._parsed[active.ident]
         self.in_force = active.ident
         error = self._environment.activate(configuration)
         if key_ring is not None:
@@ -270,9 +272,9 @@ class ChangeStore:
         by = f" by {clipped(change.who)}" if change.who else ""
         self._host.shut_down(f"this node {verb} the cluster{by} (configuration version {change.version})")
 
-    def _forget_meanings(self) -> None:
+    def _prune_parsed(self) -> None:
         ledger = self.ledger
         keep = {ledger.current.ident, ledger.active.ident}
         if not ledger.confirmed and ledger.previous is not None:
             keep.add(ledger.previous.ident)
-        self._meanings = {ident: meaning for ident, meaning in self._meanings.items() if ident in keep}
+        self._parsed = {ident: meaning for ident, meaning in self._parsed.items() if ident in keep}

@@ -92,7 +92,9 @@ def is_public(key: str) -> bool:
 def check_key(key: str) -> None:
     """Raise NAME_TOO_LONG (corosync's code for any bad name) unless the key is 3 to 255 of `A-Za-z0-9._-/:`."""
     if not CMAP_KEY_MIN <= len(key) <= CMAP_KEY_MAX:
-        raise ServiceError(Code.NAME_TOO_LONG, f"a key has {CMAP_KEY_MIN} to {CMAP_KEY_MAX} characters, not {len(key)}")
+        raise ServiceError(
+            Code.NAME_TOO_LONG, f"a key name must have {CMAP_KEY_MIN} to {CMAP_KEY_MAX} characters, not {len(key)}"
+        )
     check_prefix(key)
 
 
@@ -108,7 +110,9 @@ def why_missing(key: str) -> str:
 def check_prefix(prefix: str) -> None:
     """Raise NAME_TOO_LONG unless the prefix, which may be empty, could be the start of a key."""
     if len(prefix) > CMAP_KEY_MAX:
-        raise ServiceError(Code.NAME_TOO_LONG, f"a key has at most {CMAP_KEY_MAX} characters, not {len(prefix)}")
+        raise ServiceError(
+            Code.NAME_TOO_LONG, f"a key name may have at most {CMAP_KEY_MAX} characters, not {len(prefix)}"
+        )
     if not _KEY_CHARACTERS.match(prefix):
         raise ServiceError(Code.NAME_TOO_LONG, f"key {prefix!r} has characters other than A-Z a-z 0-9 . _ - / :")
 
@@ -119,13 +123,13 @@ def checked(entry: CmapEntry) -> CmapEntry:
     if entry.type in _INTEGER_BITS:
         low, high = _range(entry.type)
         if type(value) is not int or not low <= value <= high:
-            raise _misfit(entry, f"a whole number from {low} to {high}")
+            raise _invalid_value(entry, f"a whole number from {low} to {high}")
         return entry
     if entry.type is CmapType.STRING:
         return _checked_string(entry)
     if entry.type is CmapType.BINARY:
         if not isinstance(value, bytes) or len(value) > CMAP_VALUE_MAX:
-            raise _misfit(entry, f"at most {CMAP_VALUE_MAX} bytes")
+            raise _invalid_value(entry, f"at most {CMAP_VALUE_MAX} bytes")
         return entry
     return _checked_float(entry)
 
@@ -133,30 +137,30 @@ def checked(entry: CmapEntry) -> CmapEntry:
 def _checked_string(entry: CmapEntry) -> CmapEntry:
     value = entry.value
     if not isinstance(value, str) or "\0" in value:
-        raise _misfit(entry, "text without NUL")
+        raise _invalid_value(entry, "text without NUL")
     try:
         size = len(value.encode("utf-8"))
     except UnicodeEncodeError:
-        raise _misfit(entry, "text that can be encoded as UTF-8") from None
+        raise _invalid_value(entry, "text that can be encoded as UTF-8") from None
     if size > CMAP_VALUE_MAX:
-        raise _misfit(entry, f"text of at most {CMAP_VALUE_MAX} bytes")
+        raise _invalid_value(entry, f"text of at most {CMAP_VALUE_MAX} bytes")
     return entry
 
 
 def _checked_float(entry: CmapEntry) -> CmapEntry:
     if type(entry.value) not in (int, float):
-        raise _misfit(entry, "a number")
+        raise _invalid_value(entry, "a number")
     try:
         number = float(entry.value)
         if entry.type is CmapType.FLOAT:
             number = _FLOAT.unpack(_FLOAT.pack(number))[0]
     except OverflowError:
-        raise _misfit(entry, "a number that the type can hold") from None
+        raise _invalid_value(entry, "a number that the type can hold") from None
     return CmapEntry(entry.type, number)
 
 
-def _misfit(entry: CmapEntry, wanted: str) -> ServiceError:
-    return ServiceError(Code.INVALID_PARAM, f"the value of a {entry.type.name} must be {wanted}")
+def _invalid_value(entry: CmapEntry, wanted: str) -> ServiceError:
+    return ServiceError(Code.INVALID_PARAM, f"a value of type {entry.type.name} must be {wanted}")
 
 
 def _range(kind: CmapType) -> tuple[int, int]:
@@ -167,7 +171,7 @@ def _range(kind: CmapType) -> tuple[int, int]:
 def adjusted(entry: CmapEntry, step: int) -> CmapEntry:
     """Return the entry plus `step`, wrapped to the type's width. Raise INVALID_PARAM if it is not an integer."""
     if entry.type not in _INTEGER_BITS or not isinstance(entry.value, int):
-        raise ServiceError(Code.INVALID_PARAM, f"a {entry.type.name} cannot be adjusted")
+        raise ServiceError(Code.INVALID_PARAM, f"cannot increment or decrement a key of type {entry.type.name}")
     low, high = _range(entry.type)
     return CmapEntry(entry.type, low + (entry.value + step - low) % (high - low + 1))
 
@@ -179,7 +183,7 @@ def entry_of(value: CmapValue) -> CmapEntry:
             low, high = _range(kind)
             if low <= value <= high:
                 return CmapEntry(kind, value)
-        raise ServiceError(Code.INVALID_PARAM, f"{value} does not fit 64 bits")
+        raise ServiceError(Code.INVALID_PARAM, f"the value {value} does not fit in 64 bits")
     if isinstance(value, str):
         return CmapEntry(CmapType.STRING, value)
     if isinstance(value, bytes):

@@ -69,7 +69,7 @@ class Cmap:
 
     def get(self, key: str) -> CmapEntry:
         """Return the key's entry. ServiceError: NOT_EXIST."""
-        self._look(key)
+        self._refresh_live(key)
         entry = self._store.find(key)
         if entry is None:
             raise ServiceError(Code.NOT_EXIST, rules.why_missing(key))
@@ -84,7 +84,7 @@ class Cmap:
         self.check_writable(key)
         rules.check_key(key)
         entry = rules.checked(entry)
-        self._check_room(key, entry)
+        self._check_capacity(key, entry)
         self._put(key, entry)
 
     def set_value(self, key: str, value: CmapValue) -> None:
@@ -106,19 +106,19 @@ class Cmap:
         ServiceError: ACCESS (read-only), NOT_EXIST, INVALID_PARAM (not an integer).
         """
         if not -(1 << 31) <= step < 1 << 31:
-            raise ServiceError(Code.INVALID_PARAM, "the step must fit in 32 bits")
+            raise ServiceError(Code.INVALID_PARAM, f"the increment {step} does not fit in a signed 32-bit integer")
         self.check_writable(key)
         self._put(key, rules.adjusted(self.get(key), step))
 
     def iterate(self, prefix: str = "") -> list[tuple[str, CmapEntry]]:
         """Return a snapshot of all keys that start with `prefix`, in ASCII order. ServiceError: NAME_TOO_LONG."""
         rules.check_prefix(prefix)
-        self._look(prefix)
+        self._refresh_live(prefix)
         return self._store.with_prefix(prefix)
 
     def walk(self, prefix: str = "") -> Iterator[tuple[str, CmapEntry]]:
         """Iterate lazily over the keys that start with `prefix`, in ASCII order, reading each when it is reached."""
-        self._look(prefix)
+        self._refresh_live(prefix)
         return self._store.walk(prefix)
 
     def track(self, listener: Listener, key: str, kinds: TrackKind = ALL_KINDS, *, prefix: bool = False) -> int:
@@ -127,7 +127,7 @@ class Cmap:
         An invalid key name or an empty set of kinds is accepted, but never produces an event. ServiceError:
         INVALID_PARAM (unknown kind), NO_RESOURCES.
         """
-        self._look(key)
+        self._refresh_live(key)
         handle = self._trackers.add(listener, key, kinds, prefix)
         self._poll_live()
         return handle
@@ -145,13 +145,17 @@ class Cmap:
         if rules.is_read_only(key):
             raise ServiceError(Code.ACCESS, f"{key} is read-only")
 
-    def _check_room(self, key: str, entry: CmapEntry) -> None:
+    def _check_capacity(self, key: str, entry: CmapEntry) -> None:
         old = self._store.find(key)
         if old is None and len(self._store) >= CMAP_KEYS_MAX:
-            raise ServiceError(Code.NO_MEMORY, f"the map has {CMAP_KEYS_MAX} keys already")
+            raise ServiceError(
+                Code.NO_MEMORY, f"cannot add {key}: cmap already has the maximum of {CMAP_KEYS_MAX} keys"
+            )
         growth = rules.size_of(key, entry) - (0 if old is None else rules.size_of(key, old))
         if growth > 0 and self._store.bytes + growth > CMAP_BYTES_MAX:
-            raise ServiceError(Code.NO_MEMORY, f"the map has {self._store.bytes} bytes already")
+            raise ServiceError(
+                Code.NO_MEMORY, f"cannot set {key}: cmap would exceed its limit of {CMAP_BYTES_MAX} bytes"
+            )
 
     # for the daemon itself
 
@@ -160,7 +164,7 @@ class Cmap:
         self._live.append(keys)
         self._write(keys)
 
-    def _look(self, prefix: str) -> None:
+    def _refresh_live(self, prefix: str) -> None:
         for keys in self._live:
             if keys.concern(prefix):
                 self._write(keys)

@@ -79,13 +79,16 @@ class Statistics:
         word = key.removeprefix(CLEAR_PREFIX)
         known = next((name for name in _CLEARABLE if word.startswith(name)), None)
         if known is None:
-            raise ServiceError(Code.NOT_SUPPORTED, f"{key}: write one of {', '.join(_CLEARABLE)} after stats.clear.")
+            raise ServiceError(
+                Code.NOT_SUPPORTED,
+                f"unknown key {key}: expected stats.clear. followed by one of {', '.join(_CLEARABLE)}",
+            )
         return known
 
     def delete(self, key: str) -> None:
         """Always raise ServiceError: NOT_SUPPORTED for stats.clear keys, otherwise ACCESS."""
         if key.startswith(CLEAR_PREFIX):
-            raise ServiceError(Code.NOT_SUPPORTED, f"{key} cannot be read; setting it clears statistics")
+            raise ServiceError(Code.NOT_SUPPORTED, f"{key} cannot be deleted; setting it clears statistics")
         raise ServiceError(Code.ACCESS, f"{key} is read-only")
 
     def adjust(self, key: str, step: int) -> None:
@@ -94,7 +97,7 @@ class Statistics:
 
     def walk(self, prefix: str = "") -> Iterator[tuple[str, CmapEntry]]:
         """Iterate lazily over the keys with the prefix, in ASCII order, skipping those that disappear meanwhile."""
-        for source in self._with(prefix):
+        for source in self._sources_for(prefix):
             for key in source.names():
                 entry = source.find(key) if key.startswith(prefix) else None
                 if entry is not None:
@@ -131,7 +134,7 @@ class Statistics:
     # for the daemon itself
 
     def came(self, keys: Iterable[str]) -> None:
-        """Notify prefix trackers of keys that a source has just added."""
+        """Notify the clients that track a key prefix of statistics keys that have just been added."""
         if self._trackers:
             for key in keys:
                 entry = self._find(key)
@@ -139,14 +142,14 @@ class Statistics:
                     self._trackers.tell_prefixes(CmapChanged(TrackKind.ADD, key, entry, None))
 
     def goes(self, keys: Iterable[str]) -> None:
-        """Notify prefix trackers of keys that a source is about to remove."""
+        """Notify the clients that track a key prefix of statistics keys that are about to be removed."""
         if self._trackers:
             for key in keys:
                 entry = self._find(key)
                 if entry is not None:
                     self._trackers.tell_prefixes(CmapChanged(TrackKind.DELETE, key, None, entry))
 
-    def _with(self, prefix: str) -> list[Source]:
+    def _sources_for(self, prefix: str) -> list[Source]:
         return [
             source for known, source in self._sources.items() if known.startswith(prefix) or prefix.startswith(known)
         ]
@@ -175,7 +178,7 @@ _CLEARABLE: Final = ("knet", "ipc", "totem", "schedmiss", "all")
 
 
 class _Polled:
-    """A key with its own tracker, and its value at the last poll."""
+    """A statistics key that a client tracks by name, and its value at the last poll."""
 
     def __init__(self, key: str, entry: CmapEntry | None) -> None:
         self.key = key

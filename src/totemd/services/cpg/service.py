@@ -47,7 +47,7 @@ from totemd.wire.groups import Buffer
 
 _PID_MAX: Final = 0xFFFFFFFF
 _REASONS: Final = {int(reason): reason for reason in CpgReason}
-_SPEAKING: Final = (EndpointState.JOIN_STARTED, EndpointState.JOIN_COMPLETED)
+_SENDING_STATES: Final = (EndpointState.JOIN_STARTED, EndpointState.JOIN_COMPLETED)
 
 
 class Cpg:
@@ -84,7 +84,7 @@ class Cpg:
         self._members: tuple[NodeId, ...] = ()
         self._round: Round | None = None
         self._heads = McastHeads()
-        self._dismissed: Callable[[], None] | None = None
+        self._on_all_left: Callable[[], None] | None = None
         """Callback for when no local process is left; set when the node starts to shut down."""
         self._observers: dict[bytes, Callable[[set[NodeId]], None]] = {}
 
@@ -107,12 +107,14 @@ class Cpg:
         TRY_AGAIN (the process is still leaving, queue full, synchronizing); NO_RESOURCES (too many processes).
         """
         if len(group) > CPG_NAME_MAX:
-            raise ServiceError(Code.NAME_TOO_LONG, f"a group's name has at most {CPG_NAME_MAX} bytes, not {len(group)}")
+            raise ServiceError(
+                Code.NAME_TOO_LONG, f"the group name is too long: {len(group)} bytes, at most {CPG_NAME_MAX}"
+            )
         if not 0 <= pid <= _PID_MAX:
-            raise ServiceError(Code.INVALID_PARAM, f"a process id is a number from 0 to {_PID_MAX}, not {pid}")
+            raise ServiceError(Code.INVALID_PARAM, f"invalid process id {pid}: expected 0 to {_PID_MAX}")
         match self.state(endpoint):
             case EndpointState.LEAVE_STARTED:
-                raise ServiceError(Code.BUSY, "the leave from the last group is still in progress")
+                raise ServiceError(Code.BUSY, "this client is still leaving its previous group; try again")
             case EndpointState.JOIN_STARTED | EndpointState.JOIN_COMPLETED:
                 raise ServiceError(Code.EXIST, "this client is in a group already")
         other = self._local.find(group, pid)
@@ -120,10 +122,14 @@ class Cpg:
             raise ServiceError(Code.EXIST, f"process {pid} of this node is in the group already")
         if other is not None or (group, self._host.nodeid, pid) in self._table:
             raise ServiceError(Code.TRY_AGAIN, f"process {pid} of this node is still leaving the group")
-        if self._dismissed is not None:
+        if self._on_all_left is not None:
             raise ServiceError(Code.TRY_AGAIN, "the daemon is stopping")
         if len(self._local) >= CPG_PROCESSES_PER_NODE_MAX or len(self._table) >= CPG_PROCESSES_MAX:
-            raise ServiceError(Code.NO_RESOURCES, "too many processes are in groups")
+            raise ServiceError(
+                Code.NO_RESOURCES,
+                f"cannot join the group: the limit of {CPG_PROCESSES_PER_NODE_MAX} group members per node "
+                f"or {CPG_PROCESSES_MAX} per cluster is reached",
+            )
         self._multicast(wire.encode_proc_join(wire.ProcChange(group, pid, CpgReason.JOIN)))
         self._local.add(LocalProcess(endpoint, group, pid, initial_configuration))
 
@@ -137,7 +143,7 @@ class Cpg:
         if process is None or process.state is EndpointState.LEAVE_STARTED:
             raise ServiceError(Code.NOT_EXIST, "this client is not in a group")
         if process.state is EndpointState.JOIN_STARTED and not while_joining:
-            raise ServiceError(Code.BUSY, "the join is still in progress")
+            raise ServiceError(Code.BUSY, "cannot leave the group yet: the join is still in progress")
         self._begin_leave(process, CpgReason.LEAVE)
 
     def disconnect(self, endpoint: Listener) -> None:
@@ -152,7 +158,7 @@ class Cpg:
         call `gone` when they have left their groups."""
         for endpoint in (*self._connected.values(), *self._local.listeners()):
             self.disconnect(endpoint)
-        self._dismissed = gone
+        self._on_all_left = gone
         return len(self._local) > 0
 
     def multicast(self, endpoint: Listener, data: bytes, *, safe: bool = False) -> None:
@@ -160,9 +166,9 @@ class Cpg:
 
         ServiceError: NOT_EXIST (not in a group, or leaving); TOO_BIG; TRY_AGAIN (queue full, or synchronizing).
         """
-        process = self._speaker(endpoint)
+        process = self._sending_process(endpoint)
         if len(data) > CPG_DATA_MAX:
-            raise ServiceError(Code.TOO_BIG, f"a message has at most {CPG_DATA_MAX} bytes, not {len(data)}")
+            raise ServiceError(Code.TOO_BIG, f"the message is too large: {len(data)} bytes, at most {CPG_DATA_MAX}")
         message = wire.Mcast(process.group, process.pid, self._host.nodeid, 0, data)
         self._multicast(wire.encode_mcast(message), safe=safe)
 
@@ -171,7 +177,7 @@ class Cpg:
 
         Fall back to `multicast` if a unicast is not possible. ServiceError: as for `multicast`.
         """
-        process = self._speaker(endpoint)
+        process = self._sending_process(endpoint)
         if not self._host.whisper(nodeid, process.group, process.pid, data):
             self.multicast(endpoint, data)
 
@@ -182,7 +188,7 @@ class Cpg:
         message was not queued, pass it to `multicast`.
         """
         process = self._local.by_endpoint.get(id(endpoint))
-        if process is None or process.state not in _SPEAKING:
+        if process is None or process.state not in _SENDING_STATES:
             return 0
         heads = []
         for piece in data:
@@ -201,13 +207,20 @@ class Cpg:
         ServiceError: as for `multicast`; INVALID_PARAM (total); INTERRUPT (the membership has changed since the first
         fragment, so start again).
         """
-        process = self._speaker(endpoint)
+        process = self._sending_process(endpoint)
         if len(fragment) > CPG_DATA_MAX:
-            raise ServiceError(Code.TOO_BIG, f"a fragment has at most {CPG_DATA_MAX} bytes, not {len(fragment)}")
+            raise ServiceError(
+                Code.TOO_BIG, f"the message fragment is too large: {len(fragment)} bytes, at most {CPG_DATA_MAX}"
+            )
         if not len(fragment) <= total <= 0xFFFFFFFF:
-            raise ServiceError(Code.INVALID_PARAM, f"{len(fragment)} bytes cannot be a fragment of {total}")
+            raise ServiceError(
+                Code.INVALID_PARAM, f"invalid total message size {total} for a fragment of {len(fragment)} bytes"
+            )
         if kind is not CpgFragment.FIRST and process.interrupted:
-            raise ServiceError(Code.INTERRUPT, "the membership has changed since the message's first fragment")
+            raise ServiceError(
+                Code.INTERRUPT,
+                "the membership has changed since the message's first fragment; send the whole message again",
+            )
         message = wire.PartialMcast(process.group, process.pid, kind, total, self._host.nodeid, 0, fragment)
         self._multicast(wire.encode_partial_mcast(message), safe=safe)
         if kind is CpgFragment.FIRST:
@@ -236,9 +249,9 @@ class Cpg:
             del self._unsent_leaves[key]
         return True
 
-    def _speaker(self, endpoint: Listener) -> LocalProcess:
+    def _sending_process(self, endpoint: Listener) -> LocalProcess:
         process = self._local.of(endpoint)
-        if process is None or process.state not in _SPEAKING:
+        if process is None or process.state not in _SENDING_STATES:
             raise ServiceError(Code.NOT_EXIST, "this client is not in a group")
         return process
 
@@ -274,7 +287,7 @@ class Cpg:
         handler(sender, message)
 
     def receive_mcasts(self, sender: NodeId, messages: list[bytes]) -> bool:
-        """Fast path: deliver a batch of messages if all of them are plain client messages.
+        """Fast path: deliver a batch of cpg messages if all of them are unfragmented client multicasts.
 
         Otherwise return False without delivering any; the caller must then pass each to `receive`.
         """
@@ -293,12 +306,12 @@ class Cpg:
         return True
 
     def head_of(self, sender: NodeId, message: bytes) -> McastHead | None:
-        """Return the header of a plain client message; None for any other message."""
+        """Return the decoded header of an unfragmented client multicast; None for any other cpg message."""
         heads = self._heads.read(sender, [message])
         return heads[0] if heads else None
 
     def receive_known(self, sender: NodeId, head: McastHead, message: bytes) -> None:
-        """Deliver a client message whose header `head` came from `head_of`."""
+        """Deliver a client multicast to the local group members, given its header as already decoded by `head_of`."""
         self._deliver_run(sender, head.group, [head], [message])
 
     def who_hears(self, sender: NodeId, group: bytes) -> list[Listener] | None:
@@ -315,7 +328,7 @@ class Cpg:
             return
         if not self._table.node_in_group(group, sender):
             for _ in heads:
-                self._may_speak(sender, group)
+                self._accepts_sender(sender, group)
             return
         run = CpgRun(sender, heads, bodies)
         events = None
@@ -368,7 +381,7 @@ class Cpg:
     def _receive_mcast(self, sender: NodeId, message: bytes) -> None:
         mcast = wire.decode_mcast(message)
         hearers = self._local.hearers(mcast.group)
-        if not hearers or not self._may_speak(sender, mcast.group):
+        if not hearers or not self._accepts_sender(sender, mcast.group):
             return
         event = CpgDelivered(mcast.group, sender, mcast.pid, mcast.payload)
         for process in hearers:
@@ -378,7 +391,7 @@ class Cpg:
     def whispered(self, sender: NodeId, pid: int, group: bytes, data: bytes) -> None:
         """Deliver an unordered unicast to the group's local processes."""
         hearers = self._local.hearers(group)
-        if hearers and self._may_speak(sender, group):
+        if hearers and self._accepts_sender(sender, group):
             event = CpgWhispered(group, sender, pid, data)
             for process in hearers:
                 if process.endpoint is not None:
@@ -387,7 +400,7 @@ class Cpg:
     def _receive_partial_mcast(self, sender: NodeId, message: bytes) -> None:
         mcast = wire.decode_partial_mcast(message)
         hearers = self._local.hearers(mcast.group)
-        if not hearers or not self._may_speak(sender, mcast.group):
+        if not hearers or not self._accepts_sender(sender, mcast.group):
             return
         kind = CpgFragment(mcast.kind)
         event = CpgPartialDelivered(mcast.group, sender, mcast.pid, kind, mcast.total, mcast.payload)
@@ -395,11 +408,11 @@ class Cpg:
             if process.endpoint is not None:
                 process.endpoint.push(event)
 
-    def _may_speak(self, sender: NodeId, group: bytes) -> bool:
+    def _accepts_sender(self, sender: NodeId, group: bytes) -> bool:
         # After a merge, a peer's queue may still hold a message from a process that is unknown here.
         if self._table.node_in_group(group, sender):
             return True
-        self._host.log("debug", f"dropped a message of node {sender} to group {group!r}, which it is not in")
+        self._host.log("debug", f"dropped a message to group {group!r}: sender node {sender} is not in the group")
         return False
 
     def _receive_join_list(self, sender: NodeId, message: bytes) -> None:
@@ -425,8 +438,8 @@ class Cpg:
     def _retire(self, process: LocalProcess) -> None:
         self._unsent_leaves.pop(process.key, None)
         self._local.retire(process)
-        if self._dismissed is not None and not len(self._local):
-            self._dismissed()
+        if self._on_all_left is not None and not len(self._local):
+            self._on_all_left()
 
     def _notify(self, group: bytes, *, joined: tuple[CpgChange, ...] = (), left: tuple[CpgChange, ...] = ()) -> None:
         if group in self._observers:
@@ -510,7 +523,7 @@ class Cpg:
                     if self._table.add(group, nodeid, pid):
                         arrivals.setdefault(group, []).append(CpgChange(nodeid, pid, CpgReason.NODE_UP))
                 except BadPacket as error:
-                    self._host.log("warning", f"cpg: {error}; the rest of what it announced is ignored")
+                    self._host.log("warning", f"cpg: {error}; ignoring the remaining group members of node {nodeid}")
                     break
         for group in sorted(arrivals):
             self._notify(group, joined=tuple(arrivals[group]))

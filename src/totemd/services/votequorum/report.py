@@ -1,4 +1,4 @@
-"""External views of an electorate: the reply to GETINFO and the cmap's runtime keys."""
+"""Presents a node's quorum state to clients: the reply to votequorum_getinfo, and the runtime.votequorum cmap keys."""
 
 from totemd.config.model import CmapEntry, CmapType, TieBreaker
 from totemd.errors import Code, ServiceError
@@ -26,7 +26,7 @@ def node_info(electorate: Electorate, nodeid: NodeId, device_name: bytes, *, quo
     NOT_EXIST (never seen)."""
     voter = electorate.voter(nodeid or electorate.own_nodeid)
     if voter is None:
-        raise ServiceError(Code.NOT_EXIST, f"node {nodeid} was never seen")
+        raise ServiceError(Code.NOT_EXIST, f"node {nodeid} was never seen in this node's ring")
     present = electorate.present()
     total = sum(member.votes for member in present)
     if voter.flags & NODE_QDEVICE_CAST_VOTE:
