@@ -1,12 +1,12 @@
-# totemd in a container; docs/service.md tells how to run it. Two stages: what only the build needs stays in the first.
+# The totemd container image; see docs/service.md for how to run it. Build dependencies stay in the first stage.
 #
 # BASE is any Debian from 12 on, or a derivative: an image with apt and Python 3.11 or newer in its archive.
 ARG BASE=docker.io/library/debian:bookworm-slim
 
 FROM ${BASE} AS build
-# 0: plain Python; 1: compiled, or not at all; else compiled where that can be done (docs/performance.md).
+# 0: pure Python; 1: compile or fail; default: compile if possible (docs/performance.md).
 ARG COMPILE=
-# Of another index of packages than PyPI, and the certificates that it is trusted by: --build-arg, --volume.
+# A package index other than PyPI, and its CA certificates: pass them with --build-arg and --volume.
 ARG PIP_INDEX_URL
 ARG PIP_CERT
 RUN apt-get update \
@@ -25,7 +25,7 @@ RUN python3 -m venv /opt/totemd \
     && rm -rf /opt/totemd/include /opt/totemd/share
 
 FROM ${BASE}
-# Group 0 may write where the daemon does, so that any user id will do (--user 12345, or one that a platform chooses).
+# Group 0 can write to the daemon's directories, so any uid works (--user 12345, or one assigned by the platform).
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends python3-minimal libpython3-stdlib \
     && apt-get clean \
@@ -37,10 +37,10 @@ COPY --from=build /opt/totemd /opt/totemd
 ENV PATH=/opt/totemd/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin PYTHONDONTWRITEBYTECODE=1
 USER 15405:0
 VOLUME /var/lib/totemd /var/lib/totemd-files
-# The ring (5404 is only sent from), and joins.
+# The ring (5404 is only a source port) and the join protocol.
 EXPOSE 5405/udp 5406/tcp
-# Status 2 is a daemon that answers and has no quorum, which restarting its container would not heal.
+# Exit status 2 means that the daemon responds but has no quorum, which restarting the container would not fix.
 HEALTHCHECK --interval=10s --timeout=5s --start-period=20s --retries=3 \
     CMD totemctl status >/dev/null || test $? -eq 2
-# As process 1 it has the daemon as its child, and speaks for it should that be killed (docs/service.md).
+# As PID 1, totemd runs the daemon as its child, and sends the last will if that child is killed (docs/service.md).
 ENTRYPOINT ["totemd"]

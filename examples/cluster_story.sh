@@ -17,13 +17,13 @@ fi
 
 names=(hake ling tope pike)
 disks=$(mktemp -d)
-declare -A machine=() # the process that holds a machine's namespaces
+declare -A machine=() # the process that holds a host's namespaces
 
 cleanup() {
     set +e
     local name
     for name in "${!machine[@]}"; do
-        # The first process of its own process namespace: everything in it ends with it.
+        # Killing the init process of a PID namespace kills every process in it.
         kill -KILL "${machine[$name]}" 2>/dev/null
         wait "${machine[$name]}" 2>/dev/null
     done
@@ -31,11 +31,11 @@ cleanup() {
 }
 trap cleanup EXIT
 
-# One process holds the network that the machines are plugged into.
+# One process holds the network namespace of the bridge that connects the hosts.
 unshare --net --fork --kill-child --pid sleep 600 &
 machine[switch]=$!
 
-inside() { # inside NAME COMMAND...: run in a machine
+inside() { # inside NAME COMMAND...: run a command on a host
     local name=$1 child
     shift
     child=$(pgrep -P "${machine[$name]}")
@@ -79,7 +79,7 @@ new_machine() { # new_machine NAME NUMBER: a host with an empty disk and 192.0.2
 
 say() { printf '\n\033[1m-- %s\033[0m\n' "$*"; }
 
-type_on() { # type_on NAME COMMAND...: as the administrator sees it
+type_on() { # type_on NAME COMMAND...: print a prompt and the command, then run it
     local name=$1
     shift
     printf '%s# %s\n' "$name" "$*"
@@ -100,14 +100,14 @@ expect() { # expect WHAT GOT WANTED
     fi
     echo "   ($1: $2)"
 }
-await() { # await SECONDS COMMAND...: until it succeeds
+await() { # await SECONDS COMMAND...: retry until the command succeeds
     local seconds=$1 try
     shift
     for try in $(seq "$((seconds * 5))"); do
         "$@" >/dev/null 2>&1 && return
         sleep 0.2
     done
-    echo "cluster_story: not within $seconds s: $*" >&2
+    echo "cluster_story: timed out after $seconds s: $*" >&2
     return 1
 }
 members_are() { [ "$(status_of "$1" | python3 -c 'import json,sys; print(len(json.load(sys.stdin)["members"]))')" = "$2" ]; }
@@ -173,4 +173,4 @@ await 20 members_are hake 4
 type_on hake "totemctl cluster nodes --all"
 expect "expected votes" "$(status_of hake | field votes.expected)" 4
 expect "configurations" "$(for name in "${names[@]}"; do config_of "$name"; done | sort -u | wc -l)" 1
-say "The end: as told."
+say "All checks passed."

@@ -2,8 +2,7 @@
 
     python examples/health_check.py [SOCKET [PORT [ADDRESS]]]
 
-It answers on port 8080 of 127.0.0.1, unless told otherwise. Its user need only be listed in section `readers` of the
-configuration.
+Listens on 127.0.0.1:8080 by default. Its user only needs to be listed in the configuration's `readers` section.
 """
 
 import asyncio

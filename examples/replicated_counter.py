@@ -1,4 +1,4 @@
-"""A sum that is the same on every node: run this on several, type numbers, and all show the same.
+"""A replicated counter: run this on several nodes and type numbers; every node shows the same sum.
 
     python examples/replicated_counter.py [SOCKET]
 

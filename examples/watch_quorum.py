@@ -1,4 +1,4 @@
-"""Say when this node's cluster gains or loses quorum, for as long as the script runs; plain Python, no trio.
+"""Report whenever this node gains or loses quorum. Uses the blocking client, without trio.
 
 python examples/watch_quorum.py [SOCKET]
 """

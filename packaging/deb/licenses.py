@@ -1,11 +1,11 @@
-"""The file copyright of the package totemd: its own license, given as an argument, and what the libraries there say."""
+"""Print the Debian copyright file: totemd's license (the argument), then those of the bundled libraries."""
 
 import sys
 from importlib.metadata import distribution, distributions
 from pathlib import Path
 
 print(Path(sys.argv[1]).read_text())
-print("The Python libraries in /usr/lib/totemd are by others. The texts of their licenses are there, in *.dist-info:\n")
+print("The Python libraries in /usr/lib/totemd are third-party software. Their license texts are in *.dist-info:\n")
 for library in sorted(distributions(), key=lambda one: one.name.lower()):
     if library.name != "totemd":
         said = library.metadata.get_all("License-Expression") or library.metadata.get_all("License") or ["see there"]

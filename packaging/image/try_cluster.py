@@ -1,9 +1,9 @@
-"""Three containers of the image as a cluster: `make image-test` (root, buildah; the image built by `make image`).
+"""Test the image from `make image` as a three-container cluster: `make image-test` (needs root and buildah).
 
-Each container has a network of its own, on one bridge, and its processes run in the image's file system as its user,
-by buildah's chroot isolation. What is shown: they form a cluster, are healthy, order a message, serve the page, keep
-quorum when one is killed, and take it back. One runs under a user id that the image does not know. Everything made here
-is removed again.
+Each container has its own network namespace on a shared bridge, and runs as the image's user under buildah's chroot
+isolation. The test checks that they form a cluster, pass the health check, deliver a message, serve the web UI, keep
+quorum when one is killed, and let it rejoin. One runs under a uid that the image does not define. Everything is cleaned
+up afterwards.
 """
 
 import json
@@ -26,14 +26,14 @@ from totemd_lab.ring import wait_until
 
 ROOT = Path(__file__).parents[2]
 SETTINGS = RingSettings(mcast_address=None, token_ms=1000, token_coefficient_ms=0)
-"""Plain multicast, with the address that follows from the cluster's name."""
+"""Unencrypted multicast, with the address derived from the cluster name."""
 STATE = "/var/lib/totemd"
 OTHER_USER = "54321"
 PATIENCE_S = 30.0
 
 
 def buildah(*arguments: str) -> str:
-    """Run it to its end, and give what it prints."""
+    """Run buildah and return its output."""
     result = subprocess.run(["buildah", *arguments], capture_output=True, text=True, check=False)
     if result.returncode != 0:
         raise LabError(f"buildah {' '.join(arguments)}: {result.stderr.strip()}")
@@ -41,10 +41,10 @@ def buildah(*arguments: str) -> str:
 
 
 class Container:
-    """One, with a network on the bridge."""
+    """A container whose network namespace is attached to the bridge."""
 
     def __init__(self, image: str, member: Member, bridge: Bridge, directory: Path, user: str | None) -> None:
-        """`user`: whose its processes are; None: the image's own."""
+        """Run processes as `user`, or as the image's default user if None."""
         self.member = member
         self._user = user
         self._access = "ro"
@@ -58,11 +58,11 @@ class Container:
         self.image = json.loads(buildah("inspect", self.name))["Docker"]["config"]
 
     def configure(self, text: str) -> None:
-        """Its corosync.conf, which it may read only."""
+        """Write the container's read-only corosync.conf."""
         (self._configuration / "corosync.conf").write_text(text)
 
     def manage(self) -> None:
-        """Let it have a configuration of its own, and change it."""
+        """Give the container a writable configuration directory."""
         user = self._user or str(self.image["User"])
         os.chown(self._configuration, *map(int, user.split(":")))
         self._access = "rw"
@@ -78,7 +78,7 @@ class Container:
 
     @contextmanager
     def serving_page(self) -> Iterator[None]:
-        """Beside the daemon."""
+        """Run the web UI next to the daemon."""
         with closing(Process(self._place, self._run(["totemctl", "web", "serve"]), self._log)) as process:
             try:
                 yield
@@ -87,29 +87,29 @@ class Container:
                 process.wait(15)
 
     def do(self, *argv: str) -> tuple[int, str]:
-        """A command in the container."""
+        """Run a command in the container; return its exit status and output."""
         command = self._place.command(self._run(argv))
         result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
         return result.returncode, result.stdout + result.stderr
 
     def healthy(self) -> bool:
-        """By the image's own check."""
+        """Run the image's health check."""
         kind, command = self.image["Healthcheck"]["Test"]
         assert kind == "CMD-SHELL"
         return self.do("sh", "-c", command)[0] == 0
 
     def members(self) -> list[int]:
-        """Of its ring, as it sees them; none while it does not answer or has no quorum."""
+        """Return the ring members that this node sees; empty if it is unresponsive or has no quorum."""
         status, text = self.do("totemctl", "status", "--json")
         return sorted(member["nodeid"] for member in json.loads(text)["members"]) if status == 0 else []
 
     def daemon_pid(self) -> int:
-        """Of the daemon, by this machine's number."""
+        """Return the daemon's pid on the host."""
         assert self.process is not None
         return self._pid(self.process, "totemd")
 
     def _pid(self, process: Process, program: str) -> int:
-        """Of what runs below that one: its end alone would leave it running."""
+        """Find `program` among the descendants of `process`; killing only `process` would leave it running."""
         for path in Path("/proc").glob("[0-9]*/cmdline"):
             words = path.read_bytes().split(b"\0") if path.exists() else []
             # Not buildah's own process, which waits for it under the same name.
@@ -119,17 +119,17 @@ class Container:
         raise LabError(f"{program} does not run on {self.member.name}:\n{self._log.read_text()}")
 
     def user(self) -> str:
-        """Whose the daemon's process is."""
+        """Return the daemon's uid."""
         found = re.search(r"^Uid:\t(\d+)", Path(f"/proc/{self.daemon_pid()}/status").read_text(), re.MULTILINE)
         assert found is not None
         return found[1]
 
     def log(self) -> str:
-        """What it printed."""
+        """Return the container's output."""
         return self._log.read_text()
 
     def close(self) -> None:
-        """Remove it."""
+        """Stop and remove the container."""
         if self.process is not None:
             if self.process.running():
                 os.kill(self.daemon_pid(), signal.SIGTERM)
@@ -161,7 +161,7 @@ def expect(containers: Sequence[Container], members: list[int]) -> None:
 
 
 def make_containers(image: str, directory: Path, opened: ExitStack) -> list[Container]:
-    """Three, on one bridge; the third with a user id that the image does not know."""
+    """Create three containers on one bridge, the third with a uid that the image does not define."""
     bridge = opened.enter_context(closing(Bridge()))
     members = [Member(nodeid, SETTINGS.network.format(nodeid)) for nodeid in (1, 2, 3)]
     users = (None, None, f"{OTHER_USER}:0")
@@ -172,7 +172,7 @@ def make_containers(image: str, directory: Path, opened: ExitStack) -> list[Cont
 
 
 def do(container: Container, *argv: str) -> str:
-    """A command that must succeed. Returns what it prints."""
+    """Run a command that must succeed, and return its output."""
     status, text = container.do(*argv)
     if status != 0:
         raise LabError(f"{container.member.name}: {' '.join(argv)}: status {status}: {text}\n{container.log()}")
@@ -180,17 +180,17 @@ def do(container: Container, *argv: str) -> str:
 
 
 def look_at_page(container: Container) -> None:
-    """It is served, lets in, and shows the ring."""
+    """Check that the web UI starts, accepts a login and shows the ring."""
     with container.serving_page():
         assert wait_until(lambda: container.do("totemctl", "web", "login")[0] == 0, PATIENCE_S), container.log()
         link = json.loads(do(container, "totemctl", "web", "login", "--json"))["link"]
         text = do(container, "/opt/totemd/bin/python", "-c", LOOK, link)
     assert "The ring: 3 of 3 nodes are in it" in text, text
-    print(f"ok: {container.member.name} serves the page, which shows the ring", flush=True)
+    print(f"ok: {container.member.name} serves the web UI, which shows the ring", flush=True)
 
 
 def play_given_configuration(containers: Sequence[Container]) -> None:
-    """With one file for all, made by somebody else: they may only read it."""
+    """Test a cluster with an externally supplied, read-only configuration."""
     members = [one.member for one in containers]
     first, second, third = containers
     for one in containers:
@@ -202,7 +202,7 @@ def play_given_configuration(containers: Sequence[Container]) -> None:
     assert found == [first.image["User"].partition(":")[0]] * 2 + [OTHER_USER]
     print(f"ok: all three are healthy by the image's own check; their users are {found}", flush=True)
     do(second, "totemctl", "cpg", "send", "chat", "hello")
-    print("ok: a message from n2 has come back in its place in the order", flush=True)
+    print("ok: a message from n2 was delivered in agreed order", flush=True)
     look_at_page(first)
     look_at_page(third)
     os.kill(third.daemon_pid(), signal.SIGKILL)
@@ -210,7 +210,7 @@ def play_given_configuration(containers: Sequence[Container]) -> None:
     third.process.wait(10)
     expect([first, second], [1, 2])
     assert "; crashed: 3" in first.log(), first.log()
-    print("ok: its last will was heard", flush=True)
+    print("ok: n3's last will was received", flush=True)
     assert not third.healthy()
     print("ok: n3 is not healthy", flush=True)
     os.kill(second.daemon_pid(), signal.SIGTERM)
@@ -220,14 +220,14 @@ def play_given_configuration(containers: Sequence[Container]) -> None:
     print("ok: SIGTERM ends n2 with status 0", flush=True)
     assert wait_until(lambda: first.do("totemctl", "status")[0] == 2, PATIENCE_S)
     assert first.healthy()
-    print("ok: n1 has no quorum and stays healthy: restarting it would heal nothing", flush=True)
+    print("ok: n1 has no quorum and stays healthy: restarting it would not help", flush=True)
     second.start()
     third.start()
     expect(containers, [1, 2, 3])
 
 
 def play_tickets(containers: Sequence[Container]) -> None:
-    """From nothing, by tickets: a sealed cluster whose containers keep their configuration themselves."""
+    """Test an encrypted, managed cluster that is built from scratch with tickets."""
     first, *others = containers
     for one in containers:
         one.manage()
@@ -245,7 +245,7 @@ def play_tickets(containers: Sequence[Container]) -> None:
 
 
 def main() -> int:
-    """Gives the exit status."""
+    """Run both scenarios and return the exit status."""
     image = os.environ.get("IMAGE") or f"totemd:{__version__}"
     size_bytes = json.loads(buildah("images", "--json", image))[0]["size"]
     print(f"image {image}: {size_bytes}", flush=True)

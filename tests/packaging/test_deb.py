@@ -179,7 +179,7 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
     look_at_the_page(first)
     for machine in machines:
         before = [machine.property(unit, "MainPID") for unit in SERVICES]
-        assert "totemd is restarted" in told(machine, *INSTALL, put(machine, packages["newer"]))
+        assert "totemd was restarted" in told(machine, *INSTALL, put(machine, packages["newer"]))
         after = [machine.property(unit, "MainPID") for unit in SERVICES]
         assert not {"0", *before}.intersection(after)
         for each in machines:
@@ -244,18 +244,18 @@ def test_package_and_make_install_can_replace_each_other(packages: dict[str, Pat
     (command,) = re.findall("^  (rm -r .*)$", text, re.MULTILINE)
     told(machine, "sh", "-c", f"{command} /lab/bin")
     # As people do it.
-    assert "totemd is restarted" in told(machine, "apt-get", "install", "--yes", package)
+    assert "totemd was restarted" in told(machine, "apt-get", "install", "--yes", package)
     pid = machine.property("totemd.service", "MainPID")
     assert told(machine, "cat", f"/proc/{pid}/cmdline").startswith("/usr/lib/totemd/bin/python3\0")
     told(machine, "test", "-e", "/etc/systemd/system/multi-user.target.wants/totemd.service")
     status, text = machine.run("/lab/source/packaging/install")
     assert status == 1
-    assert "this machine has the package totemd" in text
+    assert "the totemd package is installed" in text
 
 
 @pytest.mark.usefixtures("packages")
 def test_a_build_without_a_package_index_fails_clearly(tmp_path: Path) -> None:
     done = build(OUTPUT=str(tmp_path), PIP_NO_INDEX="1", PIP_FIND_LINKS=str(tmp_path))
     assert done.returncode == 1
-    assert "make deb: pip has failed" in done.stderr
+    assert "make deb: pip failed" in done.stderr
     assert list(tmp_path.iterdir()) == []

@@ -74,7 +74,7 @@ def test_options_are_passed_to_the_builder(build: Callable[..., subprocess.Compl
 def test_a_build_that_fails_is_a_failure(build: Callable[..., subprocess.CompletedProcess[str]]) -> None:
     result = build("docker", failing=("docker",))
     assert result.returncode == 7
-    assert "is built" not in result.stdout
+    assert "make image: built" not in result.stdout
 
 
 def test_the_dockerfile_copies_exactly_the_build_context() -> None:
