@@ -46,7 +46,7 @@ TOLERANCE_S = 3.5
 """sbd polls, and counts in whole seconds: the time of the reset differs by this much between equal runs."""
 
 STAGGER_S = 2.0
-"""Between the first parallel runs: only the start of a cluster needs much CPU."""
+"""Delay between the first parallel runs: only the start of a cluster needs much CPU."""
 
 
 @dataclass(frozen=True)

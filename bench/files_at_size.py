@@ -1,7 +1,7 @@
-"""What the cluster's files cost when they are large: bytes on the disk, and a node that catches up with all of them.
+"""Measure the shared files at scale: write amplification, and the time a replica needs to catch up.
 
-Three real daemons in network namespaces, each with a store (root, /dev/fuse). The ring's pause is the longest that a
-safe message takes, which needs the token to go round, while one after the other is sent.
+Runs three daemons in network namespaces, each with a store (needs root and /dev/fuse). The ring's pause is the highest
+latency in a sequence of safe messages, each of which needs the token to rotate.
 """
 
 import argparse
@@ -30,13 +30,13 @@ from totemd_lab.ring import wait_until  # noqa: E402
 MIB = 1024 * 1024
 PAGE_BYTES = 4096
 WRITES = 100
-"""Of 1 MiB each: more than the journal holds."""
+"""Number of 1 MiB writes: more than the journal holds."""
 STEPS = 1000
 PATIENCE_S = 300.0
 
 
 class Store:
-    """One node's, which can be stopped and started."""
+    """One node's totemd-files process, which can be stopped and restarted."""
 
     def __init__(self, node: TotemdNode, python: str) -> None:
         home = node.directory / "files"
@@ -46,16 +46,16 @@ class Store:
         self.start()
 
     def start(self) -> None:
-        """It does not run."""
+        """Start the store, which must not be running."""
         self._process = subprocess.Popen([*self.command, *self._serve], stderr=subprocess.DEVNULL)
 
     def close(self) -> None:
-        """End it in order."""
+        """Stop the store cleanly."""
         self._process.terminate()
         self._process.wait(PATIENCE_S)
 
     def wait(self, entries: int = 0) -> None:
-        """Until it takes changes, and has so many entries."""
+        """Wait until the store is writable and has at least `entries` entries."""
 
         def is_there() -> bool:
             try:
@@ -69,13 +69,13 @@ class Store:
             raise SystemExit(f"the store at {self.socket} is not there after {PATIENCE_S:g} s")
 
     def number(self, file: str, name: str) -> int:
-        """What the kernel says of its process."""
+        """Read a numeric field from one of the process's files in /proc."""
         found = re.search(rf"^{name}:\s*(\d+)", Path(f"/proc/{self._process.pid}/{file}").read_text(), re.MULTILINE)
         assert found is not None
         return int(found[1])
 
     def written_bytes(self) -> int:
-        """To its disk, when its database has everything."""
+        """Flush the store's database and return the bytes written to disk so far."""
         with open_files(self.socket) as there:
             there.old_at("/nothing", 0)
         return self.number("io", "write_bytes")
@@ -83,7 +83,7 @@ class Store:
 
 @contextmanager
 def mounted(store: Store, directory: Path) -> Iterator[Path]:
-    """Its files, there."""
+    """Mount the store's files at `directory`."""
     argv = [*store.command, "mount", str(directory), f"--socket={store.socket}"]
     with subprocess.Popen(argv, stderr=subprocess.DEVNULL) as process:
         try:
@@ -95,7 +95,7 @@ def mounted(store: Store, directory: Path) -> Iterator[Path]:
 
 
 def bytes_per_byte(stores: list[Store], write: Callable[[bytes], object]) -> str:
-    """On each node's disk."""
+    """Measure the write amplification on each node's disk."""
     before = [store.written_bytes() for store in stores]
     for _ in range(WRITES):
         write(os.urandom(MIB))
@@ -104,14 +104,14 @@ def bytes_per_byte(stores: list[Store], write: Callable[[bytes], object]) -> str
 
 
 def write_pages(path: Path, data: bytes) -> None:
-    """In small writes, and one close."""
+    """Write a file in 4 KiB writes with a single close."""
     with path.open("wb", buffering=0) as file:
         for place in range(0, len(data), PAGE_BYTES):
             file.write(data[place : place + PAGE_BYTES])
 
 
 def fill(there: Files, entries: int, total_bytes: int) -> None:
-    """Directories of files."""
+    """Create directories and files with this number of entries and total size."""
     size = total_bytes // entries
     for first in range(0, entries, STEPS):
         names = range(first + 1, min(first + STEPS, entries))
@@ -120,8 +120,8 @@ def fill(there: Files, entries: int, total_bytes: int) -> None:
 
 
 def pulse(socket: Path, told: Connection) -> None:
-    """Send until told to stop; then tell how long the slowest message took."""
-    # Else it measures how long this process waits for a processor.
+    """Send safe messages until asked to stop, then report the highest latency."""
+    # Without real-time priority, this would measure the process's own scheduling delay.
     os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(1))
     longest_s = 0.0
     with connect(socket) as client:
@@ -136,7 +136,7 @@ def pulse(socket: Path, told: Connection) -> None:
 
 
 def timed(name: str, store: Store, entries: int, daemon: Path) -> None:
-    """Start it, and say what it takes until it has all."""
+    """Start the store and print the time and memory it needs to load all entries."""
     ours, its = multiprocessing.Pipe()
     sender = multiprocessing.Process(target=pulse, args=(daemon, its), daemon=True)
     sender.start()
@@ -152,7 +152,7 @@ def timed(name: str, store: Store, entries: int, daemon: Path) -> None:
 
 
 def measure(ring: Ring, opened: ExitStack, entries: int, total_bytes: int) -> None:
-    """All of it."""
+    """Run all measurements."""
     nodes = [node for node in ring.nodes if isinstance(node, TotemdNode)]
     stores = [opened.enter_context(closing(Store(node, ring.engine.python))) for node in nodes]
     for store in stores:
@@ -165,7 +165,7 @@ def measure(ring: Ring, opened: ExitStack, entries: int, total_bytes: int) -> No
         (directory / "large").unlink()
     print(f"the same through the mount, in writes of 4 KiB and one close: {shares}", flush=True)
     stores[2].close()
-    # One is the topmost directory.
+    # The root directory counts as one entry.
     fill(there, entries - 1, total_bytes)
     print(f"{there.status()['entries']} entries with {there.status()['bytes'] / MIB:.0f} MiB", flush=True)
     timed("a node that was away catches up", stores[2], entries, nodes[0].socket)
@@ -174,10 +174,10 @@ def measure(ring: Ring, opened: ExitStack, entries: int, total_bytes: int) -> No
 
 
 def main() -> None:
-    """The command."""
+    """Parse the arguments and run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--entries", type=int, default=262_144, help="that a node has missed (default 262144)")
-    parser.add_argument("--mib", type=int, default=128, help="in all of them (default 128)")
+    parser.add_argument("--entries", type=int, default=262_144, help="entries to catch up on (default 262144)")
+    parser.add_argument("--mib", type=int, default=128, help="total size of the files in MiB (default 128)")
     parser.add_argument("--python", default=sys.executable, help="the interpreter that runs totemd")
     arguments = parser.parse_args()
     with ExitStack() as opened:

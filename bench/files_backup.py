@@ -47,7 +47,7 @@ def cluster(directory: Path, python: str) -> Iterator[list[Store]]:
 
 
 def change(files: Files, steps: list[dict[str, object]]) -> None:
-    """Make any number of small steps."""
+    """Apply any number of small operations, in batches."""
     for first in range(0, len(steps), STEPS):
         files.change(steps[first : first + STEPS], timeout_s=PATIENCE_S)
 
@@ -69,7 +69,7 @@ def fill(files: Files, count: int) -> None:
 
 
 def tree_of(store: Store) -> Tree:
-    """Everything that has to survive."""
+    """Return the contents and metadata that a backup must preserve."""
     with open_files(store.socket, timeout_s=PATIENCE_S) as files:
         return {e.path: (e.kind, e.mode, e.owner, e.group, e.mtime_ns, e.to, e.data) for e in files.copy()}
 
@@ -109,9 +109,9 @@ def restore_after(run: Run, stores: list[Store], name: str, steps: list[dict[str
 
 
 def main() -> None:
-    """The command."""
+    """Parse the arguments and run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--files", type=int, default=20_000, help="in the tree (default 20000)")
+    parser.add_argument("--files", type=int, default=20_000, help="number of files (default 20000)")
     parser.add_argument("--python", default=sys.executable, help="the interpreter that runs totemd")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="files-backup") as scratch:

@@ -1,10 +1,10 @@
 /*
- * Says when each node of a network was first heard.
+ * Reports the time of each node's first packet on a network.
  *
  *   first_packets PORT
  *
  * Prints "ready", then for each address that sends to UDP port PORT a line "TIME ADDRESS" at its first packet, with the
- * kernel's time of it as CLOCK_MONOTONIC nanoseconds. It has to be stopped.
+ * kernel timestamp in CLOCK_MONOTONIC nanoseconds. Runs until killed.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>

@@ -1,11 +1,10 @@
-"""Incidents on real daemons, and what `totemctl why`, the alerts and the page say of each: the true cause, or what is
-still open?
+"""Inject faults into real daemons and show how `totemctl why`, the alerts and the web UI diagnose each one.
 
-    python bench/incidents.py [INCIDENT ...]        # root; a table for each incident, and one of all, in Markdown
+    python bench/incidents.py [INCIDENT ...]        # root; a table for each incident, and a summary, in Markdown
 
-Each is played by three sealed nodes in network namespaces of their own, on which alerts are followed, and the page is
-served, too. Alerts wait less long than as installed, so that all take a quarter of an hour. Nothing leaves the machine,
-and nothing is left on it.
+Each incident uses an encrypted three-node ring in network namespaces, with the alert monitor and web UI on each node.
+Alert delays are shortened, so that a full run takes 15 minutes. No traffic leaves the host, and everything is cleaned
+up.
 """
 
 import argparse
@@ -46,22 +45,22 @@ PAGE_AWAY: Final = re.compile(r'<section id="away">.*?<h2>(.*?)</h2>\s*<p>(.*?)<
 PAGE_SAYS: Final = re.compile(r'<p class="sentence">(.*?)</p>\s*(?:<p>Not known yet: (.*?)</p>)?', re.DOTALL)
 
 STARTED_S: Final = 20.0
-"""How long the page may take to be served."""
+"""Timeout for the web UI to start."""
 
 TOLD_S: Final = 40.0
-"""How long an alert may take to come, and another one to follow."""
+"""Timeout for the first alert. FOLLOWING_S is the wait for further alerts."""
 FOLLOWING_S: Final = 4.0
 
 FAULT_SHOWN: Final = 5000
-"""Characters."""
+"""Maximum number of traceback characters to print."""
 
 STATE_BYTES: Final = 2 * 1024 * 1024
-"""Of the disk that is filled."""
+"""Size of the file system that the `disk` incident fills."""
 
 
 @dataclass(frozen=True)
 class Told:
-    """What is said first, and what is said to be open."""
+    """A diagnosis: its first sentence, and what it reports as not yet known."""
 
     sentence: str
     undecided: str = ""
@@ -71,7 +70,7 @@ class Told:
 
 
 class Stage:
-    """Three nodes, of which the third one suffers."""
+    """A three-node ring in which node 3 gets the fault."""
 
     def __init__(self, directory: Path, networks: tuple[str, ...]) -> None:
         self.directory = directory
@@ -99,13 +98,13 @@ class Stage:
         return path
 
     def start(self) -> None:
-        """All of them, in one ring."""
+        """Start all nodes and wait until they form a ring."""
         self.lab.start()
         self.lab.wait_formed()
         self.follow(*self.nodes)
 
     def follow(self, *nodes: TotemdNode) -> None:
-        """Have alerts written down there, and the page served."""
+        """Start recording alerts and serving the web UI on these nodes."""
         for node in nodes:
             programs = node.directory / "alerts.d"
             programs.mkdir(mode=0o755)
@@ -121,12 +120,12 @@ class Stage:
             wait_until(_door(node).exists, STARTED_S)
 
     def _keep(self, node: TotemdNode, name: str, *argv: str) -> None:
-        """Run there as long as the stage is there."""
+        """Run a process on the node until the stage is closed."""
         process = Process(node.place, [PYTHON, *argv], node.directory / f"{name}.log")
         self._opened.enter_context(closing(process))
 
     def take_alerts(self) -> list[tuple[int, dict[str, Any]]]:
-        """Those that came since the last time, with who told them."""
+        """Return the alerts since the last call, each with the id of the reporting node."""
         found = []
         for node, lines in zip(self.nodes, self._news(), strict=True):
             found += [(node.nodeid, json.loads(line)) for line in lines]
@@ -134,12 +133,12 @@ class Stage:
         return found
 
     def _news(self) -> list[list[str]]:
-        """Of each node."""
+        """Return each node's unread alert lines."""
         files = [(node.nodeid, node.directory / "alerts") for node in self.nodes]
         return [path.read_text().splitlines()[self._seen[nodeid] :] if path.exists() else [] for nodeid, path in files]
 
     def show(self, when: str) -> dict[str, dict[int, Told]]:
-        """What is said on each node: by `why`, the page and the alerts."""
+        """Print and return each node's diagnosis from `why`, the web UI and the alerts."""
         wait_until(lambda: any(self._news()), TOLD_S / SLOWNESS, 0.2)
         time.sleep(FOLLOWING_S)
         said: dict[str, dict[int, Told]] = {"alert": {}, "why": {}, "page": {}}
@@ -149,7 +148,7 @@ class Stage:
                 said["page"][node.nodeid] = self._page(node)
         for nodeid, alert in self.take_alerts():
             told = Told(f"{alert['state']}: {alert['sentence']}", alert["undecided"])
-            # What follows belongs to the same incident, and is shown here.
+            # Later alerts belong to the same incident: print them, but return only the first.
             said["alert"].setdefault(nodeid, told)
             print(f"| {when} | alert from n{nodeid} | {told.sentence} | {told.undecided} |", flush=True)
         for what in ("why", "page"):
@@ -176,7 +175,7 @@ class Stage:
         return Told(unescape(found[1]), unescape(found[2] or "")) if found else Told("nothing")
 
     def tell_faults(self) -> None:
-        """Of ours: what a daemon has left that failed by itself."""
+        """Print the traceback of any daemon that failed unexpectedly."""
         for node in self.nodes:
             _, found, fault = node.log_text(whole=True).partition("Traceback")
             if found:
@@ -187,12 +186,12 @@ class Stage:
 
 
 def _door(node: TotemdNode) -> Path:
-    """Where the page's process gives links."""
+    """Return the path of the web UI's login socket."""
     return node.directory / "web" / "login.sock"
 
 
 Incident = Callable[[Stage], Iterator[None]]
-"""Makes the fault, yields, and mends it."""
+"""A generator that injects a fault, yields, and repairs it."""
 
 
 def crash(stage: Stage) -> Iterator[None]:
@@ -229,7 +228,7 @@ def between(stage: Stage) -> Iterator[None]:
 
 
 def direction(stage: Stage) -> Iterator[None]:
-    """node 1 gets nothing of what node 3 sends; all else passes"""
+    """packets from node 3 to node 1 are dropped; all others pass"""
     stage.start()
     faults.drop_everything_from(stage.nodes[0], [stage.victim.member.address])
     yield
@@ -237,17 +236,17 @@ def direction(stage: Stage) -> Iterator[None]:
 
 
 def loss(stage: Stage) -> Iterator[None]:
-    """30 % of what is sent to the node gets lost"""
+    """30 % of the packets to the node are lost"""
     stage.start()
     faults.lose(stage.victim, 30)
-    # It is measured for a while first.
+    # The daemons need time to measure the loss.
     time.sleep(60.0)
     yield
     faults.heal(stage.victim)
 
 
 def _processes(node: TotemdNode) -> list[int]:
-    """The daemon's, and the one that outlives it."""
+    """Return the pids of the daemon and its crash notifier."""
     children = Path(f"/proc/{node.pid}/task/{node.pid}/children").read_text()
     return [node.pid, *map(int, children.split())]
 
@@ -265,7 +264,7 @@ def _frozen(node: TotemdNode) -> Iterator[None]:
 
 
 def frozen(stage: Stage) -> Iterator[None]:
-    """the guest stands still: its processes, and whatever answers on its network"""
+    """the VM is paused: neither its processes nor its network stack respond"""
     stage.start()
     faults.silence(stage.victim)
     with _frozen(stage.victim):
@@ -274,7 +273,7 @@ def frozen(stage: Stage) -> Iterator[None]:
 
 
 def stopped(stage: Stage) -> Iterator[None]:
-    """the daemon's processes alone stand still"""
+    """only the daemon's processes are paused"""
     stage.start()
     with _frozen(stage.victim):
         yield
@@ -283,11 +282,11 @@ def stopped(stage: Stage) -> Iterator[None]:
 def disk(stage: Stage) -> Iterator[None]:
     """the disk with the node's state is full"""
     place, state = stage.victim.place, stage.victim.state
-    # In the node's own namespace, with which it goes.
+    # Mount in the node's namespace, so that the mount disappears with it.
     run(place, ["mount", "-t", "tmpfs", "-o", f"size={STATE_BYTES}", "lab", str(state)])
     stage.start()
     run(place, ["dd", "if=/dev/zero", f"of={state}/filler", "bs=4k"], check=False)
-    # The daemon looks every half a minute.
+    # The daemon checks the disk every 30 s.
     time.sleep(25.0)
     yield
     run(place, ["rm", f"{state}/filler"])
@@ -295,7 +294,7 @@ def disk(stage: Stage) -> Iterator[None]:
 
 
 def file(stage: Stage) -> Iterator[None]:
-    """one node's file has an error, and all are told to read theirs again"""
+    """one node's configuration has an error, and all nodes reload"""
     stage.start()
     right = stage.victim.conf.read_text()
     stage.victim.conf.write_text(right.replace("token: 1000", "token: soon"))
@@ -319,7 +318,7 @@ def key(stage: Stage) -> Iterator[None]:
 
 
 def overload(stage: Stage) -> Iterator[None]:
-    """for four seconds others have the processor on which the daemon runs"""
+    """another process monopolizes the daemon's CPU for four seconds"""
     stage.start()
     processor = max(os.sched_getaffinity(0))
     for pid in _processes(stage.victim):
@@ -344,11 +343,11 @@ INCIDENTS: Final[dict[str, Incident]] = {
 
 
 FURTHER: Final = {"link": ("10.79.0.{}",), "between": ("10.79.0.{}",)}
-"""Networks beside the first."""
+"""Additional networks, by incident."""
 
 
 def play(name: str, *, history: bool) -> str:
-    """Gives a line of the table of all."""
+    """Run one incident and return its row of the summary table."""
     incident = INCIDENTS[name]
     directory = Path(tempfile.mkdtemp(prefix="totemd-incident-"))
     print(f"\n## {name}: {incident.__doc__}\n\n| | who | says | not known yet |\n|---|---|---|---|", flush=True)
@@ -370,7 +369,7 @@ def play(name: str, *, history: bool) -> str:
 
 
 def _cell(told: dict[int, Told], before: dict[int, Told] | None = None) -> str:
-    """Who says what, those together that say the same."""
+    """Format a table cell, grouping nodes with the same diagnosis."""
     together: dict[str, list[str]] = {}
     for nodeid, what in told.items():
         text = "as `why`" if before and before.get(nodeid) == what else str(what)
@@ -380,8 +379,8 @@ def _cell(told: dict[int, Told], before: dict[int, Told] | None = None) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
-    parser.add_argument("incidents", nargs="*", metavar="INCIDENT", help=f"of {', '.join(INCIDENTS)} (default: all)")
-    parser.add_argument("--history", action="store_true", help="show what the nodes have noted, too")
+    parser.add_argument("incidents", nargs="*", metavar="INCIDENT", help=f"{', '.join(INCIDENTS)} (default: all)")
+    parser.add_argument("--history", action="store_true", help="also show the output of totemctl history")
     arguments = parser.parse_args()
     if unknown := set(arguments.incidents) - INCIDENTS.keys():
         parser.error(f"no such incident: {', '.join(sorted(unknown))}")

@@ -1,8 +1,8 @@
-"""What knet costs: one packet made into datagrams, and opened at the other end, by protection and size.
+"""Measure the cost of encoding a packet as knet datagrams and decoding it, by encryption setting and size.
 
     python bench/knet_datagrams.py [--rounds N]
 
-Microseconds of one processor; the best of the rounds, because whatever else runs on the machine only adds.
+Times are microseconds on one CPU. The best round counts, because other load on the host can only add time.
 """
 
 import argparse
@@ -16,7 +16,7 @@ from totemd.knet.cipher import OPEN, Protection
 
 SIZES: Final = (100, 1300)
 COUNT: Final = 300
-"""Packets at a time: few enough to stay in the caches, as those that a socket has just given do."""
+"""Batch size: small enough to stay in the CPU caches, like packets just read from a socket."""
 KEY: Final = bytes(range(256))
 PROTECTIONS: Final = {"clear": OPEN, "aes256 and sha256": Protection("aes256", "sha256", KEY)}
 HEADER: Final = bytes.fromhex("70c00301000300000000000000")
@@ -32,7 +32,7 @@ def make_node(nodeid: int, protection: Protection) -> Knet:
 
 
 def connect(first: Knet, second: Knet) -> None:
-    """Let them talk until their links are up."""
+    """Exchange packets between two nodes until their links are up."""
     now = 0.0
     while not all(link.up for link in first.peers[2].links.values()):
         now += 0.1
@@ -63,9 +63,9 @@ def measure(protection: Protection, size: int, rounds: int) -> tuple[float, floa
 
 
 def main() -> None:
-    """Print a line for each."""
+    """Print one line per encryption setting and size."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=300, help="the more, the steadier")
+    parser.add_argument("--rounds", type=int, default=300, help="number of rounds; more rounds reduce noise")
     rounds = parser.parse_args().rounds
     for name, protection in PROTECTIONS.items():
         for size in SIZES:

@@ -1,4 +1,4 @@
-"""A quick look: one cell on rings of one size. The whole benchmark is `make bench`.
+"""Measure a single workload at one ring size. The full benchmark is `make bench`.
 
 Further options are those of the benchmark; `make bench BENCH_ARGS=--help` shows them.
 """
@@ -14,13 +14,13 @@ from totemd_bench.__main__ import main as measure  # noqa: E402
 
 
 def main() -> int:
-    """The command. Gives the exit status."""
+    """Run the benchmark and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=3, help="nodes of each ring (default 3)")
-    parser.add_argument("--rate", type=int, default=1000, help="messages a second; 0: as many as it can (default 1000)")
-    parser.add_argument("--size", type=int, default=64, help="bytes of a message (default 64)")
+    parser.add_argument("--rate", type=int, default=1000, help="messages per second; 0: unlimited (default 1000)")
+    parser.add_argument("--size", type=int, default=64, help="message size in bytes (default 64)")
     parser.add_argument("--rounds", type=int, default=5, help="rounds for each engine (default 5)")
-    parser.add_argument("--all", action="store_true", help="every node sends; the rate is of all together")
+    parser.add_argument("--all", action="store_true", help="every node sends; --rate is the total")
     arguments, others = parser.parse_known_args()
     cell = f"{'all:' if arguments.all else ''}{arguments.size}@{arguments.rate}"
     numbers = ["--nodes", str(arguments.nodes), "--work", cell, "--rounds", str(arguments.rounds)]

@@ -1,17 +1,17 @@
 /*
- * The loop that the loading clients share: join a group, wait until it is complete, send, record.
+ * The main loop of the load generators: join a group, wait for all members, send, record.
  *
  * Arguments: GROUP INDEX MEMBERS SENDERS SIZE RATE SECONDS LIMIT PID OUT
  *
- * The group's members with an INDEX (from 0) below SENDERS send messages of SIZE bytes for SECONDS, RATE a second all of
- * them together (0: as fast as the daemon takes them), and then a last one that says so. A member ends when it has all
- * senders' last ones; it fails after LIMIT seconds, when a message is missing, repeated or out of order, and when the
- * group changes meanwhile. PID is the daemon's: its processor time is read when the group is complete and at the end.
+ * Members whose INDEX (from 0) is below SENDERS send SIZE-byte messages for SECONDS, at a total of RATE per second (0:
+ * as fast as the daemon accepts them), followed by an end marker. A member exits once it has every sender's end marker.
+ * It fails after LIMIT seconds, if a message is missing, repeated or out of order, or if the group loses a member. PID
+ * is the daemon's: its CPU time is read when the group is complete and at the end.
  *
- * Prints one line of key=value: sent, again (refusals to take a message), delivered, first_sent and last_delivered
+ * Prints one line of key=value: sent, again (sends to be retried), delivered, first_sent and last_delivered
  * (CLOCK_MONOTONIC, ns), cpu (of the daemon, ns), order (a hash of the senders and numbers in their order).
  * With a RATE, OUT gets three int64 for each message in the order of delivery: sender, sent, delivered. They are kept in
- * memory until the end, and the memory is touched before the beginning.
+ * memory until the end, and the memory is prefaulted.
  */
 #include "process.h"
 
@@ -50,8 +50,8 @@ static uint64_t order = 14695981039346656037ULL;
 static size_t ended;
 static int ready;
 
-/* What each client defines. */
-static int join_group(int *descriptor);			  /* 0, or -1 if there is no going on */
+/* Each client implements these functions. */
+static int join_group(int *descriptor);			  /* 0, or -1 on a fatal error */
 static int multicast(const void *message, size_t length); /* 1: taken; 0: refused for now; -1: failed */
 static int flush(void);					  /* 1: more to write when writable; 0: all is written; -1 */
 static int dispatch(void);				  /* 0 or -1 */
@@ -112,7 +112,7 @@ static int write_records(const char *path)
 	return fclose(out) ? 1 : 0;
 }
 
-/* argv: what is said at the top of this file. Returns the program's exit status. */
+/* See the top of this file for argv. Returns the exit status. */
 static int measure(char **argv)
 {
 	group_name = argv[0];
@@ -127,7 +127,7 @@ static int measure(char **argv)
 	if (size < sizeof(struct head) || size > SIZE_MAX_BYTES || senders < 1 || senders > SENDERS_MAX)
 		return 1;
 
-	/* Each sender its share, their turns spread evenly. */
+	/* Divide the rate among the senders and stagger them evenly. */
 	int64_t interval_ns = rate ? 1000000000LL * senders / rate : 0;
 	long count = rate ? (long)(rate * seconds / senders) : 0;
 	if (rate && count < 1)
@@ -175,7 +175,7 @@ static int measure(char **argv)
 				rest = RETRY_NS;
 			else if (sending)
 				rest = next > now ? next - now : 0;
-			/* With real-time priority it would else keep the other clients off until its slice ends. */
+			/* At real-time priority, this client would otherwise starve the others until its time slice ends. */
 			if (!rate)
 				sched_yield();
 		}

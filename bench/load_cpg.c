@@ -1,5 +1,5 @@
 /*
- * The loading client on libcpg, the same for every daemon; load.h says what it does with its arguments.
+ * The libcpg load generator, used for both daemons. See load.h for its arguments.
  */
 #include "load.h"
 

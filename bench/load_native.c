@@ -1,7 +1,6 @@
 /*
- * The loading client on totemd's native socket (protocol/, chapter "Native socket"); load.h says what it does with its
- * arguments after the first, the socket's path. It understands of msgpack just what the daemon is known to send, and
- * ends when anything is refused.
+ * The load generator for totemd's native socket (protocol/, chapter "Native socket"). The first argument is the socket
+ * path; see load.h for the rest. It parses only the msgpack subset that the daemon sends, and exits on any error reply.
  */
 #include "load.h"
 
@@ -18,8 +17,8 @@
 #define HEAD_MAX 256 /* of a delivered frame, in front of its message */
 #define ROOM_MAX (4 << 20)
 
-/* Own messages under way at most. The daemon refuses what finds its queue full; that would come too late for what was
-   sent behind it, and the order would not be kept. */
+/* Limits on this client's messages in flight. The daemon rejects a message when its queue is full; by then later
+   messages would have been sent, which would break the order. */
 #define WINDOW_BYTES (2 << 20)
 #define WINDOW_MESSAGES 4000
 

@@ -1,8 +1,8 @@
-"""The loading client on totemd.client; load.h, which is the same program in C, says what it does with its arguments.
+"""The load generator for totemd.client. See load.h, its C equivalent, for the arguments.
 
 load_python.py SOCKET GROUP INDEX MEMBERS SENDERS SIZE RATE SECONDS LIMIT PID OUT
 
-A multicast waits for the daemon's answer, so there is one of them under way at a time.
+Each multicast waits for the daemon's reply, so only one is in flight at a time.
 """
 
 import gc
@@ -24,13 +24,13 @@ HASH_START, HASH_FACTOR, HASH_MASK = 14695981039346656037, 1099511628211, (1 << 
 
 
 def cpu_ns(pid: int) -> int:
-    """Processor time of all threads of a process so far."""
+    """Return the total CPU time of a process's threads."""
     directory = Path(f"/proc/{pid}/task")
     return sum(int((directory / name / "schedstat").read_text().split()[0]) for name in os.listdir(directory))
 
 
 class Recorder:
-    """What has been delivered."""
+    """Checks and records delivered messages."""
 
     def __init__(self, senders: int, pid: int, *, recording: bool) -> None:
         self.records = array("q")
@@ -46,7 +46,7 @@ class Recorder:
         self.ready = False
 
     def members(self, count: int, wanted: int) -> None:
-        """The group has changed."""
+        """Handle a group membership change."""
         if self.ready and count < wanted and self.ended < len(self._expected):
             sys.exit("the group lost a member")
         if not self.ready and count >= wanted:
@@ -54,7 +54,7 @@ class Recorder:
             self.cpu_before = cpu_ns(self._pid)
 
     def message(self, data: bytes) -> None:
-        """A message has come."""
+        """Handle a delivered message."""
         now = time.monotonic_ns()
         kind, sender, number, sent = HEAD.unpack_from(data)
         if self._expected[sender] != number:
@@ -72,7 +72,7 @@ class Recorder:
 
 
 def main() -> None:
-    """The command."""
+    """Parse the arguments and run the benchmark."""
     socket, name = sys.argv[1:3]
     index, members, senders, size, rate = map(int, sys.argv[3:8])
     seconds, limit, pid, out = float(sys.argv[8]), int(sys.argv[9]), int(sys.argv[10]), Path(sys.argv[11])

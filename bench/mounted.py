@@ -2,8 +2,8 @@
 
 nginx      One node serves a file from its mount while another replaces it, by rename and by rewriting. Exit status 1
            if a response is not one whole version, or is older than the last one acknowledged before its request.
-directory  `ls -l` and `rm -r` of many files, beside as many removals through the store's socket.
-latency    Overwriting a small file, back to back and after pauses; with --beside, in turns with another version.
+directory  `ls -l` and `rm -r` of many files, compared with as many removals through the store's socket.
+latency    Overwriting a small file, back to back and after pauses; with --beside, alternating with another version.
 
 Needs root, /dev/fuse and nginx. It runs in network and mount namespaces of its own, with nginx on their loopback.
 """
@@ -38,7 +38,7 @@ PORT = 8080
 CLIENTS = 4
 ROUNDS = 20
 WRITES = 10
-"""In each round of the latency measurement."""
+"""Writes per round of the latency measurement."""
 
 NGINX = """
 daemon off; user root; worker_processes 2; pid {home}/nginx.pid; error_log {home}/error.log;
@@ -99,7 +99,7 @@ def fetch(url: str, acknowledged: list[int], done: Event) -> tuple[Counter[str],
 
 
 def replace_while_served(file: Path, times: int, *, renames: bool) -> bool:
-    """Tell whether all responses were good."""
+    """Replace a file repeatedly while nginx serves it; return whether all responses were correct."""
     file.write_bytes(page(0))
     acknowledged, done = [0], Event()
     with ThreadPoolExecutor(CLIENTS) as pool:
@@ -132,7 +132,7 @@ def cpu_s() -> float:
 
 
 def timed(name: str, work: Callable[..., object], *arguments: object) -> None:
-    """Print what it takes."""
+    """Run `work` and print its elapsed time and CPU time."""
     began, before_s = time.monotonic(), cpu_s()
     work(*arguments)
     print(f"{name}: {time.monotonic() - began:.1f} s, {cpu_s() - before_s:.1f} s of CPU on all nodes", flush=True)
@@ -199,11 +199,11 @@ def measure(ring: Ring, opened: ExitStack, arguments: argparse.Namespace) -> boo
 
 
 def main() -> int:
-    """The command."""
+    """Parse the arguments and run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", action="append", choices=PARTS, help="run this part; may be repeated")
     parser.add_argument("--times", type=int, default=1000, help="replacements of each kind (default 1000)")
-    parser.add_argument("--files", type=int, default=20_000, help="in the large directory (default 20000)")
+    parser.add_argument("--files", type=int, default=20_000, help="files in the large directory (default 20000)")
     parser.add_argument("--nginx", default="nginx", help="the nginx program")
     parser.add_argument("--python", default=sys.executable, help="the interpreter that runs totemd")
     parser.add_argument("--beside", metavar="PYTHON", help="an interpreter with another version of the mount")

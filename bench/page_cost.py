@@ -1,11 +1,11 @@
-"""What open pages cost the daemon: its processor time for each message, with the page served and without it.
+"""Measure the daemon's CPU time per message with and without the web UI in use.
 
     python bench/page_cost.py --python .venv-compiled/bin/python
 
-Three daemons on loopback addresses deliver a steady stream of messages. In every second round the first one's page is
-served, five readers have it open and Prometheus asks once. In the others all that is so with the page of a daemon
-outside of the ring, for whatever else runs on a machine costs a daemon's caches; with --alone there is no page at all.
-The order within a pair of rounds changes, so that what drifts hits both alike.
+Three daemons on loopback addresses deliver a steady stream of messages. In every other round, five viewers poll node
+1's web UI and Prometheus scrapes it once. The control rounds put the same load on a daemon outside the ring, because
+any activity on the host affects the CPU caches; with --alone they run no web UI. The order within each pair of rounds
+alternates to cancel out drift.
 """
 
 import argparse
@@ -34,11 +34,11 @@ from totemd_lab.nodes import TotemdNode  # noqa: E402
 from totemd_lab.ring import Lab, free_udp_port  # noqa: E402
 
 SETTLE_S = 1.0
-"""Between the first look of the readers and the measurement."""
+"""Delay between the first viewer's first request and the measurement."""
 
 
 class Page:
-    """The page's process, and those who look at it."""
+    """The web UI process and its simulated viewers."""
 
     def __init__(self, python: str, node: TotemdNode, directory: Path) -> None:
         self._ctl = [python, "-m", "totemd.cli.ctl"]
@@ -74,7 +74,7 @@ class Page:
         return text
 
     def _look(self) -> None:
-        """As the page's script does: again after as long as the view says."""
+        """Poll at the view's refresh interval, as the web UI's script does."""
         with closing(self._connect()) as connection:
             while True:
                 found = re.search(r'data-refresh="(\d+)"', self._ask(connection, "/view/", self._session))
@@ -85,7 +85,7 @@ class Page:
 
     @contextmanager
     def open(self, count: int) -> Iterator[None]:
-        """That many look at it, and do not begin in the same moment."""
+        """Run `count` viewers with staggered starts."""
         readers = [threading.Thread(target=self._look) for _ in range(count)]
         for reader in readers:
             reader.start()
@@ -98,7 +98,7 @@ class Page:
                 reader.join()
 
     def scrape(self) -> None:
-        """What Prometheus asks for."""
+        """Request /metrics, as Prometheus does."""
         with closing(self._connect()) as connection:
             self._ask(connection, "/metrics", self._token)
 
@@ -109,7 +109,7 @@ class Page:
 
 
 def stream(nodes: list[TotemdNode], rate: int, seconds: float, page: Page | None) -> list[float]:
-    """Send, and give the processor time for each message, in microseconds, of each daemon."""
+    """Send messages and return each daemon's CPU time per message, in microseconds."""
     count, came = int(rate * seconds), 0
     with blocking.connect(str(nodes[1].socket)) as client, client.join("page-cost") as group:
         if page is not None:
@@ -128,7 +128,7 @@ def stream(nodes: list[TotemdNode], rate: int, seconds: float, page: Page | None
 def one_round(
     nodes: list[TotemdNode], served: TotemdNode | None, arguments: argparse.Namespace, directory: Path
 ) -> list[float]:
-    """With the page of that node, or with none."""
+    """Measure one round with the web UI of `served`, or without a web UI."""
     if served is None:
         return stream(nodes, arguments.rate, arguments.seconds, None)
     with closing(Page(arguments.python, served, directory)) as page, page.open(arguments.pages):
@@ -137,7 +137,7 @@ def one_round(
 
 @contextmanager
 def ring(directory: Path, kinds: str) -> Iterator[list[TotemdNode]]:
-    """Daemons on addresses of this process."""
+    """Run a ring on this process's loopback addresses."""
     settings = RingSettings("udpu", port=free_udp_port(), mcast_address=None)
     with closing(Lab(directory, kinds, settings, bridged=False)) as lab:
         lab.start()
@@ -146,20 +146,20 @@ def ring(directory: Path, kinds: str) -> Iterator[list[TotemdNode]]:
 
 
 def summary(what: str, ratios: list[float]) -> str:
-    """The median, and between what it lies."""
+    """Format the median and range of the ratios."""
     spread = f"{min(ratios):.3f} to {max(ratios):.3f}"
     return f"{what}: {statistics.median(ratios):.3f} times as much with the page (median of {len(ratios)}, {spread})"
 
 
 def main() -> None:
-    """The command."""
+    """Parse the arguments and run the benchmark."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
     parser.add_argument("--python", default=sys.executable, help="the interpreter that runs totemd")
-    parser.add_argument("--rounds", type=int, default=10, help="with the page, and as many without (default 10)")
-    parser.add_argument("--seconds", type=float, default=8.0, help="of each round (default 8)")
+    parser.add_argument("--rounds", type=int, default=10, help="pairs of rounds, with and without the UI (default 10)")
+    parser.add_argument("--seconds", type=float, default=8.0, help="duration of each round (default 8)")
     parser.add_argument("--rate", type=int, default=500, help="messages a second (default 500)")
-    parser.add_argument("--pages", type=int, default=5, help="how many have it open (default 5)")
-    parser.add_argument("--alone", action="store_true", help="compare with rounds in which no page is served at all")
+    parser.add_argument("--pages", type=int, default=5, help="number of viewers (default 5)")
+    parser.add_argument("--alone", action="store_true", help="compare with rounds that run no web UI at all")
     arguments = parser.parse_args()
     arguments.python = os.path.abspath(arguments.python)
     TotemdNode.python = arguments.python

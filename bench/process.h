@@ -1,5 +1,5 @@
 /*
- * The time, and the processor time of a daemon.
+ * Reads the monotonic clock and a daemon's CPU time.
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -18,7 +18,7 @@ static int64_t now_ns(void)
 	return t.tv_sec * 1000000000LL + t.tv_nsec;
 }
 
-/* Of all threads of watched_pid, nanoseconds; 0 if it is gone. */
+/* CPU time of all threads of watched_pid, in nanoseconds; 0 if the process has exited. */
 static int64_t process_cpu_ns(void)
 {
 	char path[300];

@@ -1,11 +1,10 @@
 /*
- * A client that shows by small messages whether a ring works, through libcpg.
+ * A libcpg client that sends heartbeat messages to show whether a ring delivers.
  *
  *   pulse GROUP NODE INTERVAL
  *
- * Joins the group and multicasts NODE every INTERVAL microseconds (0: never); a message that the daemon does not take is
- * left out. Prints for each message that is delivered a line "TIME NODE": CLOCK_MONOTONIC, nanoseconds, and who sent it.
- * Ends with the daemon.
+ * Joins the group and multicasts NODE every INTERVAL microseconds (0: never); rejected messages are not retried. Prints
+ * "TIME NODE" for each delivery: CLOCK_MONOTONIC in nanoseconds, and the sender. Exits when the daemon does.
  */
 #define _GNU_SOURCE
 #include <corosync/cpg.h>
@@ -66,7 +65,7 @@ int main(int argc, char **argv)
 		if (interval && rest <= 0) {
 			struct iovec piece = {&node, sizeof(node)};
 			cpg_mcast_joined(handle, CPG_TYPE_AGREED, &piece, 1);
-			/* What could not be said in time is not made up for. */
+			/* Skip missed intervals instead of catching up. */
 			next = now_ns() + interval;
 			rest = interval;
 		}

@@ -1,8 +1,8 @@
-"""What sealing costs: one datagram sealed and opened, by cipher and size, and what is dropped, by how it is forged.
+"""Measure the cost of encrypting and decrypting a datagram, by cipher and size, and of rejecting forgeries.
 
     python bench/sealing.py [--rounds N] [--forgeries N] [--json]
 
-Microseconds of one processor; the best of the rounds, because whatever else runs on the machine only adds.
+Times are microseconds on one CPU. The best round counts, because other load on the host can only add time.
 """
 
 import argparse
@@ -25,12 +25,12 @@ from worlds.sealed_nodes import KEY, Air, SealedNode, pair  # noqa: E402
 
 SIZES: Final = (100, 1400)
 COUNT: Final = 500
-"""Datagrams at a time: few enough to stay in the caches, as those that a socket has just given do."""
+"""Batch size: small enough to stay in the CPU caches, like datagrams just read from a socket."""
 SOME: Final = 1000
 
 
 def best_us(rounds: int, count: int, work: Callable[[], object]) -> float:
-    """Microseconds of one of the `count` things that `work` does."""
+    """Return the best time per operation in microseconds, where `work` performs `count` operations."""
     times = []
     for _ in range(rounds):
         begin = time.perf_counter()
@@ -40,7 +40,7 @@ def best_us(rounds: int, count: int, work: Callable[[], object]) -> float:
 
 
 def sealing(rounds: int) -> dict[str, dict[str, float]]:
-    """Seal and open, and the bare cipher beside it."""
+    """Time encryption and decryption, and the bare cipher for comparison."""
     figures = {}
     for suite in SUITES:
         for size in SIZES:
@@ -113,11 +113,11 @@ def _old(air: Air) -> list[bytes]:
 
 
 def main() -> int:
-    """The command. Gives the exit status."""
+    """Run the benchmark and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--rounds", type=int, default=50, help="of each figure (default 50)")
-    parser.add_argument("--forgeries", type=int, default=20_000, help="of each kind (default 20000)")
-    parser.add_argument("--json", action="store_true", help="one object instead of tables")
+    parser.add_argument("--rounds", type=int, default=50, help="rounds per measurement (default 50)")
+    parser.add_argument("--forgeries", type=int, default=20_000, help="forged datagrams of each kind (default 20000)")
+    parser.add_argument("--json", action="store_true", help="print JSON instead of tables")
     arguments = parser.parse_args()
     costs, dropped = sealing(arguments.rounds), floods(arguments.forgeries)
     if arguments.json:

@@ -1,7 +1,7 @@
-"""How soon the others go on when several nodes are stopped in the same instant.
+"""Measure how quickly a ring re-forms when several nodes stop simultaneously.
 
-Rings of five real daemons in network namespaces (root). In each round two to four of them get SIGTERM at once; what
-counts is the time from then until every other node lists just those that are left. Then they are started again.
+Runs rings of five daemons in network namespaces (needs root). Each round sends SIGTERM to two to four of them, measures
+the time until every survivor lists only the survivors, and restarts the stopped nodes.
 """
 
 import argparse
@@ -53,7 +53,7 @@ class Rounds:
             for node in ring.nodes:
                 if node.nodeid in chosen:
                     if isinstance(node, CorosyncNode):
-                        # Real ones that start together may abort.
+                        # corosync daemons that start simultaneously may abort.
                         time.sleep(SETTLE_S)
                     ring.start_node(node)
 
@@ -82,7 +82,7 @@ class Rounds:
 
 
 def report(kind: str, durations_s: list[float]) -> str:
-    """A line with what has been found."""
+    """Format the results for one kind of ring."""
     if not durations_s:
         return f"{kind:8} nothing was measured"
     slow = sum(duration > SLOW_S for duration in durations_s)
@@ -94,12 +94,12 @@ def report(kind: str, durations_s: list[float]) -> str:
 
 
 def main() -> int:
-    """The command. Gives the exit status."""
+    """Run the benchmark and return the exit status."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--nodes", type=int, default=5, help="nodes of each ring (default 5)")
     parser.add_argument("--rounds", type=int, default=100, help="stops in each ring (default 100)")
-    parser.add_argument("--seed", type=int, default=1, help="chooses who is stopped (default 1)")
-    parser.add_argument("--rings", default=",".join(KINDS), help=f"which, of {', '.join(KINDS)} (default: all)")
+    parser.add_argument("--seed", type=int, default=1, help="selects the nodes to stop (default 1)")
+    parser.add_argument("--rings", default=",".join(KINDS), help=f"any of{', '.join(KINDS)} (default: all)")
     parser.add_argument("--python", default=sys.executable, help="the interpreter that runs totemd")
     arguments = parser.parse_args()
     kinds = arguments.rings.split(",")

@@ -1,13 +1,12 @@
 /*
- * Says when a daemon's view of its cluster changes, through libquorum.
+ * Reports a daemon's membership and quorum changes, through libquorum.
  *
  *   watch_quorum FILE INTERVAL
  *
- * Waits until the daemon serves, then prints for the present view and each later one a line "TIME CPU RING QUORATE MEMBERS...":
- * CLOCK_MONOTONIC and the processor time that the daemon has used so far, in nanoseconds, the ring's number, 1 or 0 for
- * quorum, and the members' node ids.
- * FILE has the daemon's process id, at the latest when it has a view. While nobody serves it asks again every INTERVAL
- * microseconds. Ends with the daemon.
+ * Prints "TIME CPU RING QUORATE MEMBERS..." for the current view and each later one: CLOCK_MONOTONIC and the daemon's
+ * CPU time in nanoseconds, the ring sequence number, 1 or 0 for quorum, and the node ids. FILE must contain the
+ * daemon's pid by the first view. Tries to connect every INTERVAL microseconds until the daemon responds. Exits when
+ * the daemon does.
  */
 #include "process.h"
 

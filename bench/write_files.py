@@ -1,10 +1,9 @@
-"""Writers of the cluster's files, of a mount of them, or of etcd: each puts a content, waits until it is there to stay,
-and begins anew.
+"""Generate write load on the shared files, their mount, or etcd. Each writer waits until its write is durable.
 
 write_files.py KIND PLACE WRITERS SIZE SECONDS
 
 KIND and PLACE are `store` and a socket, `mount` and a directory, or `etcd` and its members' addresses, with commas.
-Prints the nanoseconds that each write took, in no order; the first tenth of the time is left out.
+Prints each write's latency in nanoseconds, unsorted. The first tenth of the run is discarded as warm-up.
 """
 
 import os
@@ -18,11 +17,11 @@ from urllib.request import urlopen
 Write: TypeAlias = Callable[[bytes], object]
 
 FILES = 16
-"""Of each writer, in turns."""
+"""Number of files that each writer cycles through."""
 
 
 def to_store(socket: str, number: int) -> Write:
-    """The cluster's files, by the Python client."""
+    """Return a writer that uses the Python client."""
     from totemd.client import open_files
 
     files = open_files(socket)
@@ -31,7 +30,7 @@ def to_store(socket: str, number: int) -> Write:
 
 
 def to_mount(directory: str, number: int) -> Write:
-    """The same as a program does it that knows nothing of them: it overwrites a file."""
+    """Return a writer that overwrites files on the mount, as an ordinary application does."""
 
     def write(data: bytes) -> None:
         with open(turns.next(), "wb", buffering=0) as file:
@@ -42,7 +41,7 @@ def to_mount(directory: str, number: int) -> Write:
 
 
 def to_etcd(addresses: str, number: int) -> Write:
-    """etcd's leader, by gRPC."""
+    """Return a writer that sends to the etcd leader over gRPC."""
     import grpc  # type: ignore[import-not-found,import-untyped,unused-ignore]
 
     channel = grpc.insecure_channel(
@@ -55,7 +54,7 @@ def to_etcd(addresses: str, number: int) -> Write:
 
 
 def _leader(addresses: list[str]) -> str:
-    """Whoever else is asked asks it."""
+    """Find the etcd leader, to which other members would forward the writes."""
     while True:
         for address in addresses:
             with urlopen(f"http://{address}:2379/metrics", timeout=5) as answer:
@@ -65,7 +64,7 @@ def _leader(addresses: list[str]) -> str:
 
 
 def _field(number: int, data: bytes) -> bytes:
-    """Bytes as a protocol buffer has them."""
+    """Encode a length-delimited protobuf field."""
     length, size = bytearray(), len(data)
     while size > 0x7F:
         length.append(size & 0x7F | 0x80)
@@ -84,7 +83,7 @@ class _Turns:
 
 
 def main() -> None:
-    """The command."""
+    """Parse the arguments and run the benchmark."""
     kind, place = sys.argv[1:3]
     writers, size, seconds = int(sys.argv[3]), int(sys.argv[4]), float(sys.argv[5])
     open_one = {"store": to_store, "mount": to_mount, "etcd": to_etcd}[kind]
@@ -99,7 +98,7 @@ def main() -> None:
         now = begin = time.monotonic_ns()
         counts_from, until = begin + int(seconds * 1e8), begin + int(seconds * 1e9)
         while now < until:
-            # No two are equal.
+            # Make every write unique.
             data = now.to_bytes(8, "big") + content[8:]
             began = time.monotonic_ns()
             write(data)

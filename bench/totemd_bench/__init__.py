@@ -1,5 +1,5 @@
-"""The benchmark: totemd beside corosync, the same clients, configuration and network, in turns on one machine.
+"""Benchmark totemd against corosync, alternating on one host with the same clients, configuration and network.
 
-`plan` says what is measured, `stage` puts nodes on a network, `probes`, `loads` and `changes` measure, `suite` does
-everything in turn, `figures` holds what the numbers mean, `report` and `plots` show them.
+`plan` defines the test cases (cells), `stage` builds the network, `probes`, `loads` and `changes` measure, `suite` runs
+the plan, `figures` computes the metrics, and `report` and `plots` present them.
 """

@@ -1,14 +1,14 @@
-"""totemd beside corosync: the same work on rings of either, in turns on one machine.
+"""Benchmark totemd against corosync, alternating the same workloads on one host.
 
-The nodes are in network namespaces on one bridge, all with one corosync.conf (--transport), and their clients are the
-same program on libcpg; totemd's native socket is measured, too. One ring lives at a time. Needs root, corosync,
-libcpg-dev, libquorum-dev, gcc and nftables; a picture needs matplotlib, and --work files etcd-server and grpcio.
+Nodes run in network namespaces on one bridge, with the same corosync.conf (--transport) and the same libcpg client;
+totemd's native socket is also measured. One ring runs at a time. Needs root, corosync, libcpg-dev, libquorum-dev, gcc
+and nftables. Plots need matplotlib; --work files needs etcd-server and grpcio.
 """
 
 import signal
 
 if __name__ == "__main__":
-    # Until `main` catches it: nobody could while modules are imported.
+    # Nothing can catch KeyboardInterrupt during the imports. `main` restores the handler.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
 
 import argparse
@@ -49,36 +49,36 @@ EXIT_OK, EXIT_FAILED, EXIT_USAGE, EXIT_INTERRUPTED = 0, 1, 64, 130
 CLIENTS = (LIBCPG, "native", "python")
 
 EPILOG = f"""\
-work (each a group of cells, any of which can be named alone):
+workloads (each is a group of test cases, called cells, which can also be selected by name):
 {chr(10).join(f"  {work:12}{', '.join(cell.name for cell in CELLS.values() if cell.work == work)}" for work in WORKS)}
 
 examples:
   make bench BENCH_ARGS=--quick
-  ... --nodes 3 --work latency,rate-64 --rounds 5        a few cells, looked at closely
-  ... --nodes 3 --work 512@2000,all:512@0                cells by bytes and messages a second (0: as many as it can)
+  ... --nodes 3 --work latency,rate-64 --rounds 5        a few cells, with more rounds
+  ... --nodes 3 --work 512@2000,all:512@0                cells given as BYTES@MESSAGES_PER_SECOND (0: unlimited)
   ... --engine pure=/usr/bin/python3 --engine compiled=/opt/t/bin/python --work rate
                                                          two builds of totemd and corosync in one run
   ... --engine sealed+totemd=/usr/bin/python3 --python /usr/bin/python3
-                                                         what sealing costs
-  ... --work detect --nodes 3,8 --failures 50            how soon others go on when nodes fail (not part of all)
+                                                         the cost of encryption
+  ... --work detect --nodes 3,8 --failures 50            failure detection time (not run by default)
   ... --work fail-off --python .venv/bin/python --engine before=@47938df
-                                                         an earlier commit beside the present one
-  ... --work files                                       the cluster's files beside etcd (not part of all)
+                                                         an earlier commit against the current one
+  ... --work files                                       the shared files against etcd (not run by default)
   ... --json run.json --plots pictures --markdown report.md
   ... --report run.json --markdown report.md   show an earlier run; nothing is measured
 
-Failures are noticed when every survivor lists just the survivors. The last node, the representative and its successor
-fail in turns, while one survivor sends 20 messages a second; each failure is a round. A p99 is told from a hundred on.
-Healthy nodes are disturbed for less than it takes to be given up: their daemon or machine stands still, their link is
-away, packets are lost; 1 % of them always.
+A failure is detected once all survivors list only each other. The last node, the representative and its successor
+fail in turn, while one survivor sends 20 messages a second; each failure is a round. A p99 needs 100 failures.
+Healthy nodes are disturbed for less than it takes to be evicted: their daemon or host is paused, their link goes
+down, or packets are dropped, all on top of a constant 1 % loss.
 
-Rates a second are those of all senders together. Latency runs from before the client's multicast to the delivery, at
-the sender itself and on the node that is the last to deliver. "1 MB" is {BIG} bytes in one cpg_mcast_joined. Loss is
-of the multicasts, at each receiver; in the cell lossy of tokens and all else, too, while the nodes send in turns.
-Leave, join and kill are of one node. Processor time is that of the daemons alone.
+Message rates are totals over all senders. Latency runs from before the client's multicast to the delivery, at
+the sender itself and on the node that is the last to deliver. "1 MB" is {BIG} bytes in one cpg_mcast_joined. Loss
+applies to multicasts, at each receiver; in the cell lossy, where the nodes send in turn, to all packets and tokens.
+Leave, join and kill affect one node. CPU time covers only the daemons.
 
 A figure is the median of its rounds; every round is in the JSON. A round whose client fails, or whose nodes do not
-deliver the same messages in the same order, counts as failed. Interrupted, it shows what it has.
+deliver the same messages in the same order, counts as failed. An interrupted run reports its partial results.
 """
 
 
@@ -100,79 +100,92 @@ def _parser() -> argparse.ArgumentParser:
     plain = Options()
     what = parser.add_argument_group("what is measured")
     what.add_argument("--nodes", type=_numbers, metavar="N,N", help=f"default {','.join(map(str, plain.nodes))}")
-    what.add_argument("--work", type=_cells, dest="cells", metavar="WORK,CELL", help="default: all of it")
-    what.add_argument("--clients", type=_clients, metavar="C,C", help="of libcpg,native,python; default libcpg,native")
-    what.add_argument("--quick", action="store_true", help="a look at 1, 3 and 8 nodes that ends within 5 minutes")
+    what.add_argument(
+        "--work", type=_cells, dest="cells", metavar="WORK,CELL", help="default: all but detect and files"
+    )
+    what.add_argument("--clients", type=_clients, metavar="C,C", help="libcpg,native,python (default: the first two)")
+    what.add_argument("--quick", action="store_true", help="a short run on 1, 3 and 8 nodes, at most 5 minutes")
     how = parser.add_argument_group("how")
     how.add_argument("--rounds", type=int, help=f"rounds of each cell (default {plain.rounds})")
-    how.add_argument("--once", type=_names, metavar="WORK,CELL", help="these in the first round alone")
-    how.add_argument("--seconds", type=float, help=f"of sending in each cell (default {plain.seconds:g})")
-    how.add_argument("--samples", type=int, help=f"a cell with a rate goes on for so many (default {plain.samples})")
+    how.add_argument("--once", type=_names, metavar="WORK,CELL", help="run these in the first round only")
+    how.add_argument("--seconds", type=float, help=f"sending time per cell (default {plain.seconds:g})")
+    how.add_argument("--samples", type=int, help=f"minimum messages per fixed-rate cell (default {plain.samples})")
     how.add_argument("--idle", type=float, dest="idle_s", help=f"seconds of the idle cell (default {plain.idle_s:g})")
-    how.add_argument("--failures", type=int, help=f"of each kind in a round (default {plain.failures})")
+    how.add_argument("--failures", type=int, help=f"failures of each kind per round (default {plain.failures})")
     how.add_argument("--cut", type=float, dest="cut_s", help=f"seconds that a link is cut (default {plain.cut_s:g})")
     how.add_argument(
         "--disturbed",
         type=float,
         dest="disturbed_s",
         metavar="S",
-        help=f"seconds that healthy nodes are disturbed, and of lossy (default {plain.disturbed_s:g})",
+        help=f"duration of the cells disturbed and lossy (default {plain.disturbed_s:g})",
     )
     how.add_argument("--tries", type=int, help=f"cold starts of totemd (default {plain.tries})")
     how.add_argument(
-        "--corosync-tries", type=int, dest="baseline_tries", help=f"of corosync (default {plain.baseline_tries})"
+        "--corosync-tries",
+        type=int,
+        dest="baseline_tries",
+        help=f"cold starts of corosync (default {plain.baseline_tries})",
     )
     how.add_argument(
-        "--bound", type=float, dest="bound_s", help=f"seconds until a cold start has failed (default {plain.bound_s:g})"
+        "--bound", type=float, dest="bound_s", help=f"cold start timeout in seconds (default {plain.bound_s:g})"
     )
     how.add_argument(
         "--scheduling",
         choices=("rr", "other"),
         default="rr",
-        help="system.sched_rr of both engines (default rr, as is)",
+        help="system.sched_rr of both engines (default rr, as in corosync)",
     )
     how.add_argument(
         "--client-scheduling",
         type=_priority,
         dest="client_priority",
         metavar="other|1..99",
-        help="of the clients: ordinary, or a real-time priority (default 1, just below the daemons; other with other)",
+        help="other (normal) or a real-time priority (default 1, below the daemons; other with --scheduling other)",
     )
-    how.add_argument("--token", type=int, dest="token_ms", metavar="MS", help="fixed; default: corosync's, by nodes")
+    how.add_argument(
+        "--token",
+        type=int,
+        dest="token_ms",
+        metavar="MS",
+        help="fixed token timeout (default: corosync's, by ring size)",
+    )
     how.add_argument(
         "--silence",
         type=int,
         dest="silence_ms",
         metavar="MS",
-        help="totem.silence (failures: 1000; else totemd's default)",
+        help="totem.silence (default: 1000 for --work detect, otherwise totemd's own)",
     )
     how.add_argument(
         "--transport",
         choices=("udp", "udpu", "knet"),
-        help=f"of both engines (default {plain.transport}); knet is encrypted for both where an engine is sealed+...",
+        help=f"for all engines (default {plain.transport}); knet is encrypted for all if any engine is sealed+...",
     )
     how.add_argument("--links", type=int, choices=range(1, 9), metavar="N", help="networks of each ring (default 1)")
-    how.add_argument("--budget", type=float, dest="budget_s", metavar="S", help="begin nothing that would end later")
-    who = parser.add_argument_group("who takes part")
+    how.add_argument(
+        "--budget", type=float, dest="budget_s", metavar="S", help="skip steps that would end after S seconds"
+    )
+    who = parser.add_argument_group("engines (the daemons to compare)")
     who.add_argument("--python", metavar="PATH", help="interpreter that runs totemd (default: this one)")
     who.add_argument(
         "--engine",
         action="append",
         metavar="LABEL=PATH",
-        help="a totemd by its interpreter, or LABEL=@COMMIT, which is installed first; may be repeated; "
-        "sealed+LABEL=PATH (or aes128+LABEL ...): with sealed rings",
+        help="a totemd build, given by its interpreter, or LABEL=@COMMIT, which is installed first; may be repeated; "
+        "sealed+LABEL=PATH (or aes128+LABEL ...): with encryption",
     )
-    who.add_argument("--without-corosync", action="store_true", help="totemd alone; ratios are to the first one")
+    who.add_argument("--without-corosync", action="store_true", help="totemd only; the first engine is the baseline")
     out = parser.add_argument_group("output, besides the tables on stdout")
-    out.add_argument("--json", type=Path, metavar="FILE", help="machine, options and every round")
+    out.add_argument("--json", type=Path, metavar="FILE", help="write host details, options and every round")
     out.add_argument("--plots", type=Path, metavar="DIR", help="latency.png and throughput.png")
     out.add_argument(
         "--markdown",
         type=Path,
         metavar="FILE",
-        help=f'the tables, between "{report.BEGIN}" and its end if they are there',
+        help=f'write the tables, between "{report.BEGIN}" and the end marker if the file has them',
     )
-    out.add_argument("--report", type=Path, metavar="FILE", help="show this earlier run instead of making one")
+    out.add_argument("--report", type=Path, metavar="FILE", help="show this earlier run instead of measuring")
     return parser
 
 
@@ -213,7 +226,7 @@ def _clients(text: str) -> list[str]:
 
 
 def engines(arguments: argparse.Namespace) -> list[Engine]:
-    """Those that take part. Raises ValueError."""
+    """Return the daemons to benchmark. Raises ValueError."""
     found = [] if arguments.without_corosync else [Engine(BASELINE)]
     if arguments.python or not arguments.engine:
         found.append(Engine("totemd", arguments.python or sys.executable))
@@ -226,7 +239,7 @@ def engines(arguments: argparse.Namespace) -> list[Engine]:
 
 
 def options_of(arguments: argparse.Namespace) -> Options:
-    """What was asked for. Raises ValueError."""
+    """Build the options from the command line. Raises ValueError."""
     values: dict[str, Any] = dict(QUICK) if arguments.quick else {}
     if arguments.cells and all(cell in choose([DETECT]) for cell in arguments.cells):
         values = dict(DETECTING_QUICK if arguments.quick else DETECTING)
@@ -247,7 +260,7 @@ def options_of(arguments: argparse.Namespace) -> Options:
 
 
 def missing(options: Options) -> str | None:
-    """What keeps it from running; None: nothing."""
+    """Describe the missing prerequisites, or return None."""
     if os.geteuid() != 0:
         return "needs root, for network namespaces"
     wanted = ("corosync", "gcc", "ip", "nft", "nsenter", "unshare", "setpriv", "chrt")
@@ -261,7 +274,7 @@ def missing(options: Options) -> str | None:
 
 
 def show(results: Results, run: dict[str, Any], arguments: argparse.Namespace) -> None:
-    """Everything that was asked for."""
+    """Print the report and write the requested output files."""
     about = record.about(run)
     if arguments.json:
         arguments.json.write_text(json.dumps(run, indent=1) + "\n")
@@ -277,7 +290,7 @@ def show(results: Results, run: dict[str, Any], arguments: argparse.Namespace) -
 
 
 def main(words: Sequence[str] | None = None) -> int:
-    """The command. Gives the exit status."""
+    """Run the benchmark and return the exit status."""
     parser = _parser()
     arguments = parser.parse_args(words)
     if arguments.report:
@@ -299,7 +312,7 @@ def main(words: Sequence[str] | None = None) -> int:
         print(f"totemd_bench: {error}", file=sys.stderr)
         return EXIT_FAILED
     for number in (signal.SIGINT, signal.SIGTERM):
-        # Also where a shell has had it ignored.
+        # Install the handler even if the shell ignores the signal.
         signal.signal(number, signal.default_int_handler)
     results = Suite(options).run()
     show(results, record.to_json(results, where, record.options_record(options)), arguments)

@@ -1,4 +1,4 @@
-"""Cells in which the membership changes, and cells in which nothing happens."""
+"""Benchmarks of membership changes and idle rings."""
 
 import os
 import signal
@@ -18,7 +18,7 @@ MIB = 1024 * 1024
 
 
 def idle(ring: Ring, seconds: float) -> Figures:
-    """Processor time and memory of daemons that nobody asks for anything; processor time is a mean over the daemons."""
+    """Measure the CPU time (mean over the daemons), packet rate and memory of an idle ring."""
     time.sleep(SETTLE_S)
     places = ring.stage.places[: len(ring.nodes)]
     begin = time.monotonic_ns()
@@ -44,7 +44,7 @@ def memory(ring: Ring) -> Figures:
 
 
 def form(ring: Ring, timeout_s: float) -> None:
-    """Start all daemons as it suits the engine, and wait until each lists all. Raises RingError."""
+    """Start all daemons (staggered for corosync) and wait for full membership. Raises RingError."""
     ring.start(at_once=False)
     watchers = Watchers(ring, ring.nodes)
     try:
@@ -54,7 +54,7 @@ def form(ring: Ring, timeout_s: float) -> None:
 
 
 def cold_start(ring: Ring, bound_s: float) -> Figures:
-    """Start all daemons in the same instant. Raises RingError if not every one lists all within the bound."""
+    """Start all daemons simultaneously. Raises RingError if the ring is incomplete after `bound_s`."""
     ring.stage.plug_listener(up=True)
     watchers = Watchers(ring, ring.nodes)
     packets = None
@@ -75,18 +75,18 @@ def cold_start(ring: Ring, bound_s: float) -> Figures:
         "start_cpu": statistics.median(view.cpu_ns for view in views.values()) / 1e9,
     }
     if len(first) == len(ring.nodes):
-        # A later packet of one already in the ring is not its first, but then the ring is formed only after it.
+        # Only each node's first packet counts; the ring cannot be complete before the last of these.
         found |= {"from_first_packet": (formed - first[0]) / 1e9, "from_last_packet": (formed - first[-1]) / 1e9}
     return found
 
 
 def leave(ring: Ring, options: Options) -> Figures:
-    """The last node is asked to end; until all others list only each other."""
+    """Stop the last node with SIGTERM and time the membership change."""
     return _without_last(ring, options, lambda: ring.nodes[-1].terminate(20.0))
 
 
 def kill(ring: Ring, options: Options) -> Figures:
-    """The last node is killed; until all others list only each other."""
+    """Kill the last node and time the membership change."""
     return _without_last(ring, options, lambda: os.kill(ring.nodes[-1].pid, signal.SIGKILL))
 
 
@@ -107,7 +107,7 @@ def _without_last(ring: Ring, options: Options, end: Callable[[], object]) -> Fi
 
 
 def join(ring: Ring, options: Options) -> Figures:
-    """The last node is started into the ring of the others; from its process's start until every node lists all."""
+    """Start the last node, and measure from process start until all nodes report full membership."""
     everyone = [node.nodeid for node in ring.nodes]
     others = Watchers(ring, ring.nodes[:-1])
     newcomer = Watchers(ring, ring.nodes[-1:])
@@ -125,5 +125,5 @@ def join(ring: Ring, options: Options) -> Figures:
 
 
 def bound_s(options: Options, nodes: int) -> float:
-    """After so long a change of the membership has failed."""
+    """Return the timeout for a membership change."""
     return 15.0 + 5.0 * token_s(options, nodes)

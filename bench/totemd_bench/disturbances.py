@@ -1,4 +1,4 @@
-"""Cells in which nobody fails: nodes stand still, or are cut off, for a moment; none of them may be given up."""
+"""Benchmarks of false positives: nodes are briefly paused or cut off, and none may be evicted."""
 
 import os
 import random
@@ -21,25 +21,25 @@ from totemd_lab.nodes import Node
 FORMED_S: Final = 20.0
 
 SILENCE_S: Final = 1.0
-"""What --silence is if nothing else is asked for."""
+"""The failure timeout assumed without --silence."""
 
 
 @dataclass(frozen=True)
 class Done:
-    """A disturbance as it was."""
+    """A completed disturbance."""
 
     begin_ns: int
     nodeid: int
     drawn: Disturbance
     took_s: float
-    """On a busy machine what ends it comes late."""
+    """The actual duration, which exceeds the planned one on a busy host."""
 
     def __str__(self) -> str:
         return f"{self.drawn.kind} at n{self.nodeid} for {self.took_s:.3f} s (meant: {self.drawn.lasts_s:.3f} s)"
 
 
 def disturb(node: Node, disturbance: Disturbance) -> Done:
-    """Have the node live through it."""
+    """Apply a disturbance to the node, then undo it."""
     begin: list[Callable[[], object]] = []
     end: list[Callable[[], object]] = []
     if disturbance.kind in ("machine", "link"):
@@ -65,7 +65,7 @@ def disturb(node: Node, disturbance: Disturbance) -> Done:
 
 
 def lossy(ring: Ring, load: Callable[[], Figures]) -> Figures:
-    """Messages are sent while packets of all kinds get lost, the token too."""
+    """Run `load` with loss on all packets, including the token."""
     try:
         for node in ring.nodes:
             lose(node, LOSS_PERCENT)
@@ -76,7 +76,7 @@ def lossy(ring: Ring, load: Callable[[], Figures]) -> Figures:
 
 
 def disturbed(ring: Ring, options: Options, note: Callable[[str], None]) -> Figures:
-    """One node after the other is disturbed; what any of it has cost is noted.
+    """Disturb random nodes one at a time, and record evictions and quorum losses.
 
     Raises RingError if the ring is not whole again in the end.
     """
@@ -111,7 +111,7 @@ def disturbed(ring: Ring, options: Options, note: Callable[[str], None]) -> Figu
             cost_a_member += 1
             note(f"N={len(everyone)} {ring.engine.label}: {one} threw out a node")
         if one.drawn.lasts_s > silence_s:
-            # Who wakes after so long cannot know whether the others have gone on, and says so until it has the token.
+            # After so long a pause, a node may have been evicted, so it reports no quorum until it gets the token.
             del after[one.nodeid]
         if losses := list(_losses_of_quorum(after, one.begin_ns)):
             cost_quorum += 1
@@ -125,7 +125,7 @@ def disturbed(ring: Ring, options: Options, note: Callable[[str], None]) -> Figu
 
 
 def _losses_of_quorum(views: Mapping[int, Sequence[View]], begin_ns: int) -> Iterator[str]:
-    """Who had none, from when to when."""
+    """Describe which nodes lost quorum, and for which interval."""
     for nodeid, ones in views.items():
         lost = next((view for view in ones if not view.quorate), None)
         if lost is not None:

@@ -1,4 +1,4 @@
-"""Cells in which something fails: how soon the others go on, and what else it costs them."""
+"""Benchmarks of node and link failures: recovery time and side effects on the survivors."""
 
 import os
 import random
@@ -20,30 +20,30 @@ from totemd_lab.nodes import CorosyncNode, Node
 from totemd_lab.places import Process
 
 PULSE_S: Final = 0.05
-"""Between the messages of one survivor, by which it is seen how long messages stand still."""
+"""Interval of one survivor's heartbeat messages, which show how long delivery stalls."""
 
 CROWD_PULSE_S: Final = 0.2
-"""Between those of each node, where all send."""
+"""Heartbeat interval when all nodes send."""
 
 FAST_PULSE_S: Final = 0.001
 LINK_REST_S: Final = 12.0
 
 WORKS_S: Final = 0.5
-"""Who has heard most nodes within this is in a working ring."""
+"""A node's ring counts as working if it delivered messages from a majority within this window."""
 
 STEP_S: Final = 0.1
 """How finely the time in a working ring is measured."""
 
 POLL_S: Final = 0.02
 FLOW_S: Final = 20.0
-"""Within this messages are delivered to everybody who lists the same members."""
+"""Timeout for messages to reach all nodes once they agree on the membership."""
 
 Delivery: TypeAlias = tuple[int, int]
-"""A message at a node: when it came, CLOCK_MONOTONIC in ns, and whose it is."""
+"""A message's delivery time (CLOCK_MONOTONIC, ns) and sender."""
 
 
 class Pulses:
-    """A client beside each node; those of `senders` say something every `interval_s`."""
+    """A heartbeat client on each node; those on `senders` multicast every `interval_s`."""
 
     def __init__(self, ring: Ring, nodes: Iterable[Node], senders: Sequence[Node], interval_s: float) -> None:
         tag = time.monotonic_ns()
@@ -56,11 +56,11 @@ class Pulses:
             self._processes.append(Process(node.place, argv, output))
 
     def deliveries(self) -> dict[int, list[Delivery]]:
-        """What each node has delivered so far."""
+        """Return each node's deliveries so far."""
         return {nodeid: parse_deliveries(output.read_text()) for nodeid, output in self._outputs.items()}
 
     def wait_after(self, time_ns: int) -> dict[int, list[Delivery]]:
-        """Wait until every node has delivered something later than that; gives all. Raises RingError."""
+        """Wait until every node has a delivery after `time_ns`; return all deliveries. Raises RingError."""
         deadline = time.monotonic() + FLOW_S
         while True:
             found = self.deliveries()
@@ -80,7 +80,7 @@ class Pulses:
 
 
 def parse_deliveries(text: str) -> list[Delivery]:
-    """What pulse has printed so far; a line that is not whole yet is left out."""
+    """Parse the output of pulse.c, ignoring an incomplete last line."""
     lines = [line.split() for line in text.splitlines(keepends=True) if line.endswith("\n")]
     return [(int(at), int(sender)) for at, sender in lines]
 
@@ -92,7 +92,7 @@ def longest_silence_ns(deliveries: Sequence[Delivery], begin_ns: int) -> int:
 
 
 def working_share(deliveries: Mapping[int, Sequence[Delivery]], begin_ns: int, end_ns: int) -> float:
-    """The part of the time in which more than half of the nodes each hear from more than half of them."""
+    """Return the fraction of time in which a majority of nodes each receive messages from a majority."""
     enough, window, step = len(deliveries) // 2 + 1, round(WORKS_S * 1e9), round(STEP_S * 1e9)
     moments = range(begin_ns, end_ns, step)
     working = 0
@@ -109,7 +109,7 @@ def threw_out(views: Mapping[int, Sequence[View]], healthy: Iterable[int]) -> bo
 
 
 def rings_for_nothing(views: Mapping[int, Sequence[View]]) -> int:
-    """How many new rings had the members of the one before, at the node that saw most of them."""
+    """Count new rings with unchanged membership; return the maximum over all nodes."""
     return max(
         (
             sum(one.ring != other.ring and one.members == other.members for one, other in pairwise(ones))
@@ -120,15 +120,15 @@ def rings_for_nothing(views: Mapping[int, Sequence[View]]) -> int:
 
 
 def victims_of(cell: Cell, nodes: Sequence[Node], number: int) -> list[Node]:
-    """Who fails at the `number`th time, from 0: in turns the last node, the representative and its successor."""
+    """Choose the nodes for failure `number` (from 0): in turn the last node, the representative, its successor."""
     first = (-1, 0, 1)[number % 3]
     return [nodes[first], nodes[first - 1]] if cell.name == "fail-two" else [nodes[first]]
 
 
 def kill_all_of(node: Node) -> None:
-    """End the daemon and the processes that it has started, as if in one instant."""
+    """Kill the daemon and its children as if simultaneously."""
     with suppress(ProcessLookupError):
-        # So that it sees none of them end.
+        # Pause the daemon first, so that it cannot react to a child's exit.
         os.kill(node.pid, signal.SIGSTOP)
     for task in Path(f"/proc/{node.pid}/task").iterdir():
         for child in (task / "children").read_text().split():
@@ -139,7 +139,7 @@ def kill_all_of(node: Node) -> None:
 
 
 def fail(ring: Ring, cell: Cell, victims: Sequence[Node]) -> None:
-    """Have them fail in the cell's way."""
+    """Inject the cell's kind of failure into `victims`."""
     if cell.name == "fail-off":
         for node in victims:
             ring.stage.plug(node, up=False)
@@ -151,7 +151,7 @@ def fail(ring: Ring, cell: Cell, victims: Sequence[Node]) -> None:
 
 
 def failure(ring: Ring, options: Options, cell: Cell, number: int) -> Figures:
-    """Nodes fail; until all others list only each other. Then they are started again. Raises RingError."""
+    """Fail nodes, time the survivors' membership change, then restart the nodes. Raises RingError."""
     everyone = [node.nodeid for node in ring.nodes]
     victims = victims_of(cell, ring.nodes, number)
     others = [node for node in ring.nodes if node not in victims]
@@ -161,7 +161,7 @@ def failure(ring: Ring, options: Options, cell: Cell, number: int) -> Figures:
     try:
         watchers.wait(everyone, FLOW_S)
         pulses.wait_after(0)
-        # The token is anywhere.
+        # Randomize the token's position.
         time.sleep(SETTLE_S + random.random())
         begin = time.monotonic_ns()
         fail(ring, cell, victims)
@@ -193,12 +193,12 @@ def _start_again(ring: Ring, nodes: Iterable[Node]) -> None:
         ring.stage.plug(node, up=True)
         ring.start_node(node)
         if isinstance(node, CorosyncNode):
-            # Real ones that start together may abort.
+            # corosync daemons that start simultaneously may abort.
             time.sleep(STAGGER_S)
 
 
 def cut(ring: Ring, options: Options, cell: Cell) -> Figures:
-    """Two nodes do not hear each other for a while, or one of them does not hear the other. Raises RingError."""
+    """Block traffic between two nodes for a while, in one or both directions. Raises RingError."""
     nodes = ring.nodes
     everyone = [node.nodeid for node in nodes]
     # The third node's predecessor in the ring; or the representative and the last node, which sends it the token.
@@ -241,7 +241,7 @@ def cut_network(ring: Ring, options: Options) -> Figures:
     try:
         watchers.wait(everyone, FLOW_S)
         pulses.wait_after(0)
-        # Real nodes give a link up late that came up lately.
+        # corosync is slower to declare a link down if it came up recently.
         time.sleep(LINK_REST_S)
         begin = time.monotonic_ns()
         ring.stage.plug(nodes[1], up=False)

@@ -1,4 +1,4 @@
-"""What is made of the numbers that were measured, and what each figure is called."""
+"""Definitions of the metrics, and their computation from raw measurements."""
 
 import math
 import statistics
@@ -10,12 +10,12 @@ from typing import Final, TypeAlias, TypeVar
 Number = TypeVar("Number", int, float)
 
 Figures: TypeAlias = dict[str, float]
-"""Those of one round of a cell, by the names in KINDS. One that cannot be told is missing."""
+"""The metrics of one round, keyed by the names in KINDS. Metrics that cannot be computed are omitted."""
 
 
 @dataclass(frozen=True)
 class Kind:
-    """A kind of figure."""
+    """A metric's title, unit and preferred direction."""
 
     title: str
     unit: str
@@ -62,11 +62,11 @@ KINDS: Final[Mapping[str, Kind]] = {
 
 SHARES: Final = {"p50": 0.5, "p99": 0.99, "p999": 0.999}
 SAMPLES_BEYOND: Final = 1
-"""So many samples must be left above a percentile for it to be told."""
+"""A percentile is reported only if at least this many samples lie above it."""
 
 
 def percentile(ascending: Sequence[Number], share: float) -> Number | None:
-    """The smallest value that at least this share of all does not exceed; None if there are too few to tell."""
+    """Return the nearest-rank percentile, or None if there are too few samples."""
     rank = math.ceil(share * len(ascending))
     if rank < 1 or len(ascending) - rank < SAMPLES_BEYOND:
         return None
@@ -74,10 +74,10 @@ def percentile(ascending: Sequence[Number], share: float) -> Number | None:
 
 
 def latency_figures(records: Sequence["array[int]"], nodes_of_senders: Sequence[int]) -> Figures:
-    """Of one round: the records of all nodes, each as load.h writes them, in the common order of delivery.
+    """Compute one round's latencies from all nodes' records (load.h's format, in delivery order).
 
-    `nodes_of_senders` has for each sender the place of its own node's records. Raises ValueError when the records
-    are not of the same messages.
+    `nodes_of_senders` maps each sender to the index of its node's records. Raises ValueError if the nodes recorded
+    different messages.
     """
     first = records[0]
     senders, sent = first[0::3], first[1::3]
@@ -97,7 +97,7 @@ def latency_figures(records: Sequence["array[int]"], nodes_of_senders: Sequence[
 
 @dataclass(frozen=True)
 class ClientReport:
-    """What a client says at its end; load.h explains it."""
+    """A load generator's final report; see load.h."""
 
     delivered: int
     first_sent: int
@@ -117,7 +117,7 @@ def parse_client(text: str) -> ClientReport:
 
 
 def load_figures(reports: Sequence[ClientReport], size_bytes: int) -> Figures:
-    """Of one round: rates at the slowest node, and the daemons' processor time for a message at a node.
+    """Compute one round's rates at the slowest node, and the daemon CPU time per message and node.
 
     Raises ValueError when the nodes differ in what they delivered.
     """
@@ -143,10 +143,10 @@ def medians(rounds: Sequence[Figures]) -> Figures:
 
 @dataclass(frozen=True)
 class Overall:
-    """A figure that is not a median of rounds but made of all of them."""
+    """A metric that aggregates all rounds by something other than the median."""
 
     of: str
-    """The figure of the rounds."""
+    """The per-round metric to aggregate."""
     kind: Kind
     make: Callable[[Sequence[float]], float | None]
 
@@ -169,10 +169,10 @@ OVER_ALL: Final[Mapping[str, Overall]] = {
 
 
 def kind_of(figure: str) -> Kind:
-    """What a figure is called."""
+    """Return a metric's title and unit."""
     return OVER_ALL[figure].kind if figure in OVER_ALL else KINDS[figure]
 
 
 def ratio(ours: float, theirs: float) -> float | None:
-    """None where there is nothing to compare with."""
+    """Return ours / theirs, or None if the baseline is zero."""
     return ours / theirs if theirs else None

@@ -1,4 +1,4 @@
-"""Cells in which the cluster's files are written, and etcd beside them: each node's copy is on the same disk."""
+"""Write benchmarks for the shared files and etcd. All replicas share one disk."""
 
 import signal
 import sys
@@ -18,15 +18,15 @@ from totemd_lab.places import LabError, Place, Process, run
 
 PROGRAM: Final = SOURCES / "write_files.py"
 BEGIN_S: Final = 30.0
-"""Within this the copies have found together."""
+"""Timeout for the replicas to become writable."""
 
 POLL_S: Final = 0.05
 PATIENCE_S: Final = 30.0
-"""Beyond the writing."""
+"""Time allowed in addition to the write phase."""
 
 
 def written(ring: Ring, cell: Cell, seconds: float) -> Figures:
-    """Write into the files of a ring of totemd. Raises RingError or LabError."""
+    """Measure writes to the shared files. Raises RingError or LabError."""
     with _stores(ring) as sockets:
         node, python = ring.nodes[0], ring.engine.python
         if not cell.mounted:
@@ -59,13 +59,13 @@ def _etcd(member: Member, peers: str, directory: Path) -> list[str]:
 
 
 def delivered_meanwhile(ring: Ring, cell: Cell, deliver: Callable[[], Figures]) -> Figures:
-    """What `deliver` measures while the last node writes without a pause, beside the same without that."""
+    """Run `deliver` without and then with continuous writes on the last node, and compare the latency."""
     with _stores(ring) as sockets:
         before = deliver()
         node = ring.nodes[-1]
         argv = [ring.engine.python, str(PROGRAM), "store", str(sockets[-1]), "1", str(cell.file_bytes), "60"]
         with _running([(node.place, argv)], node.directory):
-            # It has to begin.
+            # Give the writer time to start.
             time.sleep(1.0)
             found = deliver()
     if "far_p99" in found and "far_p99" in before:
@@ -82,7 +82,7 @@ def _write(place: Place, python: str, where: tuple[str, str], cell: Cell, second
 
 
 def write_figures(took_ns: Sequence[int], writers: int) -> Figures:
-    """Of one round: how long each write took. Writers have always one under way."""
+    """Compute one round's metrics from write latencies. Each writer always has one write in flight."""
     ascending = sorted(took_ns)
     found: Figures = {"writes": writers * len(ascending) / (sum(ascending) / 1e9)}
     for name, share in (("write_p50", 0.5), ("write_p99", 0.99)):
@@ -94,7 +94,7 @@ def write_figures(took_ns: Sequence[int], writers: int) -> Figures:
 
 @contextmanager
 def _stores(ring: Ring) -> Iterator[list[Path]]:
-    """A copy beside each daemon; their sockets, once all can be written to."""
+    """Run a replica on each node; yield their sockets once all are writable."""
     commands, sockets = [], []
     for node in ring.nodes:
         assert isinstance(node, TotemdNode)
@@ -134,7 +134,7 @@ def _mount(place: Place, python: str, socket: Path, directory: Path) -> Iterator
 
 @contextmanager
 def _running(commands: Sequence[tuple[Place, list[str]]], directory: Path) -> Iterator[None]:
-    """Processes that are to run meanwhile. Raises RingError if one did not."""
+    """Run background processes during the context. Raises RingError if one exits early."""
     processes: list[Process] = []
     try:
         for number, (place, argv) in enumerate(commands):

@@ -13,11 +13,11 @@ from totemd_lab.places import Process
 
 POLL_S = 0.05
 PATIENCE_S = 20
-"""Beyond the sending: for joining the group, and for what is under way."""
+"""Time allowed in addition to the send phase, for joining the group and draining messages in flight."""
 SETTLE_S = 0.5
-"""When one client has failed: until others have, and the daemons have logged why."""
+"""Wait after a client fails, so that other clients can fail too and the daemons can log the cause."""
 REASON = re.compile(r"was disconnected|formed: members|A new membership")
-"""A daemon's line that tells why a group has lost a member."""
+"""Matches daemon log lines that explain why a group lost a member."""
 
 
 class LoadRun:
@@ -48,7 +48,7 @@ class LoadRun:
                 self._file(node, "records").unlink(missing_ok=True)
 
     def _wait(self, processes: list[Process]) -> None:
-        """Until all clients have ended. Raises RingError at the first failure."""
+        """Wait until all clients have exited. Raises RingError at the first failure."""
         deadline = time.monotonic() + self._limit_s + 5
         waiting = dict(zip(self._ring.nodes, processes, strict=True))
         while waiting:
@@ -63,7 +63,7 @@ class LoadRun:
                 raise RingError(f"the clients of {', '.join(node.member.name for node in waiting)} do not end")
 
     def _why(self, waiting: dict[Node, Process]) -> str:
-        """What the clients that failed say, and what their daemons do: one client's end is seen by the others, too."""
+        """Collect the output and daemon logs of all failed clients, since one failure causes others."""
         time.sleep(SETTLE_S)
         reasons = []
         for node, process in waiting.items():
@@ -102,13 +102,13 @@ class LoadRun:
         found = load_figures([parse_client(text) for text in outputs], self._cell.size_bytes)
         if self._cell.rate_per_s:
             records = [read_records(self._file(node, "records")) for node in self._ring.nodes]
-            # A sender's number is its node's place; the rate is what was asked for.
+            # A sender's number is its node's index. The rate is fixed, so it is not reported.
             return latency_figures(records, range(len(records))) | {"cpu_per_message": found["cpu_per_message"]}
         return found
 
 
 def read_records(file: Path) -> "array[int]":
-    """What a client recorded."""
+    """Read a client's latency records."""
     numbers = array("q")
     numbers.frombytes(file.read_bytes())
     return numbers

@@ -1,4 +1,4 @@
-"""What is measured, in which order, and about how long it takes. Nothing here touches the machine."""
+"""The benchmark's test cases, their order and their estimated duration. No IO."""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -9,31 +9,31 @@ BASELINE: Final = "corosync"
 """The engine that the others are compared with, where it takes part."""
 
 SAMPLES_MIN: Final = 150
-"""Messages of a cell with a rate at least. More than a hundred, since each of many senders rounds its share down."""
+"""Minimum messages in a fixed-rate cell. More than 100, because each sender rounds its share down."""
 
 LIBCPG: Final = "libcpg"
 
 
 @dataclass(frozen=True)
 class Engine:
-    """A daemon that takes part."""
+    """A daemon to benchmark."""
 
     label: str
     python: str = ""
     """The interpreter that runs totemd; none: corosync."""
     cipher: str = ""
-    """By which its rings are sealed; none: open, as corosync's."""
+    """The ring's cipher; empty: unencrypted, like corosync's ring."""
     commit: str = ""
-    """Of this repository, where that is what runs and not what the interpreter's environment has."""
+    """A commit of this repository to run instead of the totemd installed for the interpreter."""
 
 
 CIPHERS: Final = ("aes128", "aes192", "aes256", "chacha20")
 SEALED: Final = "sealed"
-"""In front of an engine's label, like a cipher's name: aes256."""
+"""An engine label prefix that selects aes256."""
 
 
 def engine_named(text: str) -> Engine:
-    """`LABEL=PATH`, or `LABEL=@COMMIT`; `sealed+LABEL=...` or `chacha20+LABEL=...`: with sealed rings. ValueError."""
+    """Parse `LABEL=PATH` or `LABEL=@COMMIT`. A prefix like `sealed+` or `chacha20+` encrypts. Raises ValueError."""
     label, _, python = text.partition("=")
     if not label or not python.removeprefix("@"):
         raise ValueError(f"--engine {text}: LABEL=PATH or LABEL=@COMMIT is wanted")
@@ -48,27 +48,27 @@ def engine_named(text: str) -> Engine:
 
 @dataclass(frozen=True)
 class Cell:
-    """One thing that is measured on a formed ring."""
+    """One test case of the benchmark."""
 
     name: str
     work: str
     title: str
     size_bytes: int = 0
-    """Of a message; 0: nothing is sent."""
+    """Message size; 0: no messages are sent."""
     rate_per_s: int = 0
-    """Of all senders together; 0: as fast as the daemons take it."""
+    """Total rate of all senders; 0: as fast as the daemons accept messages."""
     everyone: bool = False
     """Every node sends; otherwise one does."""
     loss_percent: int = 0
     cuts: bool = False
     """A link is cut for a while."""
     disturbs: bool = False
-    """Nobody fails, but nodes stand still or hear nothing for a moment."""
+    """Nodes are briefly paused or cut off, but none fails."""
     writers: int = 0
-    """So many write into the cluster's files all the time, `file_bytes` each time."""
+    """Number of clients that continuously write `file_bytes` to the shared files."""
     file_bytes: int = 0
     mounted: bool = False
-    """They write by a mount."""
+    """Whether the writers use the mount."""
     beside: str = ""
     """The cell of the other engine that it is compared with; empty: the same."""
 
@@ -87,13 +87,13 @@ CUT_NETWORK: Final = "cut-network"
 LOSSY: Final = "lossy"
 
 DETECT: Final = "detect"
-"""Work that has failures noticed."""
+"""The failure detection workload."""
 
 FILES: Final = "files"
-"""Work with the cluster's files, which corosync has not."""
+"""The shared files workload, which corosync cannot run."""
 
 ETCD: Final = Engine("etcd")
-"""So for that there is etcd."""
+"""The baseline for the shared files workload."""
 
 BIG: Final = 1_000_000
 """Bytes. A round number below the 1047552 that cpg_max_atomic_msgsize_get gives, so libcpg does not split it."""
@@ -114,7 +114,7 @@ CELLS: Final = {
         Cell("loss-latency-100", "loss", "64 B at 100/s, 1 % lost", 64, 100, loss_percent=1),
         Cell("loss-latency-1000", "loss", "64 B at 1000/s, 1 % lost", 64, 1000, loss_percent=1),
         Cell("loss-rate-16k", "loss", "16 kB, one sends, 1 % lost", 16384, loss_percent=1),
-        # The ring's peak under all that came before.
+        # Peak memory over all preceding cells.
         Cell("memory", "memory", "memory after load"),
         Cell("leave", "membership", "leave (SIGTERM)"),
         Cell("join", "membership", "join of one node"),
@@ -137,16 +137,16 @@ CELLS: Final = {
         Cell("start", "start", "cold start of all"),
     )
 }
-"""In the order in which a ring goes through them; `start` has rings of its own."""
+"""All cells in execution order; `start` uses separate rings."""
 
 USUAL: Final = tuple(cell for cell in CELLS.values() if cell.work not in (DETECT, FILES))
-"""What is measured if nothing is asked for; failures take much longer than all of it, and files need etcd."""
+"""The default cells. Failure detection takes much longer than all of these, and the file cells need etcd."""
 
 WORKS: Final = tuple(dict.fromkeys(cell.work for cell in CELLS.values()))
 
 SIZE_MIN: Final = 24
 SIZE_MAX: Final = 1 << 20
-"""Of a message: load.h's head, and what its buffers hold."""
+"""Message sizes range from load.h's header size to its buffer size."""
 
 NATIVE_CELLS: Final = ("latency-100", "latency-1000", "rate-64", "rate-16k", "rate-1m")
 """Those of CELLS that are measured with totemd's own clients, too."""
@@ -158,15 +158,15 @@ def has_native(cell: Cell) -> bool:
 
 
 NEEDS_TWO: Final = ("all", "loss", "membership")
-"""Work that says nothing about a single node."""
+"""Workloads that are meaningless on a single node."""
 
 
 OWN_CELL: Final = re.compile(r"(all:)?(\d+)@(\d+)")
-"""The name of a cell by its numbers: bytes and messages a second, 0 for as many as it can."""
+"""A custom cell name: BYTES@MESSAGES_PER_SECOND, where rate 0 is unlimited."""
 
 
 def cell_named(name: str) -> Cell:
-    """One of CELLS, or one by its numbers ("512@2000", "all:512@0"). Raises ValueError for any other name."""
+    """Return a predefined or custom cell ("512@2000", "all:512@0"). Raises ValueError for any other name."""
     if name in CELLS:
         return CELLS[name]
     found = OWN_CELL.fullmatch(name)
@@ -180,12 +180,12 @@ def cell_named(name: str) -> Cell:
 
 
 def choose(words: Iterable[str]) -> list[Cell]:
-    """The cells of these works or names, in the order of CELLS. Raises ValueError for a word that is neither."""
+    """Resolve workload and cell names to cells, in the order of CELLS. Raises ValueError for an unknown name."""
     chosen: dict[str, Cell] = {}
     for word in words:
         found = [cell for cell in CELLS.values() if word == cell.work] or [cell_named(word)]
         if word == DETECT:
-            # What it costs while nothing fails.
+            # Include the failure detector's idle overhead.
             found.append(CELLS["idle"])
         chosen |= {cell.name: cell for cell in found}
     places = list(CELLS)
@@ -194,7 +194,7 @@ def choose(words: Iterable[str]) -> list[Cell]:
 
 @dataclass(frozen=True)
 class Options:
-    """How it is measured. Times are seconds unless the name says otherwise."""
+    """Benchmark settings. Times are in seconds unless the name says otherwise."""
 
     nodes: Sequence[int] = (1, 2, 3, 8, 16, 32)
     cells: Sequence[Cell] = USUAL
@@ -202,14 +202,14 @@ class Options:
     clients: Sequence[str] = (LIBCPG, "native")
     rounds: int = 3
     once: Sequence[str] = ()
-    """Works and cells with a single round."""
+    """Workloads and cells that run in the first round only."""
     seconds: float = 3.0
-    """Of sending in a cell."""
+    """Sending time per cell."""
     samples: int = SAMPLES_MIN
-    """Messages of a cell with a rate, at least."""
+    """Minimum messages in a fixed-rate cell."""
     idle_s: float = 30.0
     failures: int = 5
-    """Of each kind in a round."""
+    """Failures of each kind per round."""
     cut_s: float = 30.0
     """How long a link is cut."""
     disturbed_s: float = 60.0
@@ -219,14 +219,14 @@ class Options:
     baseline_tries: int = 5
     """Cold starts of corosync."""
     bound_s: float = 60.0
-    """After which a cold start has failed."""
+    """Timeout for a cold start."""
     real_time: bool = True
-    """The daemons; corosync's default."""
+    """Run the daemons at real-time priority, as corosync does by default."""
     client_priority: int = 1
-    """Of round-robin scheduling; 0: ordinary processes, with which the machine's other ones are measured, too.
+    """The clients' SCHED_RR priority; 0: normal scheduling, where other load on the host affects the results.
 
-    1 is below the daemons, as clients are by default. At 99, the daemons' own, a single sender gets its turn also where
-    the daemons of many nodes fill few processors, but many senders let the daemons' sockets overflow.
+    1 is below the daemons, as clients are by default. At 99, the daemons' priority, a single sender is scheduled even
+    when many daemons saturate few CPUs, but many senders overflow the daemons' sockets.
     """
     token_ms: int | None = None
     """A fixed token timeout; None: corosync's default, which grows with the nodes."""
@@ -236,7 +236,7 @@ class Options:
     links: int = 1
     """Networks of each ring."""
     budget_s: float | None = None
-    """Nothing new is begun after that."""
+    """Time limit for the run; steps that would exceed it are skipped."""
 
 
 QUICK: Final = {
@@ -252,14 +252,14 @@ QUICK: Final = {
     "token_ms": 1000,
     "budget_s": 285.0,
 }
-"""What --quick changes in Options; an option that is given has precedence."""
+"""Defaults for --quick; explicit options take precedence."""
 
 
 DETECTING: Final = {"nodes": (3, 8), "rounds": 2, "once": ("idle",), "silence_ms": 1000}
-"""What is changed in Options where only failures are measured: machines are taken for real ones."""
+"""Defaults when only failure detection is measured, with the failure timeout of physical hosts."""
 
 WRITING: Final = {"nodes": (3,)}
-"""The same where only files are."""
+"""Defaults when only the shared files are measured."""
 
 DETECTING_QUICK: Final = DETECTING | {
     "nodes": (3,),
@@ -270,7 +270,7 @@ DETECTING_QUICK: Final = DETECTING | {
     "idle_s": 10.0,
     "budget_s": 285.0,
 }
-"""The same for --quick. The token timeout stays corosync's: that is what is measured."""
+"""Failure detection defaults for --quick. Keeps corosync's token timeout, whose effect is being measured."""
 
 
 @dataclass(frozen=True)
@@ -283,7 +283,7 @@ class Step:
 
 @dataclass(frozen=True)
 class Task:
-    """A ring's whole life: it is started, measured and stopped, with no other one beside it."""
+    """One ring to start, measure and stop while no other ring runs."""
 
     nodes: int
     engine: Engine
@@ -292,12 +292,12 @@ class Task:
 
     @property
     def cold(self) -> bool:
-        """Whether starting it is what is measured."""
+        """Whether the task measures a cold start."""
         return any(step.cell.work == "start" for step in self.steps)
 
 
 def why_skipped(cell: Cell, nodes: int, links: int = 1) -> str | None:
-    """The reason for which a cell is not measured with so many nodes and links; None: it is."""
+    """Return why a cell cannot run with this many nodes and links, or None if it can."""
     if cell.name == CUT_NETWORK and links < 2:
         return "needs two networks (--links 2)"
     if nodes == 1 and cell.work in NEEDS_TWO:
@@ -308,7 +308,7 @@ def why_skipped(cell: Cell, nodes: int, links: int = 1) -> str | None:
 
 
 def skipped(options: Options) -> list[str]:
-    """What is left out of what was asked for, with the reasons."""
+    """List the requested cells that are skipped, with the reasons."""
     found = []
     for nodes in options.nodes:
         reasons: dict[str, list[str]] = {}
@@ -320,14 +320,14 @@ def skipped(options: Options) -> list[str]:
 
 
 def takes_part(engine: Engine, cell: Cell) -> bool:
-    """Whether it can do that."""
+    """Whether the engine supports the cell."""
     if engine == ETCD:
         return cell.work == FILES and not cell.loads and not cell.mounted
     return cell.work != FILES or bool(engine.python)
 
 
 def steps_of(options: Options, nodes: int, engine: Engine, number: int = 0) -> list[Step]:
-    """What a formed ring of this engine goes through in the `number`th round, from 0."""
+    """Return the engine's steps for round `number`, counted from 0."""
     steps: list[Step] = []
     for cell in options.cells:
         if cell.work == "start" or why_skipped(cell, nodes, options.links) is not None or not takes_part(engine, cell):
@@ -343,14 +343,15 @@ def steps_of(options: Options, nodes: int, engine: Engine, number: int = 0) -> l
 
 
 def in_turn(engines: Sequence[Engine], number: int) -> list[Engine]:
-    """The engines in the order of the `number`th round: each is first once in as many rounds as there are engines."""
+    """Rotate the engines for round `number`, so that they take turns going first."""
     shift = number % len(engines)
     return [*engines[shift:], *engines[:shift]]
 
 
 def schedule(options: Options) -> list[Task]:
-    """Everything, in order: a round of all rings, small ones first, the engines in turns; cold starts after the first
-    round, so that there is something of everything early.
+    """Order all tasks by round, then by ring size, alternating the engines.
+
+    Cold starts follow the first round, so that every cell has a result early.
     """
     tasks = _round(options, 0) + _starts(options)
     for number in range(1, options.rounds):
@@ -388,7 +389,7 @@ def token_s(options: Options, nodes: int) -> float:
 
 
 def expected_step_s(options: Options, nodes: int, step: Step) -> float:
-    """About how long a step takes."""
+    """Estimate how long a step takes."""
     cell = step.cell
     if cell.name == "idle":
         return options.idle_s + 1.0
@@ -408,12 +409,12 @@ def expected_step_s(options: Options, nodes: int, step: Step) -> float:
 
 
 def expected_begin_s(nodes: int) -> float:
-    """About how long a ring takes to start, and to stop."""
+    """Estimate how long a ring takes to start, and to stop."""
     return 1.5 + 0.25 * nodes
 
 
 def expected_s(options: Options, task: Task) -> float:
-    """About how long a task takes."""
+    """Estimate how long a task takes."""
     begin = expected_begin_s(task.nodes)
     if task.cold:
         return begin + (0.0 if task.engine.python else options.bound_s / 2 if task.nodes >= 8 else 3.0)

@@ -1,4 +1,4 @@
-"""Pictures of a run: latency and throughput over the number of nodes."""
+"""Plots of latency and throughput by ring size."""
 
 from pathlib import Path
 from typing import Any, Final
@@ -27,7 +27,7 @@ PICTURES: Final = {"latency": LATENCY, "throughput": THROUGHPUT}
 
 
 def draw(results: Results, directory: Path, caption: str) -> list[Path]:
-    """Write the pictures that there are figures for. Returns them. Raises ImportError without matplotlib."""
+    """Write the plots that have data and return their paths. Raises ImportError without matplotlib."""
     import matplotlib
 
     matplotlib.use("Agg")

@@ -1,4 +1,4 @@
-"""What the kernel says of a process: processor time and memory."""
+"""Read a process's CPU time, memory and packet count from /proc."""
 
 import os
 import re
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def cpu_ns(pid: int) -> int:
-    """Processor time of all its threads so far, nanoseconds. Raises OSError when it is gone."""
+    """Return the CPU time of all threads in nanoseconds. Raises OSError if the process has exited."""
     directory = f"/proc/{pid}/task"
     total = 0
     for thread in os.listdir(directory):
@@ -17,17 +17,17 @@ def cpu_ns(pid: int) -> int:
 
 @dataclass(frozen=True)
 class Memory:
-    """Bytes of a process."""
+    """A process's memory use in bytes."""
 
     resident: int
     proportional: int
-    """Resident, with what is shared counted in parts."""
+    """Proportional set size (PSS)."""
     peak: int
-    """The most that was ever resident."""
+    """Peak resident set size."""
 
 
 def memory(pid: int) -> Memory:
-    """Of a process now. Raises OSError when it is gone."""
+    """Return the current memory use. Raises OSError if the process has exited."""
     status = Path(f"/proc/{pid}/status").read_text()
     return Memory(
         resident=kilobytes(status, "VmRSS"),
@@ -43,6 +43,6 @@ def kilobytes(text: str, key: str) -> int:
 
 
 def packets_sent(pid: int) -> int:
-    """By interface eth0 of the process's network, since it is there."""
+    """Return the transmit counter of eth0 in the process's network namespace."""
     lines = Path(f"/proc/{pid}/net/dev").read_text().splitlines()
     return next(int(line.split()[10]) for line in lines if line.lstrip().startswith("eth0:"))

@@ -1,4 +1,4 @@
-"""A run as JSON: the machine, what was asked for, every round."""
+"""The JSON form of a run: host, options and every round."""
 
 import os
 import platform
@@ -21,7 +21,7 @@ FORMAT = 1
 
 
 def machine(options: Options) -> dict[str, Any]:
-    """Where and with what it is measured. Raises RingError when an interpreter cannot run totemd."""
+    """Describe the host and software versions. Raises RingError if an interpreter cannot run totemd."""
     return {
         "processors": os.cpu_count(),
         "model": _processor_model(),
@@ -55,7 +55,7 @@ def _first_line(argv: Sequence[str]) -> str:
 
 
 def options_record(options: Options) -> dict[str, Any]:
-    """What was asked for."""
+    """Serialize the options."""
     record = asdict(options)
     record["cells"] = [cell.name for cell in options.cells]
     record["scheduling"] = "rr" if record.pop("real_time") else "other"
@@ -65,7 +65,7 @@ def options_record(options: Options) -> dict[str, Any]:
 
 
 def to_json(results: Results, where: dict[str, Any], asked: dict[str, Any]) -> dict[str, Any]:
-    """The whole run."""
+    """Serialize a whole run."""
     return {
         "format": FORMAT,
         "date": time.strftime("%Y-%m-%d %H:%M:%S %z", time.localtime(results.began)),
@@ -88,7 +88,7 @@ def to_json(results: Results, where: dict[str, Any], asked: dict[str, Any]) -> d
 
 
 def from_json(record: dict[str, Any]) -> Results:
-    """What was found in a run. Raises ValueError if it is of another format."""
+    """Load a run's results. Raises ValueError for an unsupported format."""
     if record.get("format") != FORMAT:
         raise ValueError(f"not of format {FORMAT}")
     results = Results(

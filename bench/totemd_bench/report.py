@@ -1,4 +1,4 @@
-"""Tables of what was found, beside what was to be reached."""
+"""Tables that compare the results with the performance targets."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -11,7 +11,7 @@ from totemd_bench.plan import BASELINE, DETECT, ETCD, FILES, LIBCPG, LOSSY, cell
 from totemd_bench.suite import Key, Results
 
 FORMED: Final = "formed"
-"""A figure of all rounds together: how many of them had figures at all."""
+"""The metric for the fraction of rounds that produced results."""
 
 LATENCIES: Final = ("own_p50", "own_p99", "own_p999", "far_p50", "far_p99", "far_p999", "cpu_per_message")
 
@@ -38,27 +38,27 @@ SHOWN: Final = {
     "meanwhile": ("far_p50", "far_p99", "slowed"),
     "start": (FORMED, "from_start", "from_first_packet", "from_last_packet", "start_cpu"),
 }
-"""The figures of a cell's rows, by `figures_of`'s word for it."""
+"""The metrics to show for each category of cell; see `figures_of`."""
 
 
 @dataclass(frozen=True)
 class Target:
-    """What is to be reached."""
+    """A performance target."""
 
     cells: Sequence[str]
     figures: Sequence[str]
     bound: float
     at_most: bool = True
-    """Otherwise at least."""
+    """True for an upper bound, False for a lower bound."""
     relative: bool = True
-    """The bound is of the ratio to the other engine's figure; otherwise of the figure itself."""
+    """Whether the bound applies to the ratio to the baseline instead of the absolute value."""
     nodes_from: int = 1
     nodes_to: int = 10_000
     every_round: bool = False
     """Judged by the worst round; otherwise by the median."""
 
     def applies(self, nodes: int) -> bool:
-        """Whether it is meant for so many nodes."""
+        """Whether the target applies to this ring size."""
         return self.nodes_from <= nodes <= self.nodes_to
 
     def met(self, value: float) -> bool:
@@ -104,29 +104,29 @@ TARGETS: Final = (
 
 @dataclass(frozen=True)
 class Entry:
-    """A row's figure with so many nodes."""
+    """A row's result for one ring size."""
 
     nodes: int
     ours: float | None
     theirs: float | None
     failed: int
-    """Of our rounds."""
+    """Number of failed rounds of the engine under test."""
     their_failed: int
     rounds: int
     judged: float | None
-    """What the target's bound is held against."""
+    """The value that is compared with the target's bound."""
     met: bool | None
     """None: no target, or nothing to judge."""
 
     @property
     def ratio(self) -> float | None:
-        """Ours to theirs."""
+        """The result divided by the baseline's."""
         return None if self.ours is None or self.theirs is None else ratio(self.ours, self.theirs)
 
 
 @dataclass(frozen=True)
 class Row:
-    """One figure of one cell of one contestant beside corosync's."""
+    """One metric of one cell for one engine and client, compared with the baseline."""
 
     cell: str
     figure: str
@@ -134,11 +134,11 @@ class Row:
     target: Target | None
     entries: Sequence[Entry]
     absent: Sequence[int] = ()
-    """Numbers of nodes with which the cell was not measured, though others were."""
+    """Ring sizes in the run at which this cell was not measured."""
 
     @property
     def verdict(self) -> str:
-        """In words, over all numbers of nodes."""
+        """A summary of whether the target was met at each ring size."""
         if self.target is None:
             return ""
         judged = [entry for entry in self.entries if self.target.applies(entry.nodes)]
@@ -167,14 +167,14 @@ def figures_of(cell_name: str) -> Sequence[str]:
 
 
 def target_of(cell: str, figure: str, client: str) -> Target | None:
-    """The target of a row. Targets are of libcpg's clients, which both daemons serve."""
+    """Return a row's target. Targets apply only to libcpg clients, which both daemons support."""
     if client != LIBCPG:
         return None
     return next((target for target in TARGETS if cell in target.cells and figure in target.figures), None)
 
 
 def baseline_of(results: Results, cell: str = "") -> str:
-    """The engine that the others are compared with: corosync, without it the first; for files etcd."""
+    """Return the baseline: etcd for file cells, otherwise corosync, or the first engine without corosync."""
     if cell and cell_named(cell).work == FILES:
         return ETCD.label
     engines = list(dict.fromkeys(key.engine for key in results.rounds if key.engine != ETCD.label))
@@ -227,7 +227,7 @@ def _entry(results: Results, key: Key, figure: str, target: Target | None) -> En
         if judged is not None:
             met = target.met(judged)
         elif results.failures(key):
-            # What fails has not reached anything.
+            # A failed measurement misses its target.
             met = False
     rounds = len(results.rounds[key])
     their_failed = len(results.failures(theirs_key))
@@ -247,7 +247,7 @@ def _value(results: Results, key: Key, figure: str) -> float | None:
 
 
 def number(value: float | None) -> str:
-    """With three digits that mean something."""
+    """Format a value compactly, with about three significant digits."""
     if value is None:
         return "-"
     if value >= 100_000:
@@ -298,7 +298,7 @@ def table(chosen: Sequence[Row]) -> str:
 
 
 def failures(results: Results) -> list[str]:
-    """Each reason with what it kept from being measured."""
+    """List the failed measurements with their reasons."""
     counted = Counter((key, reason) for key in results.rounds for reason in results.failures(key))
     return [
         f"{cell_named(key.cell).title}, N = {key.nodes}, {key.engine} ({key.client} client), {count} of "
@@ -308,7 +308,7 @@ def failures(results: Results) -> list[str]:
 
 
 def how_to_read(results: Results) -> str:
-    """What the fields of the tables mean."""
+    """Return the legend for the tables."""
     return (
         f'Fields are "daemon : {baseline_of(results)} = ratio", medians of the rounds. '
         '"At the farthest" is the latest delivery of a message on any node. A p99 needs a hundred failures.\n'
@@ -316,7 +316,7 @@ def how_to_read(results: Results) -> str:
 
 
 def text(results: Results, about: Sequence[str]) -> str:
-    """All that was found, for people: rows with a target first."""
+    """Format the report as text, rows with a target first."""
     every = rows(results)
     parts = ["".join(f"{line}\n" for line in about), how_to_read(results)]
     if with_target := [row for row in every if row.target is not None]:
@@ -328,7 +328,7 @@ def text(results: Results, about: Sequence[str]) -> str:
 
 
 def markdown(results: Results, about: Sequence[str]) -> str:
-    """The same for a page of the manual: what has no target is folded away."""
+    """Format the report as Markdown, with the rows that have no target collapsed."""
     every = rows(results)
     parts = ["".join(f"{line}\n" for line in about), how_to_read(results)]
     parts.append(table([row for row in every if row.target is not None]))
@@ -357,6 +357,6 @@ def put_between_marks(document: str, content: str) -> str:
 
 
 def write_markdown(file: Path, content: str) -> None:
-    """Fill a file's marks, or write a new file."""
+    """Replace the text between the file's markers, or the whole file if it has none."""
     document = file.read_text() if file.exists() else ""
     file.write_text(put_between_marks(document, content))

@@ -1,4 +1,4 @@
-"""The network that rings of either engine use in turns, and such a ring."""
+"""The benchmark's virtual network, and the rings that run on it."""
 
 import contextlib
 import os
@@ -20,7 +20,7 @@ from totemd_lab.released import NoHistoryError, install_released
 
 SOURCES = Path(__file__).parent.parent
 STAGGER_S = 0.3
-"""Between the starts of real nodes, which abort or re-form for long when all start at once."""
+"""Delay between corosync starts: started simultaneously, they abort or take long to form a ring."""
 
 
 class RingError(Exception):
@@ -28,7 +28,7 @@ class RingError(Exception):
 
 
 class Programs:
-    """The compiled clients, and the words in front of them that choose their scheduling."""
+    """The compiled clients, and the command prefix that sets their scheduling policy."""
 
     def __init__(self, directory: Path, *, client_priority: int) -> None:
         self.prefix = ["chrt", "--rr", str(client_priority)] if client_priority else []
@@ -52,7 +52,7 @@ class BenchTotemd(TotemdNode):
 
 
 class Stage:
-    """A bridge with one place for each node, and one more for listening, which is unplugged unless it is needed."""
+    """A bridge with a namespace per node, plus one for packet capture that is connected only when needed."""
 
     def __init__(self, nodes: int, settings: RingSettings) -> None:
         self.settings = settings
@@ -82,11 +82,11 @@ class Stage:
 
     @property
     def listener(self) -> Namespace:
-        """The place that hears every multicast while it is plugged in."""
+        """The capture namespace, which receives every multicast while connected."""
         return self.places[-1]
 
     def plug(self, node: Node, *, up: bool) -> None:
-        """Put a node's cable in, or pull it: its address stays, nothing passes."""
+        """Connect or disconnect a node's bridge port. The node keeps its address."""
         self._bridge.set_port(node.nodeid, up)
 
     def plug_listener(self, *, up: bool) -> None:
@@ -94,7 +94,7 @@ class Stage:
         self._bridge.set_port(len(self.places), up)
 
     def sweep(self) -> None:
-        """Remove what killed daemons and clients leave in the places' private directories."""
+        """Remove what killed daemons and clients leave in the namespaces' private directories."""
         for place in self.places:
             for directory in PRIVATE_MOUNTS:
                 for entry in Path(f"/proc/{place.pid}/root{directory}").iterdir():
@@ -104,7 +104,7 @@ class Stage:
                         entry.unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Remove it. Idempotent."""
+        """Remove the namespaces and bridges. Idempotent."""
         for place in self.places:
             place.close()
         for bridge in (self._bridge, *self._further):
@@ -112,8 +112,7 @@ class Stage:
 
 
 class Ring:
-    """Nodes of one engine on a stage, but for those of `real`, which are corosync. Nothing is started by the
-    constructor."""
+    """The nodes of one engine; node ids in `real` run corosync instead. The constructor starts nothing."""
 
     def __init__(
         self, stage: Stage, engine: Engine, directory: Path, programs: Programs, real: Container[int] = ()
@@ -137,7 +136,7 @@ class Ring:
             node.conf.write_text(corosync_conf(stage.members, self._settings(), *where))
 
     def _settings(self) -> RingSettings:
-        """The stage's, and how the ring is sealed."""
+        """Return the stage's settings plus the engine's encryption settings."""
         settings = self.stage.settings
         if not self.engine.cipher and "crypto_hash" not in settings.totem:
             return settings
@@ -153,7 +152,7 @@ class Ring:
         return replace(settings, totem=totem)
 
     def start(self, *, at_once: bool) -> int:
-        """Start all daemons; real ones not all at once, unless that is wanted. Gives the first start's time, ns."""
+        """Start all daemons, staggering corosync unless `at_once`. Return the first start time in ns."""
         first_ns = time.monotonic_ns()
         for index, node in enumerate(self.nodes):
             if index and isinstance(node, CorosyncNode) and not at_once:
@@ -167,12 +166,12 @@ class Ring:
         pid_file(node).write_text(f"{node.pid}\n")
 
     def ended(self) -> str | None:
-        """What to say of daemons that have ended; None: all run."""
+        """Describe the daemons that have exited, or return None if all are running."""
         names = [f"{node.member.name} {last_line(node)}" for node in self.nodes if not node.running()]
         return f"ended: {'; '.join(names)}" if names else None
 
     def set_loss(self, percent: int) -> None:
-        """Let a share of the multicasts that reach each node vanish; 0: none."""
+        """Drop this percentage of incoming multicasts at each node."""
         for node in self.nodes:
             if percent:
                 drop_multicasts(node, percent)
@@ -196,13 +195,13 @@ def pid_file(node: Node) -> Path:
 
 
 def last_line(node: Node) -> str:
-    """The end of a node's log, for a reason."""
+    """Return the last line of a node's log, for error messages."""
     lines = [line for line in node.log_text(whole=True).splitlines() if line.strip()]
     return lines[-1][-160:] if lines else "(no log)"
 
 
 def settings_for(nodes: int, options: Options) -> RingSettings:
-    """The configuration of both engines' rings. corosync does not know totem.silence, and does not mind."""
+    """Return the ring configuration for both engines. corosync ignores totem.silence."""
     totem = {} if options.silence_ms is None else {"silence": str(options.silence_ms)}
     if options.transport == "knet" and any(engine.cipher for engine in options.engines):
         totem |= {"crypto_cipher": "aes256", "crypto_hash": "sha256"}
@@ -218,10 +217,9 @@ def settings_for(nodes: int, options: Options) -> RingSettings:
 
 
 def installed(engine: Engine) -> Engine:
-    """The engine with an interpreter that is found from any place, and has its commit, where it names one. Raises
-    RingError."""
+    """Make the engine's interpreter path absolute, or install its commit if it names one. Raises RingError."""
     if not engine.commit:
-        # A place begins in its own root. A link must stay one: by it the interpreter finds its environment.
+        # Processes in a namespace start in /. Keep symlinks: the interpreter finds its venv through them.
         return replace(engine, python=str(Path(engine.python).absolute())) if "/" in engine.python else engine
     words = ["git", "-C", str(SOURCES), "rev-parse", "--verify", "--quiet", f"{engine.commit}^{{commit}}"]
     commit = subprocess.run(words, capture_output=True, text=True, check=False).stdout.strip()
@@ -244,7 +242,7 @@ print(totemd.__file__)
 
 
 def describe_python(python: str) -> dict[str, str]:
-    """What an interpreter says of itself and the totemd that it finds. Raises RingError if it cannot run it."""
+    """Describe an interpreter and its totemd installation. Raises RingError if it cannot run totemd."""
     try:
         result = subprocess.run([python, "-c", DESCRIBE], capture_output=True, text=True, check=False)
     except OSError as error:

@@ -1,4 +1,4 @@
-"""Everything in turn: rings are started, measured and stopped, and what is found is kept."""
+"""Run the plan: start, measure and stop each ring, and collect the results."""
 
 import shutil
 import sys
@@ -32,12 +32,12 @@ from totemd_lab.places import LabError
 
 FORM_ATTEMPTS: Final = 3
 SLUGGISH_S: Final = 20.0
-"""So much is taken to have gone as expected before it is said what is left."""
+"""Damps the estimate of the remaining time by assuming that this many seconds have run on schedule."""
 
 
 @dataclass(frozen=True)
 class Key:
-    """What a result is of."""
+    """Identifies a measurement."""
 
     cell: str
     nodes: int
@@ -46,30 +46,30 @@ class Key:
 
 
 Outcome: TypeAlias = Figures | str
-"""Of one round: its figures, or why there are none."""
+"""One round's metrics, or the reason why it failed."""
 
 
 @dataclass
 class Results:
-    """What has been found so far."""
+    """The results collected so far."""
 
     rounds: dict[Key, list[Outcome]] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
-    """What else has to be known: rings that had to be started again."""
+    """Remarks for the report, such as rings that had to be restarted."""
     began: float = field(default_factory=time.time)
     took_s: float = 0.0
     interrupted: bool = False
 
     def add(self, key: Key, outcome: Outcome) -> None:
-        """Keep one round's."""
+        """Record one round's outcome."""
         self.rounds.setdefault(key, []).append(outcome)
 
     def figures(self, key: Key) -> list[Figures]:
-        """Those of the rounds that had any."""
+        """Return the metrics of the successful rounds."""
         return [outcome for outcome in self.rounds.get(key, ()) if not isinstance(outcome, str)]
 
     def failures(self, key: Key) -> list[str]:
-        """Why the other rounds had none."""
+        """Return the reasons for the failed rounds."""
         return [outcome for outcome in self.rounds.get(key, ()) if isinstance(outcome, str)]
 
 
@@ -86,7 +86,7 @@ class Suite:
         self._serial = 0
 
     def run(self) -> Results:
-        """Do all of it; what was found by then if it is interrupted."""
+        """Run all tasks. If interrupted, return the partial results."""
         total = sum(expected_s(self._options, task) for task in self._tasks)
         self._say(f"{len(self._tasks)} rings, about {_minutes(total)}")
         try:
@@ -114,12 +114,12 @@ class Suite:
                 stage.close()
 
     def late(self, more_s: float) -> bool:
-        """Whether something of this length would end beyond the time that was given."""
+        """Whether another `more_s` seconds would exceed the time budget."""
         budget = self._options.budget_s
         return budget is not None and time.monotonic() - self._begin + more_s > budget
 
     def keep(self, task: Task, step: Step, outcome: Outcome) -> None:
-        """Keep what was found, and say so."""
+        """Record an outcome and print progress."""
         self.results.add(Key(step.cell.name, task.nodes, task.engine.label, step.client), outcome)
         text = outcome if isinstance(outcome, str) else "  ".join(f"{k} {v:.4g}" for k, v in outcome.items())
         if step == task.steps[0]:
@@ -129,12 +129,12 @@ class Suite:
         self._say(f"{self._left()} {what}: {'FAILED: ' if isinstance(outcome, str) else ''}{text}")
 
     def note(self, text: str) -> None:
-        """Keep a remark, and say it."""
+        """Record and print a remark."""
         self.results.notes.append(text)
         self._say(text)
 
     def serial(self) -> int:
-        """A new number."""
+        """Return a number that is unique within the run."""
         self._serial += 1
         return self._serial
 
@@ -180,7 +180,7 @@ class Suite:
 
     @property
     def options(self) -> Options:
-        """What was asked for."""
+        """The settings of this run."""
         return self._options
 
     def _left(self) -> str:
@@ -193,7 +193,7 @@ class Suite:
 
 
 class _Life:
-    """One ring, or several where one breaks."""
+    """Runs one task, replacing its ring if the ring breaks."""
 
     def __init__(self, suite: Suite, task: Task, stage: Stage, directory: Path, programs: Programs) -> None:
         self._suite = suite
@@ -219,7 +219,7 @@ class _Life:
             shutil.rmtree(self._directory, ignore_errors=True)
 
     def _late(self, step: Step) -> bool:
-        # A ring that would be cut off at once is not started for it.
+        # Include the startup time, to avoid starting a ring that there is no time to measure.
         options, nodes = self._suite.options, self._task.nodes
         begin = 0.0 if self._ring is not None else expected_begin_s(nodes)
         return self._suite.late(begin + expected_step_s(options, nodes, step))
@@ -237,7 +237,7 @@ class _Life:
             return str(error)
 
     def _formed(self, *, joining: bool) -> Ring:
-        """The ring, whole (without the last node for one that joins). Raises RingError."""
+        """Return a complete ring, or one without the last node if `joining`. Raises RingError."""
         ring = self._ring
         missing = [] if ring is None else [node for node in ring.nodes if not node.running()]
         if ring is None or (missing and missing != ring.nodes[-1:]):

@@ -1,4 +1,4 @@
-"""What nodes say of their cluster, and when they came to say it."""
+"""Record each node's membership changes with timestamps."""
 
 import time
 from collections.abc import Iterable, Sequence
@@ -17,9 +17,9 @@ class View:
     """A node's view, as watch_quorum writes it down."""
 
     time_ns: int
-    """When it came, CLOCK_MONOTONIC."""
+    """Time of the notification, CLOCK_MONOTONIC."""
     cpu_ns: int
-    """What the daemon had used of the processor by then."""
+    """The daemon's CPU time at that point."""
     members: tuple[int, ...]
     ring: int = 0
     """The number of the ring."""
@@ -27,7 +27,7 @@ class View:
 
 
 def parse_views(text: str) -> list[View]:
-    """What watch_quorum has printed so far; a line that is not whole yet is left out."""
+    """Parse the output of watch_quorum.c, ignoring an incomplete last line."""
     views = []
     for line in text.splitlines(keepends=True):
         if line.endswith("\n"):
@@ -37,7 +37,7 @@ def parse_views(text: str) -> list[View]:
 
 
 def since(views: Sequence[View], members: Iterable[int]) -> View | None:
-    """The first of the latest views in a row with exactly these members; None: the latest has others."""
+    """Return the view since which the membership has been `members`, or None if it differs now."""
     wanted = tuple(members)
     found = None
     for view in reversed(views):
@@ -48,7 +48,7 @@ def since(views: Sequence[View], members: Iterable[int]) -> View | None:
 
 
 class Watchers:
-    """A client beside each node that writes down when the node's view of the cluster changes."""
+    """A client on each node that records membership and quorum changes."""
 
     def __init__(self, ring: Ring, nodes: Iterable[Node]) -> None:
         self._ring = ring
@@ -62,7 +62,7 @@ class Watchers:
         output = node.directory / f"view-{time.monotonic_ns()}"
         self._outputs[node.nodeid] = output
         programs = self._ring.programs
-        # Often enough for a single node; together seldom enough that many do not slow the start that they watch.
+        # Poll less often in larger rings, so that the watchers do not slow the startup that they measure.
         interval_us = 5000 + 1500 * len(self._ring.nodes)
         argv = [*programs.prefix, str(programs.watch), str(pid_file(node)), str(interval_us)]
         self._processes.append(Process(node.place, argv, output))
@@ -72,7 +72,7 @@ class Watchers:
         return {nodeid: parse_views(file.read_text()) for nodeid, file in self._outputs.items()}
 
     def wait(self, members: Sequence[int], timeout_s: float) -> dict[int, View]:
-        """Wait until all watched nodes list exactly `members`: since when they do.
+        """Wait until all watched nodes list exactly `members`; return the view in which each began to.
 
         Raises RingError if they do not in time, or if a member ends.
         """
@@ -96,7 +96,7 @@ class Watchers:
 
 
 class FirstPackets:
-    """Hears when each node's first packet was on the network."""
+    """Captures the time of each node's first packet."""
 
     def __init__(self, ring: Ring, place: Namespace) -> None:
         self._output = ring.directory / f"packets-{time.monotonic_ns()}"
@@ -114,5 +114,5 @@ class FirstPackets:
         return sorted(int(line.split()[0]) for line in lines if line != "ready")
 
     def close(self) -> None:
-        """Listen no longer."""
+        """Stop the capture."""
         self._process.close()

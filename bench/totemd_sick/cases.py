@@ -18,10 +18,10 @@ from totemd_sick.traces import Trace, overlap_s, timely_share
 SPLITS: Final = ("firewall", "restart", "restart-both", "pause")
 
 GRACE_S: Final = 15.0
-"""After the beginning of a fault, before messages must be timely again."""
+"""Time from the start of a fault until messages must be timely again."""
 TIMELY_SHARE_MIN: Final = 0.95
 FLUSH_S: Final = 1.0
-"""Until the clients have written what they saw."""
+"""Time for the clients to flush their recordings."""
 
 
 @dataclass(frozen=True)
@@ -29,10 +29,10 @@ class Limits:
     """The requirements that depend on how promptly daemons and clients are scheduled."""
 
     deadline_s: float = 1.0
-    """For a message to reach all healthy nodes."""
+    """Deadline for a message to reach all healthy nodes."""
     overlap_s: float = 0.0
     return_margin_s: float = 30.0
-    """A healed node must be back within the duration of its fault plus this. Quarantine waits that double from 10 s
+    """A healed node must be back within the duration of its fault plus this. Quarantine waits that double from 5 s
     cannot exceed that duration by more than 10 s; the rest is for probation and ring formation."""
 
 
@@ -55,7 +55,7 @@ class Result:
 
 @dataclass(frozen=True)
 class Case(ABC):
-    """A ring and the node that suffers."""
+    """A ring configuration and its faulty node."""
 
     setup: Setup
     victim: int

@@ -20,7 +20,7 @@ RINGS: Final = ("udp", "udpu", "knet", "managed")
 RECORDER_PATH: Final = Path(__file__).parents[2] / "tests" / "chaos"
 
 WARM_UP_S: Final = 2.0
-"""Before the first fault, so that the daemons have probed each other's hosts."""
+"""Wait before the first fault, so that the daemons have probed each other's hosts."""
 
 
 @dataclass(frozen=True)
