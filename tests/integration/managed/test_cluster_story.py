@@ -22,4 +22,4 @@ def test_the_walkthrough_runs_as_documented() -> None:
         check=False,
     )
     assert told.returncode == 0, told.stdout[-4000:] + told.stderr[-4000:]
-    assert "The end: as told." in told.stdout
+    assert "All checks passed." in told.stdout
