@@ -433,7 +433,7 @@ async def test_persistent_send_errors_do_not_flood_the_log(
             for _ in range(5):
                 running.daemon._cannot_send(address, "Operation not permitted")
         if not again:
-            monkeypatch.setattr(running.daemon, "_told_until", 0.0)
+            monkeypatch.setattr(running.daemon, "_suppress_until", 0.0)
     signal.raise_signal(signal.SIGTERM)
     await running.wait()
     log = world.log()

@@ -6,8 +6,8 @@ from totemd.host.resources import Pressure
 
 def test_pressure_during_a_stall_is_measured(tmp_path, monkeypatch):
     monkeypatch.setattr(machine_state, "_PRESSURE", tmp_path)
-    monkeypatch.setattr(machine_state, "_GROUPS", tmp_path / "none")
-    monkeypatch.setattr(machine_state, "_SCHEDULED", tmp_path / "schedstat")
+    monkeypatch.setattr(machine_state, "_CGROUP_ROOT", tmp_path / "none")
+    monkeypatch.setattr(machine_state, "_SCHEDSTAT", tmp_path / "schedstat")
 
     def waited(cpu_s, io_s):
         (tmp_path / "schedstat").write_text(f"1234 {cpu_s * 10**9} 56\n")
@@ -27,7 +27,7 @@ def test_pressure_during_a_stall_is_measured(tmp_path, monkeypatch):
 
 def test_scheduling_delay_is_measured(tmp_path, monkeypatch):
     file = tmp_path / "schedstat"
-    monkeypatch.setattr(machine_state, "_SCHEDULED", file)
+    monkeypatch.setattr(machine_state, "_SCHEDSTAT", file)
     file.write_text("1234 5000000 10\n")
     pressure = Pressure()
     file.write_text("1234 9000000 12\n")

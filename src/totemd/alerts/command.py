@@ -39,7 +39,7 @@ def test(arguments: Namespace) -> int:
     except (CannotConnect, Refused):
         # Handlers can be tested without a cluster.
         alert = trial("", 0, {})
-    outcomes = trio.run(_hand_over, arguments, alert, arguments.program)
+    outcomes = trio.run(_deliver, arguments, alert, arguments.program)
     if arguments.json:
         print_json({"outcomes": outcomes})
     else:
@@ -52,8 +52,8 @@ def test(arguments: Namespace) -> int:
 
 def run(arguments: Namespace) -> int:
     """Run `totemctl alerts run`: read an alert from standard input, run the handlers and print their results."""
-    order = sys.stdin.buffer.read(handing.SIZE_MAX)
-    sys.stdout.buffer.write(trio.run(handing.run, order, arguments.directory))
+    request = sys.stdin.buffer.read(handing.SIZE_MAX)
+    sys.stdout.buffer.write(trio.run(handing.run, request, arguments.directory))
     return EXIT_OK
 
 
@@ -63,7 +63,7 @@ def follow(arguments: Namespace) -> int:
     from totemd.host.service_manager import keep_informed, notify_service_manager
 
     async def hand_over(alert: Mapping[str, Any]) -> tuple[Outcome, ...]:
-        return await _hand_over(arguments, alert, None)
+        return await _deliver(arguments, alert, None)
 
     follower = Follower(arguments.state_dir / "alerts.json", hand_over, _log)
 
@@ -85,7 +85,7 @@ def follow(arguments: Namespace) -> int:
     return EXIT_OK
 
 
-async def _hand_over(arguments: Namespace, alert: Mapping[str, Any], only: str | None) -> tuple[Outcome, ...]:
+async def _deliver(arguments: Namespace, alert: Mapping[str, Any], only: str | None) -> tuple[Outcome, ...]:
     if arguments.here:
         return await handing.run_here(alert, only, arguments.directory)
     return await handing.hand_over(alert, only, arguments.programs_socket)

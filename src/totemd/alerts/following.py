@@ -46,23 +46,23 @@ class Follower:
     def __init__(self, file: Path, hand_over: HandOver, log: Callable[[str], None]) -> None:
         """Create a monitor that keeps its state across restarts in `file`."""
         self._file = file
-        self._hand_over = hand_over
+        self._deliver = hand_over
         self._log = log
-        self._judge: Judge | None = None
-        self._follows = False
-        self._seen: tuple[Status, Mapping[int, str]] | None = None
+        self._policy: Judge | None = None
+        self._connected = False
+        self._snapshot: tuple[Status, Mapping[int, str]] | None = None
         """The daemon's most recent status reply, and the node names by node id."""
         self._events: deque[HistoryEvent] = deque(maxlen=EVENTS)
         self._waiting: deque[Mapping[str, Any]] = deque()
-        self._news, self._work = trio.Event(), trio.Event()
+        self._changed, self._work = trio.Event(), trio.Event()
         self._saved = ""
         self._saved_at = 0.0
-        self._told = self._failed = 0
+        self._sent = self._failed = 0
 
     def summary(self) -> str:
         """Return the status line for `systemctl status`."""
-        state = "monitoring the cluster" if self._follows else "the daemon does not answer"
-        return f"{state}; {counted(self._told, 'alert')} sent, {counted(self._failed, 'handler run')} failed"
+        state = "monitoring the cluster" if self._connected else "the daemon does not answer"
+        return f"{state}; {counted(self._sent, 'alert')} sent, {counted(self._failed, 'handler run')} failed"
 
     async def run(self, socket: str | None) -> None:
         """Monitor the cluster and deliver alerts until cancelled, reconnecting whenever the daemon is lost.
@@ -70,7 +70,7 @@ class Follower:
         Raise Refused if the daemon denies access to this user or is too old.
         """
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._tell)
+            nursery.start_soon(self._deliver_queued)
             while True:
                 try:
                     async with open_client(socket, name="totemd-alerts") as client:
@@ -82,64 +82,64 @@ class Follower:
                     _, others = group.split(ConnectionLost)
                     if others is not None:
                         raise others from None
-                self._follows = False
+                self._connected = False
                 await trio.sleep(AGAIN_S)
 
     # Following the cluster
 
     async def _follow(self, client: Client) -> None:
-        if self._judge is None:
-            self._judge = Judge(client.welcome.nodeid)
-            self._restore(self._judge)
-        judge = self._judge
-        judge.hear_tellers((), time.time())
-        self._follows = True
+        if self._policy is None:
+            self._policy = Judge(client.welcome.nodeid)
+            self._restore(self._policy)
+        policy = self._policy
+        policy.hear_tellers((), time.time())
+        self._connected = True
         async with client.history_track() as events, trio.open_nursery() as nursery:
             self._events = deque(await client.history(limit=EVENTS), EVENTS)
-            nursery.start_soon(self._hear, events)
+            nursery.start_soon(self._collect_events, events)
             joined = False
             while True:
-                await self._look(client, judge)
-                if not joined and judge.may_tell(time.time()):
+                await self._evaluate(client, policy)
+                if not joined and policy.may_tell(time.time()):
                     joined = True
-                    nursery.start_soon(self._hear_tellers, client, judge)
-                with trio.move_on_after(judge.next_look_s(time.time())):
-                    await self._news.wait()
-                self._news = trio.Event()
+                    nursery.start_soon(self._track_monitors, client, policy)
+                with trio.move_on_after(policy.next_look_s(time.time())):
+                    await self._changed.wait()
+                self._changed = trio.Event()
 
-    async def _hear(self, events: Subscription[WatchEvent]) -> None:
+    async def _collect_events(self, events: Subscription[WatchEvent]) -> None:
         async for event in events:
             assert isinstance(event, HistoryEvent)
             if all((event.node, event.number) != (each.node, each.number) for each in self._events):
                 self._events.append(event)
-            self._news.set()
+            self._changed.set()
 
-    async def _hear_tellers(self, client: Client, judge: Judge) -> None:
+    async def _track_monitors(self, client: Client, policy: Judge) -> None:
         async with client.join(ALERTS) as group:
             async for event in group:
                 if isinstance(event, MembersChanged):
-                    self._put(judge.hear_tellers([member.nodeid for member in event.members], time.time()))
+                    self._enqueue(policy.hear_tellers([member.nodeid for member in event.members], time.time()))
 
-    async def _look(self, client: Client, judge: Judge) -> None:
+    async def _evaluate(self, client: Client, policy: Judge) -> None:
         status, nodes = await client.status(), await client.nodes()
         if status.syncing:
             return
-        self._seen = status, names_of(nodes)
+        self._snapshot = status, names_of(nodes)
         events = sorted(self._events, key=lambda event: event.time)
-        self._put(judge.look(status, nodes, events, time.time()))
+        self._enqueue(policy.look(status, nodes, events, time.time()))
         self._save()
 
-    def _put(self, alerts: Iterable[Alert]) -> None:
+    def _enqueue(self, alerts: Iterable[Alert]) -> None:
         for alert in alerts:
-            assert self._seen is not None
-            self._waiting.append(document(alert, *self._seen))
+            assert self._snapshot is not None
+            self._waiting.append(document(alert, *self._snapshot))
             if len(self._waiting) > WAITING_MAX:
                 self._log(f"too many pending alerts; dropped: {_line(self._waiting.popleft())}")
             self._work.set()
 
     # Running the handlers
 
-    async def _tell(self) -> None:
+    async def _deliver_queued(self) -> None:
         """Deliver the queued alerts one at a time. Each stays in the queue until its handlers have finished."""
         while True:
             while not self._waiting:
@@ -149,7 +149,7 @@ class Follower:
             self._log(_line(alert))
             for attempt in range(TRIES):
                 try:
-                    outcomes = await self._hand_over(alert)
+                    outcomes = await self._deliver(alert)
                 except (MachineError, OperatorError) as error:
                     self._log(f"cannot deliver alerts: {error}")
                     self._failed += 1
@@ -161,18 +161,18 @@ class Follower:
                         self._log(line)
                     self._failed += sum(bool(outcome.problem) for outcome in outcomes)
                     break
-            self._told += 1
+            self._sent += 1
             with suppress(ValueError):
                 self._waiting.remove(alert)
             self._save()
 
     # Persistent state
 
-    def _restore(self, judge: Judge) -> None:
+    def _restore(self, policy: Judge) -> None:
         try:
             state = json.loads(self._file.read_text())
             if state["saved"] > time.time() - KEPT_S:
-                judge.restore(state)
+                policy.restore(state)
                 if not self._waiting:
                     self._waiting.extend(state["waiting"])
                     self._work.set()
@@ -182,16 +182,16 @@ class Follower:
             self._log(f"cannot use {self._file}, alerts may be repeated: {error}")
 
     def _save(self) -> None:
-        if self._judge is None:
+        if self._policy is None:
             return
-        state = {**self._judge.state(), "waiting": [*self._waiting]}
+        state = {**self._policy.state(), "waiting": [*self._waiting]}
         text = json.dumps(state)
         if text == self._saved and time.time() < self._saved_at + SAVED_S:
             return
-        beside = self._file.with_suffix(".new")
+        temporary = self._file.with_suffix(".new")
         try:
-            beside.write_text(json.dumps({**state, "saved": time.time()}))
-            os.replace(beside, self._file)
+            temporary.write_text(json.dumps({**state, "saved": time.time()}))
+            os.replace(temporary, self._file)
         except OSError as error:
             # Carry on, because a full disk may be the very problem to alert about.
             self._log(f"cannot write {self._file}, alerts may be repeated after a restart: {error.strerror}")

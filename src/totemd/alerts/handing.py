@@ -25,8 +25,8 @@ SIZE_MAX: Final = 1024 * 1024
 async def run(order: bytes, directory: Path) -> bytes:
     """Run the alert handlers for the JSON request `order`, and return a JSON reply with their results or an error."""
     try:
-        given = json.loads(order)
-        alert, only = given["alert"], given["only"]
+        request = json.loads(order)
+        alert, only = request["alert"], request["only"]
     except (ValueError, LookupError, TypeError):
         return json.dumps({"error": 'expected an object with "alert" and "only"'}).encode()
     try:
@@ -66,10 +66,10 @@ async def hand_over(alert: Mapping[str, Any], only: str | None, socket: str) -> 
                 await stream.send_eof()
                 while len(answer) < SIZE_MAX and (data := await stream.receive_some()):
                     answer += data
-        told = json.loads(answer)
-        if "error" in told:
-            raise OperatorError(str(told["error"]))
-        return tuple(Outcome(**outcome) for outcome in told["outcomes"])
+        reply = json.loads(answer)
+        if "error" in reply:
+            raise OperatorError(str(reply["error"]))
+        return tuple(Outcome(**outcome) for outcome in reply["outcomes"])
     except PermissionError:
         raise MachineError(f"permission denied on {socket}: run it as root") from None
     except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:

@@ -112,12 +112,12 @@ class Past:
     """For a transient incident, the time of the last event that was reported. Only later events count as new."""
 
 
-_Told: TypeAlias = tuple[Alert, NodeId | None]
+_AlertAndSender: TypeAlias = tuple[Alert, NodeId | None]
 """An alert, paired with the id of the node that should send it, or None if any node may."""
 
 
 @record
-class _Found:
+class _Problem:
     what: Explanation
     keys: frozenset[Key]
 
@@ -131,10 +131,10 @@ class Judge:
         self._past: dict[Key, Past] = {}
         self._due: dict[Key, float] = {}
         """The time at which each new problem is due for an alert."""
-        self._tellers: tuple[NodeId, ...] = ()
+        self._monitors: tuple[NodeId, ...] = ()
         self._latest: list[tuple[float, Alert, NodeId | None]] = []
         """The recent alerts, each with its time and sending node, kept for resending if that node disappears."""
-        self._looks_since = 0.0
+        self._watching_since = 0.0
 
     # Observation
 
@@ -148,92 +148,94 @@ class Judge:
         members = {member.nodeid for member in status.members}
         absent = {node.nodeid for node in nodes if node.state != "leaving"} - members
         self._past = {key: past for key, past in self._past.items() if past.over_at > now - REMEMBERED_S}
-        found, passed = self._troubles(status, nodes, events, absent, now), self._mishaps(events, now)
+        found, passed = self._problems(status, nodes, events, absent, now), self._incidents(events, now)
         present = {key for each in (*found, *passed) for key in each.keys}
-        alerts = self._end(present, events, now)
-        self._wait_for((*found, *passed), now)
+        alerts = self._resolve(present, events, now)
+        self._schedule((*found, *passed), now)
         self._due = {key: due for key, due in self._due.items() if key in present}
         starts = any(each.kind == "started" and each.node == self._me and each.time > now - START_S for each in events)
-        if starts or not self._looks_since:
-            self._looks_since = now
+        if starts or not self._watching_since:
+            self._watching_since = now
         if not starts:
-            alerts += [*self._begin(found, now), *self._pass(passed, now)]
-        return tuple(alert for alert, teller in alerts if self._tells(alert, teller, now))
+            alerts += [*self._fire(found, now), *self._report_incidents(passed, now)]
+        return tuple(alert for alert, teller in alerts if self._assign_sender(alert, teller, now))
 
     def may_tell(self, now: float) -> bool:
         """Return whether this node's monitor has watched the cluster for long enough (JOIN_S) to send alerts."""
-        return bool(self._looks_since) and now >= self._looks_since + JOIN_S
+        return bool(self._watching_since) and now >= self._watching_since + JOIN_S
 
     def next_look_s(self, now: float) -> float:
         """Return the seconds until the cluster's state must be checked again with `look`, unless an event arrives
         first."""
-        ends = [trouble.gone_at + self._steady_s(trouble) for trouble in self._open.values() if trouble.gone_at]
+        ends = [trouble.gone_at + self._hold_down_s(trouble) for trouble in self._open.values() if trouble.gone_at]
         if not self.may_tell(now):
-            ends.append(self._looks_since + JOIN_S)
+            ends.append(self._watching_since + JOIN_S)
         return max(LOOK_MIN_S, min([IDLE_S, *(moment - now for moment in (*self._due.values(), *ends))]))
 
-    def _troubles(
+    def _problems(
         self,
         status: Status,
         nodes: Sequence[Node],
         events: Sequence[HistoryEvent],
         absent: Collection[NodeId],
         now: float,
-    ) -> list[_Found]:
-        quiet, found = paused(events, now), []
-        for place, what in enumerate(troubles(status, nodes, events, now)):
+    ) -> list[_Problem]:
+        paused_nodes, found = paused(events, now), []
+        for index, what in enumerate(troubles(status, nodes, events, now)):
             # The explanation for an isolated node names that node, but the absent nodes are all the others.
             alone = self._me in what.nodes and what.cause in ("isolated", "key", "excluded")
             about = absent if alone else what.nodes
             keys = {(ABSENT if nodeid in absent else what.cause, nodeid) for nodeid in about or (0,)}
-            if not status.quorate and not place:
+            if not status.quorate and not index:
                 keys.add(QUORUM)
-            if loud := frozenset(key for key in keys if key[1] not in quiet):
-                found.append(_Found(what, loud))
+            if unpaused := frozenset(key for key in keys if key[1] not in paused_nodes):
+                found.append(_Problem(what, unpaused))
         return found
 
-    def _mishaps(self, events: Sequence[HistoryEvent], now: float) -> list[_Found]:
+    def _incidents(self, events: Sequence[HistoryEvent], now: float) -> list[_Problem]:
         """Return the transient incidents, such as a stall or a brief absence, that have not been reported yet.
 
         An incident is left out if it is part of a node's absence that already has an alert. The exception is a file
         that the mount could not commit and saved locally, which always gets its own alert.
         """
         found = []
-        absent = {nodeid for trouble in self._open.values() for word, nodeid in trouble.keys if word == ABSENT}
+        absent = {
+            nodeid for trouble in self._open.values() for problem_kind, nodeid in trouble.keys if problem_kind == ABSENT
+        }
         for what in (*rescues(events, now), *mishaps(events, now)):
             (nodeid,) = what.nodes
             absence, before = self._past.get((ABSENT, nodeid)), self._past.get((what.cause, nodeid))
             is_part = nodeid in absent or (absence is not None and what.evidence[0].time < absence.over_at + CLOCKS_S)
             is_new = before is None or (now >= before.over_at + before.steady_s and _time(what) > before.event_at)
             if is_new and (not is_part or what.cause == "file_rescued"):
-                found.append(_Found(what, frozenset({(what.cause, nodeid)})))
+                found.append(_Problem(what, frozenset({(what.cause, nodeid)})))
         return found
 
     # New problems
 
-    def _wait_for(self, found: Iterable[_Found], now: float) -> None:
-        told = self._told()
+    def _schedule(self, found: Iterable[_Problem], now: float) -> None:
+        alerted = self._alerted_keys()
         for each in found:
-            for key in each.keys - told:
-                patience_s = LEFT_S if each.what.cause == "left" and key != QUORUM else SETTLE_S
-                self._due[key] = min(self._due.get(key, now + patience_s), now + patience_s)
+            for key in each.keys - alerted:
+                delay_s = LEFT_S if each.what.cause == "left" and key != QUORUM else SETTLE_S
+                self._due[key] = min(self._due.get(key, now + delay_s), now + delay_s)
 
-    def _told(self) -> set[Key]:
+    def _alerted_keys(self) -> set[Key]:
         return {key for trouble in self._open.values() for key in trouble.keys}
 
-    def _new(self, found: Iterable[_Found], now: float) -> list[_Found]:
+    def _new(self, found: Iterable[_Problem], now: float) -> list[_Problem]:
         """Return the unreported problems to combine into one alert, or an empty list if none has lasted long enough.
 
         Problems that are due within SETTLE_S are included early. A node that left cleanly still waits for its longer
         delay.
         """
-        told = self._told()
-        new = [_Found(each.what, each.keys - told) for each in found if not each.keys <= told]
+        alerted = self._alerted_keys()
+        new = [_Problem(each.what, each.keys - alerted) for each in found if not each.keys <= alerted]
         if not any(self._due[key] <= now for each in new for key in each.keys):
             return []
         return [each for each in new if any(self._due[key] <= now + SETTLE_S for key in each.keys)]
 
-    def _begin(self, found: Iterable[_Found], now: float) -> list[_Told]:
+    def _fire(self, found: Iterable[_Problem], now: float) -> list[_AlertAndSender]:
         new = self._new(found, now)
         if not new:
             return []
@@ -245,7 +247,7 @@ class Judge:
         self._open[ident] = Trouble(ident, since, keys, first.cause, first.sentence, first.nodes)
         return [(Alert(ident, "firing", since, tuple(each.what for each in new)), None)]
 
-    def _pass(self, found: Iterable[_Found], now: float) -> list[_Told]:
+    def _report_incidents(self, found: Iterable[_Problem], now: float) -> list[_AlertAndSender]:
         new = self._new(found, now)
         for each in new:
             for key in each.keys:
@@ -258,27 +260,27 @@ class Judge:
 
     # Resolved problems
 
-    def _end(self, present: Collection[Key], events: Sequence[HistoryEvent], now: float) -> list[_Told]:
-        found: list[_Told] = []
+    def _resolve(self, present: Collection[Key], events: Sequence[HistoryEvent], now: float) -> list[_AlertAndSender]:
+        found: list[_AlertAndSender] = []
         for trouble in tuple(self._open.values()):
             if not trouble.keys.isdisjoint(present):
                 trouble.gone_at = None
                 continue
             trouble.gone_at = trouble.gone_at or now
-            steady_s = self._steady_s(trouble)
+            steady_s = self._hold_down_s(trouble)
             if now >= trouble.gone_at + steady_s:
                 del self._open[trouble.ident]
                 self._past |= {key: Past(trouble.gone_at, min(2 * steady_s, STEADY_MAX_S)) for key in trouble.keys}
-                alert = Alert(trouble.ident, "resolved", trouble.since, (self._end_of(trouble, events),))
+                alert = Alert(trouble.ident, "resolved", trouble.since, (self._resolution(trouble, events),))
                 found.append((alert, trouble.teller))
         return found
 
-    def _steady_s(self, trouble: Trouble) -> float:
+    def _hold_down_s(self, trouble: Trouble) -> float:
         return max(self._past[key].steady_s if key in self._past else STEADY_S for key in trouble.keys)
 
-    def _end_of(self, trouble: Trouble, events: Sequence[HistoryEvent]) -> Explanation:
+    def _resolution(self, trouble: Trouble, events: Sequence[HistoryEvent]) -> Explanation:
         """Build the explanation for a resolved alert, using the causes reported by nodes that have returned."""
-        gone = {nodeid for word, nodeid in trouble.keys if word == ABSENT}
+        gone = {nodeid for problem_kind, nodeid in trouble.keys if problem_kind == ABSENT}
         # Include this node, because if it was isolated, it is the one that returned.
         back = [
             found
@@ -300,34 +302,34 @@ class Judge:
         These are the recent alerts whose sender has disappeared. `nodes` includes this node. It is empty while the set
         of monitors is unknown.
         """
-        joins, self._tellers = not self._tellers, tuple(sorted(set(nodes)))
-        if not self._tellers:
+        joins, self._monitors = not self._monitors, tuple(sorted(set(nodes)))
+        if not self._monitors:
             return ()
         self._forget(now)
-        others = [nodeid for nodeid in self._tellers if nodeid != self._me]
-        taken = []
-        for place, (at, alert, teller) in enumerate(self._latest):
-            if teller in self._tellers:
+        others = [nodeid for nodeid in self._monitors if nodeid != self._me]
+        to_resend = []
+        for index, (at, alert, teller) in enumerate(self._latest):
+            if teller in self._monitors:
                 continue
             # Assume that the other monitors sent the alert before this node joined.
             known = joins and others and at < now - SETTLE_S
-            teller = others[0] if known else self._tellers[0]
-            self._latest[place] = at, alert, teller
+            teller = others[0] if known else self._monitors[0]
+            self._latest[index] = at, alert, teller
             if teller == self._me:
-                taken.append(alert)
-        told = {alert.ident: teller for _, alert, teller in self._latest}
+                to_resend.append(alert)
+        senders = {alert.ident: teller for _, alert, teller in self._latest}
         for trouble in self._open.values():
-            if trouble.teller not in self._tellers:
-                trouble.teller = told.get(trouble.ident, self._tellers[0])
-        return tuple(taken)
+            if trouble.teller not in self._monitors:
+                trouble.teller = senders.get(trouble.ident, self._monitors[0])
+        return tuple(to_resend)
 
-    def _tells(self, alert: Alert, teller: NodeId | None, now: float) -> bool:
+    def _assign_sender(self, alert: Alert, teller: NodeId | None, now: float) -> bool:
         """Choose and record the node that sends `alert`, and return whether that is this node.
 
         The sender is the node `teller` if its monitor is still present, or else the monitor with the lowest node id.
         """
-        if teller not in self._tellers:
-            teller = self._tellers[0] if self._tellers else None
+        if teller not in self._monitors:
+            teller = self._monitors[0] if self._monitors else None
         if alert.ident in self._open:
             self._open[alert.ident].teller = teller
         self._forget(now)
@@ -355,10 +357,12 @@ class Judge:
         Raise ValueError, TypeError or KeyError if the data is invalid.
         """
         troubles = [
-            Trouble(**{**each, "keys": {(str(word), int(nodeid)) for word, nodeid in each["keys"]}})
+            Trouble(**{**each, "keys": {(str(problem_kind), int(nodeid)) for problem_kind, nodeid in each["keys"]}})
             for each in state["open"]
         ]
-        self._past = {(str(word), int(nodeid)): Past(*map(float, times)) for word, nodeid, *times in state["past"]}
+        self._past = {
+            (str(problem_kind), int(nodeid)): Past(*map(float, times)) for problem_kind, nodeid, *times in state["past"]
+        }
         self._open = {trouble.ident: trouble for trouble in troubles}
 
 

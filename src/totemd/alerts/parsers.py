@@ -25,7 +25,7 @@ def add_alerts(alerts: argparse.ArgumentParser, common: argparse.ArgumentParser)
 Exit status: 0 all handlers succeeded, 1 one failed, none exists, or error, 64 usage error, 130 interrupted.""",
     )
     test.add_argument("program", metavar="PROGRAM", nargs="?", help="test only this handler")
-    _add_way(test)
+    _add_delivery_options(test)
     follow = actions.add(
         "follow",
         "alerts.command:follow",
@@ -33,7 +33,7 @@ Exit status: 0 all handlers succeeded, 1 one failed, none exists, or error, 64 u
         "Monitor the cluster and send alerts to the handlers. totemd-alerts.service runs this command. If several\n"
         "nodes run it, only one of them sends each alert.",
     )
-    _add_way(follow)
+    _add_delivery_options(follow)
     follow.add_argument(
         "--state-dir", metavar="DIR", type=Path, default=STATE, help=f"state directory (default: {STATE})"
     )
@@ -46,7 +46,7 @@ Exit status: 0 all handlers succeeded, 1 one failed, none exists, or error, 64 u
     _add_directory(run)
 
 
-def _add_way(parser: argparse.ArgumentParser) -> None:
+def _add_delivery_options(parser: argparse.ArgumentParser) -> None:
     _add_directory(parser)
     parser.add_argument(
         "--programs-socket",

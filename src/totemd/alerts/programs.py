@@ -72,7 +72,7 @@ def programs(directory: Path = DIRECTORY, owner: int = 0) -> tuple[Program, ...]
     owners = (0, owner)
     try:
         names = sorted(os.listdir(directory))
-        problem = _danger(directory.resolve(strict=True), owners)
+        problem = _permission_problem(directory.resolve(strict=True), owners)
     except FileNotFoundError:
         raise OperatorError(f"{directory} does not exist: create it with install -d {directory}") from None
     except OSError as error:
@@ -93,7 +93,7 @@ def _program(file: Path, owners: Collection[int]) -> Program:
     try:
         path = str(file.resolve(strict=True))
         mode = os.stat(path).st_mode
-        problem = _danger(Path(path), owners)
+        problem = _permission_problem(Path(path), owners)
     except (OSError, RuntimeError) as error:
         return Program(name, path, getattr(error, "strerror", None) or "it is a symbolic link to itself")
     if not _NAME.fullmatch(name):
@@ -105,7 +105,7 @@ def _program(file: Path, owners: Collection[int]) -> Program:
     return Program(name, path, problem)
 
 
-def _danger(path: Path, owners: Collection[int]) -> str:
+def _permission_problem(path: Path, owners: Collection[int]) -> str:
     """Return how an untrusted user could modify `path` and how to fix that, or an empty string if it is safe."""
     for part in (path, *path.parents):
         status = os.stat(part)
@@ -136,13 +136,13 @@ async def _run(program: Program, document: bytes) -> Outcome:
     begun = trio.current_time()
     output = bytearray()
     # Use a file rather than a pipe, because a handler need not read its input.
-    told = anonymous_file("alert")
+    input_file = anonymous_file("alert")
     try:
-        os.write(told, document)
-        os.lseek(told, 0, os.SEEK_SET)
+        os.write(input_file, document)
+        os.lseek(input_file, 0, os.SEEK_SET)
         process = await trio.lowlevel.open_process(
             [program.path],
-            stdin=told,
+            stdin=input_file,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             env=ENVIRONMENT,
@@ -152,7 +152,7 @@ async def _run(program: Program, document: bytes) -> Outcome:
     except OSError as error:
         return Outcome(program.name, f"cannot be run: {error.strerror}", 0.0, "")
     finally:
-        os.close(told)
+        os.close(input_file)
     problem = await _finished(process, output)
     text = output[-SHOWN_MAX:].decode(errors="replace")
     return Outcome(program.name, problem, round(trio.current_time() - begun, 3), text)
@@ -185,8 +185,12 @@ async def _finished(process: trio.Process, output: bytearray) -> str:
                 await process.wait()
     await stdout.aclose()
     if status is None:
-        much = len(output) > OUTPUT_MAX
-        why = f"it printed more than {OUTPUT_MAX // 1024} KiB" if much else f"it took longer than {TIME_MAX_S:.0f} s"
+        too_much_output = len(output) > OUTPUT_MAX
+        why = (
+            f"it printed more than {OUTPUT_MAX // 1024} KiB"
+            if too_much_output
+            else f"it took longer than {TIME_MAX_S:.0f} s"
+        )
         return f"was killed: {why}"
     if status < 0:
         return f"was killed by signal {-status}"
@@ -197,5 +201,5 @@ def told(outcomes: Collection[Outcome]) -> Iterator[str]:
     """Yield a line of text for each handler's result."""
     for outcome in outcomes:
         last = next((line for line in reversed(outcome.output.splitlines()) if line.strip()), "")
-        said = f": {printable(last.strip())[:200]}" if last and outcome.problem else ""
-        yield f"{outcome.program} {outcome.problem or 'succeeded'} ({outcome.seconds:.1f} s){said}"
+        detail = f": {printable(last.strip())[:200]}" if last and outcome.problem else ""
+        yield f"{outcome.program} {outcome.problem or 'succeeded'} ({outcome.seconds:.1f} s){detail}"

@@ -241,10 +241,10 @@ class Document:
                 self.warn(ConfigWarning(self.file, setting.line, key, text))
         elif directive.type is CmapType.STRING and (comment := remark(setting.value)):
             self.warn(ConfigWarning(self.file, setting.line, key, f'found "{printable(setting.value)}"{comment}'))
-        self._judge(directive, setting, key)
+        self._check_supported(directive, setting, key)
         return entry
 
-    def _judge(self, directive: Directive, setting: Setting, key: str) -> None:
+    def _check_supported(self, directive: Directive, setting: Setting, key: str) -> None:
         obeyed = directive.status is Status.OBEYED or (directive.status is Status.BY_KNET and self.is_knet)
         if obeyed or setting.value in directive.harmless:
             return

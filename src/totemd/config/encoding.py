@@ -9,9 +9,9 @@ from typing import Final
 
 from totemd.errors import ConfigError
 
-_LOOKED_AT_BYTES: Final = 64
+_SAMPLE_BYTES: Final = 64
 
-_MARKS: Final = (
+_BYTE_ORDER_MARKS: Final = (
     # Check UTF-32 first, because its byte-order mark begins with that of UTF-16.
     (codecs.BOM_UTF32_LE, "UTF-32"),
     (codecs.BOM_UTF32_BE, "UTF-32"),
@@ -32,10 +32,10 @@ def decode(data: bytes, file: str) -> str:
 
 def _wide_encoding(data: bytes) -> str:
     """Return "UTF-16" or "UTF-32" if `data` is in that encoding, and "" otherwise."""
-    for mark, name in _MARKS:
+    for mark, name in _BYTE_ORDER_MARKS:
         if data.startswith(mark):
             return name
-    begin = data[:_LOOKED_AT_BYTES]
+    begin = data[:_SAMPLE_BYTES]
     # Without a byte-order mark, UTF-16 shows itself by a NUL in every other byte.
     wide = any(begin[offset::2].count(0) * 2 > len(begin[offset::2]) for offset in (0, 1))
     return "UTF-16" if wide and begin.strip(b"\0") else ""

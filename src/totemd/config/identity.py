@@ -89,7 +89,7 @@ def read_removed(document: Document, nodes: Sequence[NodeEntry], override: str |
                 raise table.error("uuid", f"{text}; each host gets its own when it joins")
     if not any(override in (str(node.nodeid), node.name) for node in nodes):
         _check_not_removed(document, removed, override)
-    _warn_of_nameless(document, nodes)
+    _warn_of_missing_uuids(document, nodes)
     return removed
 
 
@@ -116,7 +116,7 @@ def _read_tombstone(table: Table) -> RemovedNode:
     )
 
 
-def _warn_of_nameless(document: Document, nodes: Sequence[NodeEntry]) -> None:
+def _warn_of_missing_uuids(document: Document, nodes: Sequence[NodeEntry]) -> None:
     if "cluster_id" not in document.table("totem").values:
         return
     for node, table in zip(nodes, document.nodes, strict=True):

@@ -67,7 +67,7 @@ def load(
     removed = read_removed(document, nodes, local_override)
     local = find_local(document, nodes, local_addresses, hostname, local_override)
     counted = _count_nodes(document)
-    usual = _usual_netmtu(kind, ipv6=":" in local.address)
+    usual = _default_netmtu(kind, ipv6=":" in local.address)
     totem, times = _read_totem(document, counted, usual, is_guest=is_guest)
     transport = read_transport(document, kind, local, times)
     seal = None if kind is TransportKind.KNET else read_seal(document)
@@ -75,7 +75,7 @@ def load(
         text = "an unencrypted ring uses only its first network; write secauth: on"
         document.warn(document.table("totem").warning("crypto_cipher", text))
     quorum = read_quorum(document, nodes, local)
-    access = read_access(document, uidgid_files, resolve_user or _nobody, resolve_group or _nobody)
+    access = read_access(document, uidgid_files, resolve_user or _no_lookup, resolve_group or _no_lookup)
     section = document.table("totem")
     return Configuration(
         file=file,
@@ -100,7 +100,7 @@ def load(
     )
 
 
-def _nobody(name: str) -> int:
+def _no_lookup(name: str) -> int:
     raise KeyError(name)
 
 
@@ -119,21 +119,21 @@ def _count_nodes(document: Document) -> int:
     return count
 
 
-def _usual_netmtu(kind: TransportKind, *, ipv6: bool) -> int:
+def _default_netmtu(kind: TransportKind, *, ipv6: bool) -> int:
     if kind is TransportKind.KNET:
         return NET_MTU_DEFAULT_KNET
     return NET_MTU_DEFAULT_IPV6 if ipv6 else NET_MTU_DEFAULT
 
 
 def _read_totem(
-    document: Document, node_count: int, usual_netmtu: int, *, is_guest: bool
+    document: Document, node_count: int, default_netmtu: int, *, is_guest: bool
 ) -> tuple[TotemParameters, dict[str, int]]:
     section = document.table("totem")
     raw = {key: number for key in section.values if (number := section.number(key)) is not None}
-    netmtu = raw.get("netmtu", 0) or usual_netmtu
-    most = max(NETMTU_MAX, usual_netmtu)
-    if not NETMTU_MIN <= netmtu <= most:
-        text = f"found {netmtu}; allowed are {NETMTU_MIN} to {most} bytes, 0 for {usual_netmtu}"
+    netmtu = raw.get("netmtu", 0) or default_netmtu
+    maximum = max(NETMTU_MAX, default_netmtu)
+    if not NETMTU_MIN <= netmtu <= maximum:
+        text = f"found {netmtu}; allowed are {NETMTU_MIN} to {maximum} bytes, 0 for {default_netmtu}"
         raise section.error("netmtu", text)
     times = timing.derive(raw, node_count)
     for key, text in timing.problems(times, raw):

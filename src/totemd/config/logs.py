@@ -21,8 +21,8 @@ def names_log_file(key: str) -> bool:
 def read_logging(document: Document) -> LoggingSettings:
     """Read the log destinations and levels. Raise ConfigError if they are invalid."""
     logging = document.table("logging")
-    usual = _places(logging, LogPlaces(to_stderr=True, to_syslog=True, to_logfile=False, logfile=None))
-    if usual.to_logfile and not usual.logfile:
+    default = _destinations(logging, LogPlaces(to_stderr=True, to_syslog=True, to_logfile=False, logfile=None))
+    if default.to_logfile and not default.logfile:
         document.warn(
             logging.warning("logfile", "missing, so there is no log file, though to_logfile is set; give a path")
         )
@@ -31,18 +31,18 @@ def read_logging(document: Document) -> LoggingSettings:
         if path.startswith("logging.logger_subsys."):
             name = path.rsplit(".", 1)[1].upper()
             subsystems.append((name, *_levels(table, logging)))
-            its_own = _places(table, usual)
-            if its_own != usual:
+            its_own = _destinations(table, default)
+            if its_own != default:
                 places.append((name, its_own))
             if table.text("syslog_facility") not in (None, logging.text("syslog_facility") or "daemon"):
                 text = "ignored: the daemon uses one facility, set in section logging; remove it"
                 document.warn(table.warning("syslog_facility", text))
     level, logfile_level = _levels(logging, logging)
     return LoggingSettings(
-        to_stderr=usual.to_stderr,
-        to_syslog=usual.to_syslog,
-        to_logfile=usual.to_logfile and usual.logfile is not None,
-        logfile=usual.logfile,
+        to_stderr=default.to_stderr,
+        to_syslog=default.to_syslog,
+        to_logfile=default.to_logfile and default.logfile is not None,
+        logfile=default.logfile,
         level=level,
         logfile_level=logfile_level,
         syslog_facility=logging.text("syslog_facility") or "daemon",
@@ -72,13 +72,13 @@ def logging_of(entries: Mapping[str, CmapEntry]) -> LoggingSettings:
     return read_logging(document)
 
 
-def _places(table: Table, otherwise: LogPlaces) -> LogPlaces:
-    """Return a section's log destinations, with defaults from `otherwise`."""
+def _destinations(table: Table, defaults: LogPlaces) -> LogPlaces:
+    """Return a section's log destinations, with defaults from `defaults`."""
     return LogPlaces(
-        to_stderr=table.flag("to_stderr", otherwise.to_stderr),
-        to_syslog=table.flag("to_syslog", otherwise.to_syslog),
-        to_logfile=table.flag("to_logfile", otherwise.to_logfile),
-        logfile=table.text("logfile") or otherwise.logfile,
+        to_stderr=table.flag("to_stderr", defaults.to_stderr),
+        to_syslog=table.flag("to_syslog", defaults.to_syslog),
+        to_logfile=table.flag("to_logfile", defaults.to_logfile),
+        logfile=table.text("logfile") or defaults.logfile,
     )
 
 

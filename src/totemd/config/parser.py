@@ -25,7 +25,7 @@ NAME = re.compile(r"[A-Za-z0-9_/-]+")
 """Valid key and section names: the characters of a cmap key, except the separating dot."""
 
 _CONTROL = re.compile(r"[\x00-\x08\x0e-\x1f\x7f]")
-_COMMENT_BEHIND = re.compile(r"[ \t](#.*)")
+_TRAILING_COMMENT = re.compile(r"[ \t](#.*)")
 _QUOTED = re.compile(r"[\"'\u201c\u201e\u2018\xab].*[\"'\u201c\u201d\u2019\xbb]")
 _WIDE = {"\uff1a": ":", "\uff5b": "{", "\uff5d": "}"}
 """The full-width forms of the syntax characters, as East Asian keyboards produce them."""
@@ -87,7 +87,7 @@ def remark(value: str) -> str:
 
         name = unicodedata.name(hidden, "control character").lower()
         return f"; there is an invisible character in it, U+{ord(hidden):04X} ({name}): remove it"
-    found = _COMMENT_BEHIND.search(value)
+    found = _TRAILING_COMMENT.search(value)
     if found:
         return f'; a comment needs a line of its own: "{found.group(1)}" is taken as a part of this one'
     if _QUOTED.fullmatch(value):

@@ -81,15 +81,15 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
     if links and links[-1].port > PORT_MAX:
         text = f"{old.transport.port} stays in effect until a restart, and leaves no port for link {links[-1].number}"
         errors.append(_error(new, "totem.interface.0.mcastport", f"{text}; restart with a lower one, then add links"))
-    free = _free_keys(old, new)
-    effective, kept = _changes(old.entries, new.entries, free)
+    reloadable = _reloadable_prefixes(old, new)
+    effective, kept = _changes(old.entries, new.entries, reloadable)
     entries = _entries_in_force(old.entries, new.entries, kept)
-    warnings = [*_kept_warnings(new, kept), *_version_warnings(old, new)]
+    warnings = [*_deferral_warnings(new, kept), *_version_warnings(old, new)]
     quorum = old.quorum
     try:
         # Deferred values may conflict with the new ones.
         quorum, notes = judge_quorum(new, entries, old.quorum)
-        warnings += _unsaid(notes, new)
+        warnings += _new_warnings(notes, new)
     except ConfigError as error:
         errors.append(error)
     written = {*dict(old.lines), *dict(new.lines), *old.after_restart}
@@ -121,7 +121,7 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
         added=tuple(node for node in new.nodes if node.nodeid not in before),
         removed=tuple(node for node in old.nodes if node.nodeid not in after),
         errors=tuple(errors),
-        warnings=(*_unsaid(new.warnings, old), *warnings),
+        warnings=(*_new_warnings(new.warnings, old), *warnings),
     )
 
 
@@ -158,7 +158,7 @@ def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[Lin
     return tuple(replace(link, port=link.port - new.port + old.port) for link in new.links)
 
 
-def _free_keys(old: Configuration, new: Configuration) -> tuple[str, ...]:
+def _reloadable_prefixes(old: Configuration, new: Configuration) -> tuple[str, ...]:
     """Return the prefixes of keys that normally need a restart but can be applied in this reload.
 
     These are the keys of links that are added or removed and, with knet, the encryption settings.
@@ -169,7 +169,7 @@ def _free_keys(old: Configuration, new: Configuration) -> tuple[str, ...]:
 
 
 def _changes(
-    old: Mapping[str, CmapEntry], new: Mapping[str, CmapEntry], free: tuple[str, ...]
+    old: Mapping[str, CmapEntry], new: Mapping[str, CmapEntry], reloadable: tuple[str, ...]
 ) -> tuple[list[Change], list[Change]]:
     effective: list[Change] = []
     kept: list[Change] = []
@@ -178,7 +178,7 @@ def _changes(
         if before == after:
             continue
         change = Change(key, before.value if before else None, after.value if after else None)
-        (effective if takes_effect(key) or key.startswith(free) else kept).append(change)
+        (effective if takes_effect(key) or key.startswith(reloadable) else kept).append(change)
     return effective, kept
 
 
@@ -204,11 +204,11 @@ def _node_errors(old: Configuration, new: Configuration, members: Collection[Nod
             f"daemon {there}, reload the others (totemctl reload), and start it again"
         )
         errors.append(_error(new, f"nodelist.node.{after.position}.nodeid", text))
-    said = {before.nodeid for before, _ in renumbered}
+    reported = {before.nodeid for before, _ in renumbered}
     for node in new.nodes:
         earlier = old.node(node.nodeid)
-        if earlier is not None and node.nodeid not in said:
-            errors += _moved(new, earlier, node)
+        if earlier is not None and node.nodeid not in reported:
+            errors += _address_errors(new, earlier, node)
     if old.local.uuid is not None and new.local.uuid != old.local.uuid:
         text = (
             f"this node has the uuid {old.local.uuid}, which cannot change while it runs; leave it as it is, or remove "
@@ -218,7 +218,7 @@ def _node_errors(old: Configuration, new: Configuration, members: Collection[Nod
     return errors
 
 
-def _moved(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> Iterator[ConfigError]:
+def _address_errors(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> Iterator[ConfigError]:
     """Yield an error for each link on which an existing node's address would change."""
     addresses = dict(earlier.links)
     what = "remove the node" if new.transport.knet is None or len(node.links) < 2 else "remove the link"
@@ -273,18 +273,18 @@ def judge_quorum(
     return quorum, document.warnings
 
 
-def _unsaid(warnings: Iterable[ConfigWarning], configuration: Configuration) -> list[ConfigWarning]:
+def _new_warnings(warnings: Iterable[ConfigWarning], configuration: Configuration) -> list[ConfigWarning]:
     """Return the warnings that `configuration` does not already have, ignoring line numbers."""
-    said = {(warning.key, warning.text) for warning in configuration.warnings}
-    return [warning for warning in warnings if (warning.key, warning.text) not in said]
+    reported = {(warning.key, warning.text) for warning in configuration.warnings}
+    return [warning for warning in warnings if (warning.key, warning.text) not in reported]
 
 
-def _kept_warnings(new: Configuration, kept: list[Change]) -> list[ConfigWarning]:
+def _deferral_warnings(new: Configuration, kept: list[Change]) -> list[ConfigWarning]:
     lines = dict(new.lines)
-    return [ConfigWarning(new.file, lines.get(change.key, 0), change.key, _kept_text(change)) for change in kept]
+    return [ConfigWarning(new.file, lines.get(change.key, 0), change.key, _deferral_text(change)) for change in kept]
 
 
-def _kept_text(change: Change) -> str:
+def _deferral_text(change: Change) -> str:
     stays = f"cannot be changed at run time: {_shown(change.old)} stays in effect"
     if _reload(change.key) is not Reload.TOGETHER:
         return f"{stays} until the daemon is restarted"

@@ -67,7 +67,7 @@ class Directive:
         return dict(self.aliases).get(text.lower(), text)
 
 
-_USUAL_NAMES = {
+_COMMON_MISTAKES = {
     "nodelist.node": {
         **dict.fromkeys(("id", "node_id", "node-id", "nodenumber"), "nodeid"),
         **dict.fromkeys(("addr", "address", "ip", "ipaddr", "ring_addr"), "ring0_addr"),
@@ -153,8 +153,8 @@ class Schema:
     def of_key(self, key: str) -> Directive | None:
         """Return the directive for a cmap key, or None if there is none."""
         section, _, name = key.rpartition(".")
-        around = section.rpartition(".")[0]
-        return self.find(around if around in _NUMBERED_SECTIONS else section, name)
+        parent = section.rpartition(".")[0]
+        return self.find(parent if parent in _NUMBERED_SECTIONS else section, name)
 
     def is_free(self, section: str) -> bool:
         """Return whether `section`, or a section that contains it, belongs to another program."""
@@ -167,12 +167,12 @@ class Schema:
     def nearest_key(self, section: str, key: str) -> str:
         """Return a hint for an unknown key: the section where it belongs, the closest spelling, or ""."""
         key = key.lower()
-        here_in_small_letters = self.find(section, key)
-        if here_in_small_letters is not None and not here_in_small_letters.by_commands:
+        lowercase_match = self.find(section, key)
+        if lowercase_match is not None and not lowercase_match.by_commands:
             return f"did you mean {key}?"
         if link_number(key) is not None:
             key = "ring#_addr"
-        usual = _USUAL_NAMES.get(section, {}).get(key)
+        usual = _COMMON_MISTAKES.get(section, {}).get(key)
         if usual is not None:
             return f"did you mean {usual}?"
         elsewhere = [found.section for found in self.directives if found.key == key and found.section != section]

@@ -27,7 +27,7 @@ def read_seal(document: Document) -> SealSettings | None:
     if suite is None and (managed or secauth == "on"):
         suite = DEFAULT_SUITE
     if suite in (None, "none"):
-        _check_open(document)
+        _check_unencrypted(document)
         return None
     keyfile = totem.text("keyfile") or DEFAULT_KEYFILE
     if not keyfile.startswith("/"):
@@ -35,7 +35,7 @@ def read_seal(document: Document) -> SealSettings | None:
     return SealSettings(suite=str(suite), keyfile=keyfile)
 
 
-def _check_open(document: Document) -> None:
+def _check_unencrypted(document: Document) -> None:
     """Reject or warn about security settings that have no effect without a cipher."""
     totem = document.table("totem")
     crypto_hash = totem.text("crypto_hash")

@@ -32,20 +32,20 @@ class Batching:
         """
         self._waited_s = waited_s
         self._wake_for_messages = wake_for_messages
-        self._looked_at = -inf
+        self._sampled_at = -inf
         self._waited_before_s = 0.0
-        self._short_until = -inf
+        self._contended_until = -inf
         self.read_at = inf
         """The time at which the next batch of messages must be read from the socket; inf while batching is off."""
 
     def look(self, now: float, *, busy: bool) -> None:
         """Turn batching on or off. `busy` is true while the token rotates because several members send."""
-        if busy and now >= self._looked_at + LOOK_S:
+        if busy and now >= self._sampled_at + LOOK_S:
             waited_s = self._waited_s()
-            if waited_s - self._waited_before_s > SHORT_SHARE * (now - self._looked_at):
-                self._short_until = now + LASTS_S
-            self._looked_at, self._waited_before_s = now, waited_s
-        wanted = busy and now < self._short_until
+            if waited_s - self._waited_before_s > SHORT_SHARE * (now - self._sampled_at):
+                self._contended_until = now + LASTS_S
+            self._sampled_at, self._waited_before_s = now, waited_s
+        wanted = busy and now < self._contended_until
         if wanted and self.read_at == inf:
             if self._wake_for_messages(False):
                 self.read_at = now + BATCH_S

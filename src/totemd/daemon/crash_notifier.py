@@ -44,29 +44,29 @@ def say(will: bytes) -> bool:
 
     Returns False if nothing was sent, for example because a new daemon is already using the ring's port.
     """
-    words, repeat = loads(will)
-    begun = time.monotonic()
-    said = []
-    for family, source, options, targets, datagrams in words:
+    parts, repeat = loads(will)
+    started_at = time.monotonic()
+    packets = []
+    for family, source, options, targets, datagrams in parts:
         sender = socket(family, SOCK_DGRAM)
         for level, option, value in options:
             sender.setsockopt(level, option, value)
         while (problem := _bind(sender, source)) == EADDRINUSE:
-            if time.monotonic() > begun + PORT_S:
+            if time.monotonic() > started_at + PORT_S:
                 return False
             time.sleep(0.001)
         if not problem:
             # A link whose address is missing is skipped.
-            said += [(sender, data, target) for target in targets for data in datagrams]
-    begun = time.monotonic()
+            packets += [(sender, data, target) for target in targets for data in datagrams]
+    started_at = time.monotonic()
     for after_s in REPEATED_S if repeat else REPEATED_S[:1]:
-        time.sleep(max(0.0, begun + after_s - time.monotonic()))
-        for sender, data, target in said:
+        time.sleep(max(0.0, started_at + after_s - time.monotonic()))
+        for sender, data, target in packets:
             try:
                 sender.sendto(data, target)
             except OSError:
                 pass
-    return bool(said)
+    return bool(packets)
 
 
 def _bind(sender: socket, source: tuple[object, ...]) -> int | None:
@@ -85,40 +85,40 @@ def be_process_1(daemon: int) -> list[int]:
     """
     import signal
 
-    ended: list[int] = []
+    exit_statuses: list[int] = []
 
-    def hand_on(number: int, frame: object) -> None:
-        if not ended:
+    def forward(number: int, frame: object) -> None:
+        if not exit_statuses:
             os.kill(daemon, number)
 
     def reap(number: int, frame: object) -> None:
         try:
             while (found := os.waitpid(-1, os.WNOHANG))[0]:
                 if found[0] == daemon:
-                    ended.append(os.waitstatus_to_exitcode(found[1]))
+                    exit_statuses.append(os.waitstatus_to_exitcode(found[1]))
         except ChildProcessError:
             pass
 
     own = {signal.SIGKILL, signal.SIGSTOP, signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL}
     for number in signal.valid_signals() - own:
-        signal.signal(number, reap if number == signal.SIGCHLD else hand_on)
+        signal.signal(number, reap if number == signal.SIGCHLD else forward)
     # Signals that have been pending since the fork are handled now.
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    return ended
+    return exit_statuses
 
 
 def main(channel: str, daemon: str = "") -> int:
     """Run the notifier and return its exit status. As PID 1, return the daemon's status in the shell's convention."""
-    ended = be_process_1(int(daemon)) if daemon else [0]
+    exit_statuses = be_process_1(int(daemon)) if daemon else [0]
     will = wait(socket(fileno=int(channel)))
     if will and say(will):
         try:
             os.write(2, b"totemd: the daemon ended without leaving its ring; the other nodes were told\n")
         except OSError:
             pass
-    while not ended:
+    while not exit_statuses:
         time.sleep(0.005)
-    return ended[0] if ended[0] >= 0 else 128 - ended[0]
+    return exit_statuses[0] if exit_statuses[0] >= 0 else 128 - exit_statuses[0]
 
 
 if __name__ == "__main__":

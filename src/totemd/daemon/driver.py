@@ -85,16 +85,16 @@ class Driver:
         """The descriptor of the last client served. If time ran out, the next turn starts after it."""
         self._read_at = 0.0
         """The time at which messages were last read."""
-        self._row = 0
+        self._streak = 0
         """The number of consecutive fast-path messages from the same node on the data socket."""
-        self._speaker: Sender = ""
-        """The sender of the most recent fast-path messages, which `_row` counts."""
+        self._streak_sender: Sender = ""
+        """The sender of the most recent fast-path messages, which `_streak` counts."""
         take = library()
-        self._short_way: ShortWay | None = None
+        self._fast_path: ShortWay | None = None
         if take is not None and isinstance(transport, Transport) and not busy_poll_s:
-            self._short_way = ShortWay(take, node, transport, epoll, TOGETHER_S)
+            self._fast_path = ShortWay(take, node, transport, epoll, TOGETHER_S)
         self._batching = Batching(waited_s, transport.wake_for_messages) if isinstance(transport, Transport) else None
-        self._left_at = inf
+        self._yielded_at = inf
         self.trio_wanted = False
         """Whether a trio task has become runnable, so that `serve` must return control to trio."""
         self.trio_descriptor = -1
@@ -107,9 +107,9 @@ class Driver:
         core = node.ring.core
         self.trio_wanted = False
         now = clock()
-        if now - self._left_at > stalls.bound_s:
-            stalls.add(now - self._left_at, "was busy with other work, or not scheduled,")
-        trios_turn = now + timeout
+        if now - self._yielded_at > stalls.bound_s:
+            stalls.add(now - self._yielded_at, "was busy with other work, or not scheduled,")
+        yield_at = now + timeout
         while True:
             if qb.listen_at <= now:
                 qb.listen()
@@ -117,17 +117,17 @@ class Driver:
             if self.deadline_stale:
                 self.deadline_stale = False
                 self._deadline = node.next_deadline()
-            until = now if self.trio_wanted else min(min(self._deadline, trios_turn), read_at)
+            until = now if self.trio_wanted else min(min(self._deadline, yield_at), read_at)
             if until <= now or now < self._spin_until or qb.busy or clients.busy:
                 ready = poll(0, EVENTS_MAX)
                 now = clock()
             else:
-                ready = poll(until - now, EVENTS_MAX) if self._row < ROW_MIN else self._wait(until - now)
+                ready = poll(until - now, EVENTS_MAX) if self._streak < ROW_MIN else self._wait(until - now)
                 now = clock()
                 if now - until > stalls.bound_s:
                     stalls.add(now - until, "was not scheduled")
             token: Datagram | None = None
-            trio_ready = messages_alone = False
+            trio_ready = only_messages = False
             if ready:
                 if self._busy_poll_s:
                     self._spin_until = now + self._busy_poll_s
@@ -137,7 +137,7 @@ class Driver:
                     # Read the clock again: a lease grant must count from a time after its packet arrived.
                     now = clock()
                 elif first == transport.data_descriptor:
-                    messages_alone = len(ready) == 1 and now < self._deadline
+                    only_messages = len(ready) == 1 and now < self._deadline
             # Fast path: most token visits end here.
             if (
                 token is not None
@@ -150,7 +150,7 @@ class Driver:
                 elif core.membership.merge_deadline < self._deadline:
                     # Only this deadline and that of a parked token can move earlier.
                     self._deadline = core.membership.merge_deadline
-            elif messages_alone:
+            elif only_messages:
                 self._receive_messages(now)
             else:
                 trio_ready = self._handle(ready, token, now)
@@ -159,8 +159,8 @@ class Driver:
                 stalls.add(now - woken, "was busy with incoming data, or not scheduled,")
             if now >= stalls.look_at:
                 stalls.look(now)
-            if trio_ready or self.trio_wanted or now >= trios_turn:
-                self._left_at = now
+            if trio_ready or self.trio_wanted or now >= yield_at:
+                self._yielded_at = now
                 return
 
     def pump(self) -> None:
@@ -191,23 +191,23 @@ class Driver:
             self._receive(None, now, tokens=False, data=True)
         batching.look(now, busy=is_busy(self._node.ring.core))
         if batching.read_at != inf:
-            self._row = 0
+            self._streak = 0
         return batching.read_at
 
     def _wait(self, timeout: float) -> Ready:
         """Wait like `epoll.poll`, handling fast-path messages meanwhile if no other work is pending."""
-        qb, way, ready = self._qb, self._short_way, None
-        if way is not None and not (self._output or qb.unannounced or qb.has_work or self._transport.unsent):
-            ready = way.wait(timeout, self._clock)
-            if way.taken:
+        qb, fast_path, ready = self._qb, self._fast_path, None
+        if fast_path is not None and not (self._output or qb.unannounced or qb.has_work or self._transport.unsent):
+            ready = fast_path.wait(timeout, self._clock)
+            if fast_path.taken:
                 self._read_at = self._clock()
-            if way.left:
-                datagrams, way.left = way.left, []
-                self._take(datagrams, exhausted=False)
+            if fast_path.left:
+                datagrams, fast_path.left = fast_path.left, []
+                self._pass_to_node(datagrams, exhausted=False)
             elif qb.unannounced or qb.has_work:
                 self.pump()
-        if ready is None or (way is not None and way.taken < ROW_MIN):
-            self._row = 0
+        if ready is None or (fast_path is not None and fast_path.taken < ROW_MIN):
+            self._streak = 0
         return self._epoll.poll(timeout, EVENTS_MAX) if ready is None else ready
 
     def _handle(self, ready: list[tuple[int, int]], token: Datagram | None, now: float) -> bool:
@@ -217,7 +217,7 @@ class Driver:
         """
         transport, trio_ready = self._transport, False
         tokens, data = False, False
-        wanting: list[tuple[int, int]] = []
+        ready_clients: list[tuple[int, int]] = []
         for entry in ready:
             descriptor = entry[0]
             if descriptor == transport.data_descriptor or descriptor == transport.further_descriptor:
@@ -227,7 +227,7 @@ class Driver:
             elif descriptor == self.trio_descriptor:
                 trio_ready = True
             else:
-                wanting.append(entry)
+                ready_clients.append(entry)
         if tokens or data or token is not None:
             self._receive(token, now, tokens=tokens, data=data)
             now = self._clock()
@@ -236,46 +236,46 @@ class Driver:
             if self._deadline <= now:
                 self._node.handle_timer(now)
                 self.pump()
-        if wanting or self._qb.busy or self._clients.busy:
-            self._serve_clients(wanting)
+        if ready_clients or self._qb.busy or self._clients.busy:
+            self._serve_clients(ready_clients)
         return trio_ready
 
     def _receive_messages(self, now: float) -> None:
         """Read ring messages and pass them to the node, in the common case that no token, client or timer needs
         attention."""
         node, qb = self._node, self._qb
-        alone = now - self._read_at > TOGETHER_S and not node.stale_joins
+        isolated = now - self._read_at > TOGETHER_S and not node.stale_joins
         self._read_at = now
-        datagrams, exhausted = self._transport.receive_messages(1 if alone else BATCH_MAX)
+        datagrams, exhausted = self._transport.receive_messages(1 if isolated else BATCH_MAX)
         if len(datagrams) == 1:
             data, source = datagrams[0]
             if node.alike.take(data, source, now):
-                self._follow(source)
+                self._extend_streak(source)
                 # No deadline has moved earlier, and most clients only need a wake-up.
                 if node.ring.core.lending.wanted or qb.has_work or self._output:
                     self.pump()
                 elif qb.unannounced:
                     qb.announce()
                 return
-        self._take(datagrams, exhausted)
+        self._pass_to_node(datagrams, exhausted)
         if datagrams and node.alike.is_expected(*datagrams[-1]):
-            self._follow(datagrams[-1][1])
+            self._extend_streak(datagrams[-1][1])
         else:
-            self._row = 0
+            self._streak = 0
 
-    def _follow(self, source: Sender) -> None:
+    def _extend_streak(self, source: Sender) -> None:
         """Count a fast-path message from `source`. The count of consecutive messages restarts when the sender
         changes."""
-        self._row = self._row + 1 if source == self._speaker else 1
-        self._speaker = source
+        self._streak = self._streak + 1 if source == self._streak_sender else 1
+        self._streak_sender = source
 
     def _receive(self, token: Datagram | None, now: float, *, tokens: bool, data: bool) -> None:
         datagrams, exhausted = self._transport.receive(self._node.has_all_up_to, token, tokens=tokens, data=data)
         if exhausted and self._batching is not None:
             self._batching.all_read(now)
-        self._take(datagrams, exhausted)
+        self._pass_to_node(datagrams, exhausted)
 
-    def _take(self, datagrams: list[Datagram], exhausted: bool) -> None:
+    def _pass_to_node(self, datagrams: list[Datagram], exhausted: bool) -> None:
         if datagrams:
             self._node.receive_datagrams(datagrams, self._clock(), exhausted=exhausted)
             self.pump()

@@ -42,9 +42,9 @@ READING_S: Final = 0.001
 READINGS_MAX: Final = 8
 
 Ready: TypeAlias = list[tuple[int, int]]
-_Passed: TypeAlias = tuple[int, float, bytes, bytes]
+_ForwardedToken: TypeAlias = tuple[int, float, bytes, bytes]
 _Result: TypeAlias = tuple[
-    list[bytes], Ready, tuple[bytes, str, int] | None, int, list[tuple[int, int, int]], _Passed | None
+    list[bytes], Ready, tuple[bytes, str, int] | None, int, list[tuple[int, int, int]], _ForwardedToken | None
 ]
 _Token: TypeAlias = tuple[int, int, bytes, str, int, int, str, int]
 _Take: TypeAlias = Callable[
@@ -64,7 +64,7 @@ def library() -> _Take | None:
     return take
 
 
-def _by_clock(monotonic_s: float, clock: Callable[[], float]) -> float:
+def _to_clock_time(monotonic_s: float, clock: Callable[[], float]) -> float:
     """Convert a CLOCK_MONOTONIC time to the time scale of `clock`.
 
     Both clocks are read again if a stall separates the two readings, because quorum leases count from the result.
@@ -106,8 +106,8 @@ class ShortWay:
         if known is None or not self._transport.is_bare or not isinstance(known.source, str):
             return None
         head, size = known.head.encoded, len(known.head.encoded) + known.head.size
-        hearers = self._hearers(known, size + CHUNK_HEADER.size + 2 * CHUNK_SPARE)
-        if hearers is None or (hearers and not head):
+        recipients = self._recipients(known, size + CHUNK_HEADER.size + 2 * CHUNK_SPARE)
+        if recipients is None or (recipients and not head):
             return None
         core, token = self._node.ring.core, self._token()
         datagrams, ready, left, error_number, states, passed = self._take(
@@ -124,27 +124,27 @@ class ShortWay:
             self._taken_max,
             room_in_a_row(core),
             CHUNK_HEADER.pack(size, CHUNK_COMMITTED) + head,
-            tuple([place for _, _, place in hearers]),
+            tuple([place for _, _, place in recipients]),
             token,
         )
         self.taken = len(datagrams)
-        told = 0
+        before_token = 0
         if passed is not None and token is not None:
             self.taken += 1
-            told, passed_at, received, sent = passed
-            at = max(_by_clock(passed_at, clock), self._node.now)
-            if told:
-                self._node.alike.were_taken(known, datagrams[:told], at)
+            before_token, passed_at, received, sent = passed
+            at = max(_to_clock_time(passed_at, clock), self._node.now)
+            if before_token:
+                self._node.alike.were_taken(known, datagrams[:before_token], at)
             self._transport.gone = sent
             if not self._node.pass_plain_token(received, token[3], at) or self._transport.gone:
                 raise AssertionError("a token was passed on that is not the node's")
-        if told < len(datagrams):
-            self._node.alike.were_taken(known, datagrams[told:], clock())
+        if before_token < len(datagrams):
+            self._node.alike.were_taken(known, datagrams[before_token:], clock())
         if datagrams:
             count = sum([known.messages_in(datagram) for datagram in datagrams])
-            for (session, channel, _), (offset, undone, behind) in zip(hearers, states, strict=True):
-                channel.went_on(offset, undone, behind)
-                unwritten = behind if undone == UNDONE_MESSAGE else 0
+            for (session, channel, _), (offset, undone, pending) in zip(recipients, states, strict=True):
+                channel.went_on(offset, undone, pending)
+                unwritten = pending if undone == UNDONE_MESSAGE else 0
                 session.events_written(count - unwritten)
                 if unwritten:
                     # Retry on the normal path, which reports the error.
@@ -164,13 +164,13 @@ class ShortWay:
         Returns None if the next token needs more processing than forwarding.
         """
         token = next_token(self._node.ring.core)
-        way = None if token is None else self._transport.way_of_token(token.sender, token.target)
-        if token is None or way is None or self._node.gate.node_of(way[2]) != token.sender:
+        route = None if token is None else self._transport.way_of_token(token.sender, token.target)
+        if token is None or route is None or self._node.gate.node_of(route[2]) != token.sender:
             return None
-        receiver, sender, source, address, port = way
+        receiver, sender, source, address, port = route
         return receiver, sender, token.like, source, token.me, token.fcc_max, address, port
 
-    def _hearers(self, known: Known, least: int) -> list[tuple[QbSession, MemoryChannel, Place]] | None:
+    def _recipients(self, known: Known, least: int) -> list[tuple[QbSession, MemoryChannel, Place]] | None:
         """Return the local clients that receive messages like `known`, each with a buffer position that has `least`
         free bytes.
 
@@ -179,7 +179,7 @@ class ShortWay:
         listeners = self._node.cpg.who_hears(known.sender, known.head.group)
         if listeners is None or len(listeners) > CLIENTS_MAX:
             return None
-        hearers = []
+        recipients = []
         for listener in listeners:
             session = listener.port if isinstance(listener, CpgFront) else None
             if not isinstance(session, QbSession) or session.closing is not None or session.has_queued:
@@ -194,5 +194,5 @@ class ShortWay:
                 return None
             if place is None:
                 return None
-            hearers.append((session, channel, place))
-        return hearers
+            recipients.append((session, channel, place))
+        return recipients

@@ -14,7 +14,7 @@ from totemd.record import record
 
 PROGRAM: Final = str(Path(__file__).with_name("crash_notifier.py"))
 
-_COPIED: Final = {
+_SOCKET_OPTIONS: Final = {
     socket.AF_INET: (
         (socket.IPPROTO_IP, socket.IP_TOS),
         (socket.IPPROTO_IP, socket.IP_MULTICAST_IF),
@@ -28,7 +28,7 @@ _COPIED: Final = {
         (socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP),
     ),
 }
-_COPIED_LAST: Final = ((socket.SOL_SOCKET, socket.SO_BROADCAST), (socket.SOL_SOCKET, socket.SO_PRIORITY))
+_SOCKET_OPTIONS_LAST: Final = ((socket.SOL_SOCKET, socket.SO_BROADCAST), (socket.SOL_SOCKET, socket.SO_PRIORITY))
 """Socket options that are copied to the crash notifier's sockets after all others, because setting the TOS changes the
 priority."""
 
@@ -56,22 +56,22 @@ class Keeper:
         self.hindrance: str | None = None
         """The reason why the notifier could not be started, if any."""
         self._pid = 0
-        self._begin()
+        self._spawn()
 
-    def _begin(self) -> None:
+    def _spawn(self) -> None:
         self.channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self.channel.setblocking(False)
         with theirs:
             theirs.set_inheritable(True)
             command = [sys.executable, "-I", "-S", PROGRAM, str(theirs.fileno())]
             if os.getpid() == 1:
-                _step_aside(command)
+                _exec_in_parent(command)
                 return
             self.hindrance = None
             # Block signals and use a separate process group, so that whatever kills the daemon spares the notifier.
-            deaf = signal.valid_signals()
+            blocked = signal.valid_signals()
             try:
-                self._pid = os.posix_spawn(command[0], command, os.environ, setpgroup=0, setsigmask=deaf)
+                self._pid = os.posix_spawn(command[0], command, os.environ, setpgroup=0, setsigmask=blocked)
             except OSError as error:
                 self.hindrance = (
                     f"cannot start the crash notifier ({error.strerror}): if the daemon is killed, the others "
@@ -85,7 +85,7 @@ class Keeper:
         if self._pid:
             os.waitpid(self._pid, 0)
             self._pid = 0
-        self._begin()
+        self._spawn()
 
     def hand_over(self, words: Sequence[Words], *, repeat: bool) -> None:
         """Give the crash notifier the datagrams to send when this process dies, replacing any earlier ones.
@@ -99,12 +99,12 @@ class Keeper:
 
 def _packed(words: Words) -> tuple[object, ...]:
     sender = words.sender
-    names = (*_COPIED[sender.family], *_COPIED_LAST)
+    names = (*_SOCKET_OPTIONS[sender.family], *_SOCKET_OPTIONS_LAST)
     options = [(level, option, sender.getsockopt(level, option)) for level, option in names]
     return int(sender.family), sender.getsockname(), options, tuple(words.targets), tuple(words.datagrams)
 
 
-def _step_aside(command: list[str]) -> None:
+def _exec_in_parent(command: list[str]) -> None:
     """Fork, exec `command` in the parent, and return in the child."""
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     child = os.fork()

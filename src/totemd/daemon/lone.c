@@ -22,8 +22,8 @@ enum {
 	DATAGRAM_SIZE_MAX = 65536,
 	EVENTS_MAX = 256,
 	CLIENTS_MAX = 16,
-	TOGETHER_MAX = 1024, /* messages per write, and (below) their bytes: more than two reads can bring */
-	TOGETHER_BYTES = 1 << 18,
+	BATCH_MAX = 1024, /* messages per write, and (below) their bytes: more than two reads can bring */
+	BATCH_BYTES = 1 << 18,
 	NUMBERS_SIZE = 8, /* a datagram's sequence number and its sender's own counter */
 	PACKET_HEAD = 8,  /* precedes the message lengths; its last two bytes are the message count */
 	COUNT_SIZE = 2,
@@ -79,17 +79,17 @@ struct relay {
 /* The first step of delivering the last messages to a client that was not completed. */
 enum undone { NOTHING, NOTICE, ANNOUNCEMENT, MESSAGE };
 
-static const char notices[TOGETHER_MAX];
+static const char wakeups[BATCH_MAX];
 
 /* The output being assembled. The GIL is held while it is in use. */
-static char together[TOGETHER_BYTES];
+static char batch[BATCH_BYTES];
 
 struct client {
 	int data, stream;
 	Py_ssize_t size, at, free;
 	unsigned long long semaphore;
 	enum undone undone;
-	int behind; /* the number of messages that `undone` applies to */
+	int pending; /* the number of messages that `undone` applies to */
 };
 
 /* The ring buffer chunks to write to each client in one batch. */
@@ -168,14 +168,14 @@ static int receive(int receiver, struct received *received)
 		.msg_control = control.bytes,
 		.msg_controllen = sizeof control.bytes,
 	};
-	struct cmsghdr *said;
+	struct cmsghdr *cmsg;
 	received->size = recvmsg(receiver, &message, MSG_DONTWAIT);
 	if (received->size < 0)
 		return errno;
 	received->segment = 0;
-	for (said = CMSG_FIRSTHDR(&message); said; said = CMSG_NXTHDR(&message, said))
-		if (said->cmsg_level == UDP_LEVEL && said->cmsg_type == GRO)
-			memcpy(&received->segment, CMSG_DATA(said), sizeof received->segment);
+	for (cmsg = CMSG_FIRSTHDR(&message); cmsg; cmsg = CMSG_NXTHDR(&message, cmsg))
+		if (cmsg->cmsg_level == UDP_LEVEL && cmsg->cmsg_type == GRO)
+			memcpy(&received->segment, CMSG_DATA(cmsg), sizeof received->segment);
 	return 0;
 }
 
@@ -183,7 +183,7 @@ static int receive(int receiver, struct received *received)
 static Py_ssize_t messages_in(const struct expected *expected, const char *data, Py_ssize_t size, unsigned int seq)
 {
 	const char *like = expected->like;
-	Py_ssize_t lengths = expected->payload_at + PACKET_HEAD, behind = expected->numbers_at + NUMBERS_SIZE;
+	Py_ssize_t lengths = expected->payload_at + PACKET_HEAD, rest_at = expected->numbers_at + NUMBERS_SIZE;
 	Py_ssize_t head = expected->data_at - lengths - LENGTH_SIZE, each = expected->size - lengths - LENGTH_SIZE;
 	Py_ssize_t index, count;
 	const char *message;
@@ -192,7 +192,7 @@ static Py_ssize_t messages_in(const struct expected *expected, const char *data,
 	count = (unsigned char)data[lengths - COUNT_SIZE] | (unsigned char)data[lengths - COUNT_SIZE + 1] << 8;
 	if (size != lengths + count * (LENGTH_SIZE + each) || word(data + expected->numbers_at) != seq ||
 	    memcmp(data, like, (size_t)expected->numbers_at) ||
-	    memcmp(data + behind, like + behind, (size_t)(lengths - COUNT_SIZE - behind)))
+	    memcmp(data + rest_at, like + rest_at, (size_t)(lengths - COUNT_SIZE - rest_at)))
 		return 0;
 	message = data + lengths + count * LENGTH_SIZE;
 	for (index = 0; index < count; index++, message += each)
@@ -228,7 +228,7 @@ static Py_ssize_t next_messages(const struct expected *expected, const struct re
 
 static void add_chunk(struct chunks *chunks, const char *data)
 {
-	char *chunk = together + chunks->count++ * chunks->each;
+	char *chunk = batch + chunks->count++ * chunks->each;
 	Py_ssize_t size = chunks->head_size + chunks->data_size;
 	memcpy(chunk, chunks->head, (size_t)chunks->head_size);
 	memcpy(chunk + chunks->head_size, data, (size_t)chunks->data_size);
@@ -236,7 +236,7 @@ static void add_chunk(struct chunks *chunks, const char *data)
 }
 
 /* Append the datagrams to `taken` and assemble their messages for the clients. Return -1 if out of memory. */
-static int keep(struct expected *expected, const struct received *received, PyObject *taken, struct chunks *chunks)
+static int collect(struct expected *expected, const struct received *received, PyObject *taken, struct chunks *chunks)
 {
 	Py_ssize_t lengths = expected->payload_at + PACKET_HEAD, each = expected->size - lengths - LENGTH_SIZE;
 	Py_ssize_t at, size;
@@ -260,14 +260,14 @@ static int keep(struct expected *expected, const struct received *received, PyOb
 }
 
 /* Write the chunks to the client's ring buffer, post its semaphore, and send the wake-up bytes. */
-static void give(struct client *client, const struct chunks *chunks)
+static void deliver(struct client *client, const struct chunks *chunks)
 {
 	Py_ssize_t size = chunks->count * chunks->each, sent;
 	Py_ssize_t room = client->size - client->at, first = size < room ? size : room;
-	client->behind = (int)chunks->count;
+	client->pending = (int)chunks->count;
 	client->undone = MESSAGE;
-	if (pwrite(client->data, together, (size_t)first, client->at) != first ||
-	    (first < size && pwrite(client->data, together + first, (size_t)(size - first), 0) != size - first))
+	if (pwrite(client->data, batch, (size_t)first, client->at) != first ||
+	    (first < size && pwrite(client->data, batch + first, (size_t)(size - first), 0) != size - first))
 		return;
 	client->at = (client->at + size) % client->size;
 	client->free -= size;
@@ -275,9 +275,9 @@ static void give(struct client *client, const struct chunks *chunks)
 	if (syscall(SYS_futex, client->semaphore, WAKE_OP, 1L, 0L, client->semaphore,
 		    (long)(ADD | chunks->count << COUNT_SHIFT)) < 0)
 		return;
-	sent = send(client->stream, notices, (size_t)chunks->count, MSG_DONTWAIT | MSG_NOSIGNAL);
-	client->behind -= sent > 0 ? (int)sent : 0;
-	client->undone = client->behind ? NOTICE : NOTHING;
+	sent = send(client->stream, wakeups, (size_t)chunks->count, MSG_DONTWAIT | MSG_NOSIGNAL);
+	client->pending -= sent > 0 ? (int)sent : 0;
+	client->undone = client->pending ? NOTICE : NOTHING;
 }
 
 static bool have_room(const struct client *clients, int count, Py_ssize_t size)
@@ -329,7 +329,7 @@ static int read_relay(PyObject *given, struct relay *relay)
 			      &relay->me, &relay->fcc_max, &next, &port))
 		return -1;
 	if (size != TOKEN_SIZE || !read_address(source, &relay->source) || !read_address(next, &target)) {
-		PyErr_SetString(PyExc_ValueError, "no token");
+		PyErr_SetString(PyExc_ValueError, "invalid token template or address");
 		return -1;
 	}
 	memset(&relay->next, 0, sizeof relay->next);
@@ -350,18 +350,18 @@ static int read_clients(PyObject *given, struct client *clients)
 {
 	Py_ssize_t index, count = PyTuple_GET_SIZE(given);
 	if (count > CLIENTS_MAX) {
-		PyErr_SetString(PyExc_ValueError, "too many clients");
+		PyErr_SetString(PyExc_ValueError, "too many clients for the fast path");
 		return -1;
 	}
 	for (index = 0; index < count; index++) {
 		struct client *client = clients + index;
 		client->undone = NOTHING;
-		client->behind = 0;
+		client->pending = 0;
 		if (!PyArg_ParseTuple(PyTuple_GET_ITEM(given, index), "innnKi", &client->data, &client->size,
 				      &client->at, &client->free, &client->semaphore, &client->stream))
 			return -1;
 		if (client->at < 0 || client->at >= client->size || client->free > client->size) {
-			PyErr_SetString(PyExc_ValueError, "no place in a ring");
+			PyErr_SetString(PyExc_ValueError, "offset or free space exceeds the client's ring buffer");
 			return -1;
 		}
 	}
@@ -369,7 +369,7 @@ static int read_clients(PyObject *given, struct client *clients)
 }
 
 /* Return an unexpected datagram unchanged, as (data, source, segment size). */
-static PyObject *as_it_came(const struct received *received)
+static PyObject *raw_datagram(const struct received *received)
 {
 	char source[INET6_ADDRSTRLEN] = "";
 	inet_ntop(received->from.ss_family, address_of(&received->from), source, sizeof source);
@@ -385,7 +385,7 @@ static PyObject *result(PyObject *taken, const struct epoll_event *events, int f
 		PyList_SET_ITEM(ready, index, Py_BuildValue("(iI)", events[index].data.fd, events[index].events));
 	for (index = 0; states && index < count; index++)
 		PyList_SET_ITEM(states, index, Py_BuildValue("(nii)", clients[index].at, (int)clients[index].undone,
-							     clients[index].behind));
+							     clients[index].pending));
 	passed = relay->after < 0 ? Py_NewRef(Py_None)
 				  : Py_BuildValue("(ndy#y#)", relay->after, relay->at, relay->received,
 						  (Py_ssize_t)TOKEN_SIZE, relay->sent, (Py_ssize_t)TOKEN_SIZE);
@@ -443,7 +443,7 @@ static PyObject *take(PyObject *module, PyObject *arguments)
 	Py_ssize_t most, room, count_taken;
 	PyObject *given, *token, *taken, *left = NULL;
 	int epoll, receiver, count, index, found = 0, error = 0;
-	bool goes_on = true, more, messages_wait, token_waits;
+	bool proceed = true, more, messages_wait, token_waits;
 
 	(void)module;
 	if (!PyArg_ParseTuple(arguments, "iiddy#nnnsInny#O!O", &epoll, &receiver, &timeout, &together_s, &expected.like,
@@ -454,7 +454,7 @@ static PyObject *take(PyObject *module, PyObject *arguments)
 	if (expected.numbers_at < 0 || expected.payload_at < expected.numbers_at + NUMBERS_SIZE ||
 	    expected.data_at < expected.payload_at + PACKET_HEAD + LENGTH_SIZE || expected.size < expected.data_at ||
 	    !read_address(source, &expected.source)) {
-		PyErr_SetString(PyExc_ValueError, "no message");
+		PyErr_SetString(PyExc_ValueError, "invalid message template or source address");
 		return NULL;
 	}
 	count = read_clients(given, clients);
@@ -462,14 +462,14 @@ static PyObject *take(PyObject *module, PyObject *arguments)
 		return NULL;
 	chunks.data_size = expected.size - expected.data_at;
 	chunks.each = (chunks.head_size + chunks.data_size + WORD - 1) / WORD * WORD;
-	chunks.most = chunks.each * TOGETHER_MAX > TOGETHER_BYTES ? TOGETHER_BYTES / chunks.each : TOGETHER_MAX;
+	chunks.most = chunks.each * BATCH_MAX > BATCH_BYTES ? BATCH_BYTES / chunks.each : BATCH_MAX;
 	taken = PyList_New(0);
 	if (!taken)
 		return NULL;
 
 	now = read_at = monotonic();
 	end = now + timeout;
-	while (goes_on && PyList_GET_SIZE(taken) < most && have_room(clients, count, chunks.each)) {
+	while (proceed && PyList_GET_SIZE(taken) < most && have_room(clients, count, chunks.each)) {
 		Py_BEGIN_ALLOW_THREADS
 		found = epoll_wait(epoll, events, EVENTS_MAX, milliseconds(end - now));
 		Py_END_ALLOW_THREADS
@@ -494,23 +494,23 @@ static PyObject *take(PyObject *module, PyObject *arguments)
 			messages = next_messages(&expected, &received, room - count_taken);
 			if (!messages || chunks.count + messages > chunks.most ||
 			    !have_room(clients, count, (chunks.count + messages) * chunks.each)) {
-				left = as_it_came(&received);
+				left = raw_datagram(&received);
 				if (!left)
 					goto failed;
 				break;
 			}
-			if (keep(&expected, &received, taken, &chunks) < 0)
+			if (collect(&expected, &received, taken, &chunks) < 0)
 				goto failed;
 			messages_wait = more && chunks.count <= chunks.most / 2 && PyList_GET_SIZE(taken) < most;
 		}
 		for (index = 0; chunks.count && index < count; index++) {
-			give(clients + index, &chunks);
-			goes_on = goes_on && clients[index].undone == NOTHING;
+			deliver(clients + index, &chunks);
+			proceed = proceed && clients[index].undone == NOTHING;
 		}
 		if (error == EAGAIN)
 			error = 0;
-		goes_on = goes_on && !left && !error;
-		if (token_waits && goes_on) {
+		proceed = proceed && !left && !error;
+		if (token_waits && proceed) {
 			if (!pass_token(&relay, expected.seq - 1)) {
 				events[0].data.fd = relay.receiver;
 				events[0].events = EPOLLIN;
@@ -534,7 +534,7 @@ failed:
 static PyMethodDef methods[] = {{"take", take, METH_VARARGS, take_doc}, {0}};
 
 static struct PyModuleDef definition = {
-	PyModuleDef_HEAD_INIT, .m_name = "totemd.daemon.lone", .m_doc = "Fast path in C for receiving single messages.", .m_methods = methods,
+	PyModuleDef_HEAD_INIT, .m_name = "totemd.daemon.lone", .m_doc = "Fast path in C for uniform messages.", .m_methods = methods,
 };
 
 PyMODINIT_FUNC PyInit_lone(void)

@@ -124,12 +124,12 @@ class Daemon:
         self._logger = logger
         self._read_configuration = read_configuration
         self._managed = managed
-        self._keeper = keeper
+        self._crash_notifier = keeper
         self._will: LastWill | None = None
         self._stored_changes: Mapping[str, bytes] = {}
-        self._told: set[str] = set()
-        """Recently logged lines about recurring failures, which are not logged again until `_told_until`."""
-        self._told_until = 0.0
+        self._recently_logged: set[str] = set()
+        """Recently logged lines about recurring failures, which are not logged again until `_suppress_until`."""
+        self._suppress_until = 0.0
         with ExitStack() as opened:
             # Take the socket directory and the ring's port first, so that a second daemon never touches the state.
             self._listener = opened.enter_context(closing(Listener(run_dir / SOCKET_NAME)))
@@ -169,14 +169,14 @@ class Daemon:
                 await nursery.start(self._handle_signals)
                 nursery.start_soon(self._watch_interface)
                 nursery.start_soon(self._watch_disk)
-                self._watch_machines()
-                if self._keeper is not None:
-                    nursery.start_soon(self._watch_keeper, self._keeper)
+                self._start_host_prober()
+                if self._crash_notifier is not None:
+                    nursery.start_soon(self._watch_crash_notifier, self._crash_notifier)
                 nursery.start_soon(self._clients.serve)
                 nursery.start_soon(self._qb.serve)
                 if self._managed is not None:
                     nursery.start_soon(self._managed.run)
-                self._look_at_mtu()
+                self._check_mtu()
                 self._node.start(trio.current_time())
                 self._pump()
                 await nursery.start(self._loop.run)
@@ -218,10 +218,10 @@ class Daemon:
         from totemd.daemon.net.knet import knet_maker
 
         if settings.hash == "none":
-            self._warn_of_open_ring("secauth: on and a key (corosync-keygen)")
+            self._warn_unencrypted("secauth: on and a key (corosync-keygen)")
         return knet_maker(settings)
 
-    def _warn_of_open_ring(self, remedy: str) -> None:
+    def _warn_unencrypted(self, remedy: str) -> None:
         port = self._configuration.transport.port
         text = (
             f"this ring is unencrypted: anyone who can reach port {port} of a node can read, forge and stop its traffic"
@@ -232,7 +232,7 @@ class Daemon:
         settings = self._configuration.seal
         if settings is None:
             if self._knet is None:
-                self._warn_of_open_ring("secauth: on and a key (totemctl cluster keygen)")
+                self._warn_unencrypted("secauth: on and a key (totemctl cluster keygen)")
             return None
         # Imported here, like all encryption code, so that unencrypted rings start without it.
         from totemd.daemon.net.encryption import read_keys, seal_maker
@@ -281,8 +281,8 @@ class Daemon:
             self._node.api.renew_session = self._renew_session
         if self._managed is not None:
             self._managed.attach(self._node, self._logger, self._take_configuration, self._pump)
-        self._stalls.on_stall = self._stood_still
-        self._stalls.on_look = self._look_at_pressure
+        self._stalls.on_stall = self._on_stall
+        self._stalls.on_look = self._sample_pressure
         self._node.machine_statistics = self._statistics
         self._node.clock_ahead_s = lambda: time.time() - trio.current_time()
         self._node.api.shared_buffers = FileBuffers()
@@ -320,11 +320,11 @@ class Daemon:
         """Return the socket error counts and event loop stall figures that the daemon adds to the `stats` reply."""
         return {**self._transport.statistics(), "stalls": self._stalls.statistics()}
 
-    def _stood_still(self, length_s: float, what: str) -> None:
+    def _on_stall(self, length_s: float, what: str) -> None:
         self._node.stood_still(length_s, what.rstrip(","), self._pressure.during(length_s), trio.current_time())
         self._driver.deadline_stale = True
 
-    def _look_at_pressure(self) -> None:
+    def _sample_pressure(self) -> None:
         self._node.processor.looked_at(self._pressure.look())
 
     def _set_stall_bound(self) -> None:
@@ -351,15 +351,15 @@ class Daemon:
         elif isinstance(effect, ReadConfiguration):
             self._nursery.start_soon(self._reload)
         elif isinstance(effect, LookForKey):
-            self._nursery.start_soon(self._look_for_key)
+            self._nursery.start_soon(self._reread_key)
         elif isinstance(effect, UseNodelist):
             self._transport.configure(effect.configuration)
-            self._hand_will_over()
+            self._update_last_will()
         elif isinstance(effect, LastWill):
             self._will = effect
-            self._hand_will_over()
+            self._update_last_will()
         elif isinstance(effect, AskMachines):
-            self._ask_machines(effect)
+            self._probe_hosts(effect)
         elif isinstance(effect, ReopenLogs):
             self._logger.reopen()
         elif isinstance(effect, ConfigureLogs):
@@ -370,45 +370,45 @@ class Daemon:
         else:
             self._end(effect)
 
-    def _watch_machines(self) -> None:
-        self._machines: Machines | None = None
+    def _start_host_prober(self) -> None:
+        self._host_prober: Machines | None = None
         try:
-            self._machines = Machines(self._configuration.transport, self._machine_answered)
+            self._host_prober = Machines(self._configuration.transport, self._on_host_reply)
         except OSError as error:
             text = f"cannot probe other hosts: {error.strerror}; unreachable ones are waited for"
             self._logger.log("warning", "TOTEM", text)
             return
-        self._opened.callback(self._machines.close)
-        self._nursery.start_soon(self._machines.watch)
+        self._opened.callback(self._host_prober.close)
+        self._nursery.start_soon(self._host_prober.watch)
 
-    def _hand_will_over(self) -> None:
-        if self._keeper is not None and self._will is not None:
-            self._keeper.hand_over(self._transport.last_words(self._will.data), repeat=self._will.repeat)
+    def _update_last_will(self) -> None:
+        if self._crash_notifier is not None and self._will is not None:
+            self._crash_notifier.hand_over(self._transport.last_words(self._will.data), repeat=self._will.repeat)
 
-    def _ask_machines(self, effect: AskMachines) -> None:
-        if self._machines is None:
+    def _probe_hosts(self, effect: AskMachines) -> None:
+        if self._host_prober is None:
             return
         configuration = self._node.configuration
-        places = {
+        endpoints = {
             node.nodeid: places_of(node, configuration.transport, configuration.local)
             for node in configuration.nodes
             if node.nodeid in effect.nodes
         }
-        packets = {nodeid: self._transport.wrap(nodeid, effect.data) for nodeid in places if effect.data}
-        self._machines.ask(places, packets)
+        packets = {nodeid: self._transport.wrap(nodeid, effect.data) for nodeid in endpoints if effect.data}
+        self._host_prober.ask(endpoints, packets)
 
-    def _machine_answered(self, nodeid: NodeId, has_daemon: bool) -> None:
+    def _on_host_reply(self, nodeid: NodeId, has_daemon: bool) -> None:
         self._node.machine_answered(nodeid, trio.current_time(), has_daemon=has_daemon)
         self._pump()
 
-    async def _watch_keeper(self, keeper: Keeper) -> None:
+    async def _watch_crash_notifier(self, keeper: Keeper) -> None:
         while True:
             if keeper.hindrance is not None:
-                self._log_seldom("warning", "MAIN", keeper.hindrance)
+                self._log_rate_limited("warning", "MAIN", keeper.hindrance)
             await trio.lowlevel.wait_readable(keeper.channel)
             await trio.sleep(KEEPER_AGAIN_S)
             keeper.begin_anew()
-            self._hand_will_over()
+            self._update_last_will()
 
     def _end(self, effect: Exit) -> None:
         if self._exit is None:
@@ -463,7 +463,7 @@ class Daemon:
         self._take_configuration()
         self._pump()
 
-    async def _look_for_key(self) -> None:
+    async def _reread_key(self) -> None:
         # Ignore read errors here; an explicit reload reports them.
         with suppress(TotemdError, OSError):
             found = await trio.to_thread.run_sync(self._read_configuration, abandon_on_cancel=True)
@@ -490,25 +490,25 @@ class Daemon:
                     self._node.request_reload(lambda error: notify_service_manager("READY=1", wait_s=0))
                 else:
                     self._node.leave(trio.current_time(), f"received {signal.Signals(number).name}")
-                    self._nursery.start_soon(self._end_in_time)
+                    self._nursery.start_soon(self._enforce_stop_timeout)
                 self._pump()
 
-    async def _end_in_time(self) -> None:
+    async def _enforce_stop_timeout(self) -> None:
         await trio.sleep(STOP_MAX_S)
         if self._exit is None:
             self._give_up("the disk is not responding")
 
     def _cannot_send(self, address: str, reason: str) -> None:
-        self._log_seldom("warning", "TOTEM", f"cannot send to {address}: {reason}")
+        self._log_rate_limited("warning", "TOTEM", f"cannot send to {address}: {reason}")
 
-    def _log_seldom(self, level: str, subsystem: str, text: str) -> None:
+    def _log_rate_limited(self, level: str, subsystem: str, text: str) -> None:
         """Log a recurring failure at most once per TELL_AGAIN_S."""
         now = time.monotonic()
-        if now >= self._told_until:
-            self._told.clear()
-            self._told_until = now + TELL_AGAIN_S
-        if text not in self._told:
-            self._told.add(text)
+        if now >= self._suppress_until:
+            self._recently_logged.clear()
+            self._suppress_until = now + TELL_AGAIN_S
+        if text not in self._recently_logged:
+            self._recently_logged.add(text)
             self._logger.log(level, subsystem, text)
 
     async def _watch_interface(self) -> None:
@@ -520,12 +520,12 @@ class Daemon:
             while True:
                 # Each change is checked twice: immediately, and again after it has settled.
                 await trio.sleep(self._configuration.totem.downcheck_timeout_s)
-                self._look_at_interface()
+                self._check_interface()
                 if changes is not None and self._first_up:
                     with trio.move_on_after(LOOK_AGAIN_S):
                         await trio.lowlevel.wait_readable(changes.fileno())
                     changes.forget()
-                    self._look_at_interface()
+                    self._check_interface()
 
     async def _watch_disk(self) -> None:
         while True:
@@ -534,26 +534,26 @@ class Daemon:
             self._node.disk_looked_at(problem, trio.current_time())
             self._pump()
 
-    def _look_at_mtu(self) -> None:
+    def _check_mtu(self) -> None:
         with suppress(OSError):
             interface = interface_of(self._configuration.transport.local_address)
             if interface is not None:
                 self._node.interface_carries(interface.name, interface.mtu_bytes, trio.current_time())
 
-    def _look_at_interface(self) -> None:
+    def _check_interface(self) -> None:
         first = address_is_up(self._configuration.transport)
         if first and (not self._first_up or self._transport.has_moved):
             try:
                 self._transport.reopen()
             except MachineError as error:
-                self._log_seldom("err", "TOTEM", str(error))
+                self._log_rate_limited("err", "TOTEM", str(error))
                 self._first_up = False
                 return
-            self._hand_will_over()
+            self._update_last_will()
         self._first_up = first
         self._transport.link_changed()
         if first:
-            self._look_at_mtu()
+            self._check_mtu()
         up = first or any(map(self._is_up, self._configuration.local.bind_addresses.values()))
         if up != self._address_up:
             self._address_up = up

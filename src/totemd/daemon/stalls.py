@@ -20,14 +20,14 @@ class Stalls:
         self.on_stall: Callable[[float, str], None] = _ignore
         """A callback for each logged stall. It receives the length in seconds and a description such as "was not
         scheduled"."""
-        self.on_look: Callable[[], None] = _rest
+        self.on_look: Callable[[], None] = _do_nothing
         """A callback that samples how long the daemon has waited for host resources. It runs every `LOOK_S` at the next
         loop iteration; the loop never wakes up just for it."""
         self.look_at = 0.0
         self.bound_s = 1.0
         self.count = 0
         self.longest_s = 0.0
-        self._untold = 0
+        self._unlogged = 0
         self._quiet_until = 0.0
 
     def add(self, length_s: float, what: str) -> None:
@@ -36,11 +36,11 @@ class Stalls:
         self.longest_s = max(self.longest_s, length_s)
         now = trio.current_time()
         if now < self._quiet_until:
-            self._untold += 1
+            self._unlogged += 1
             return
         self._quiet_until = now + QUIET_S
-        more = f"; {self._untold} more since the last such line" if self._untold else ""
-        self._untold = 0
+        more = f"; {self._unlogged} more since the last such line" if self._unlogged else ""
+        self._unlogged = 0
         self._log(f"this process {what} for {length_s * 1000:.0f} ms: the ring had to wait{more}")
         self.on_stall(length_s, what)
 
@@ -54,7 +54,7 @@ class Stalls:
         return {"count": self.count, "longest_ms": round(self.longest_s * 1000, 1)}
 
 
-def _rest() -> None:
+def _do_nothing() -> None:
     """Do nothing; the default for `on_look`."""
 
 

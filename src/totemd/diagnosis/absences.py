@@ -92,13 +92,13 @@ _CAUSES: Final = {
 The recorded values are defined in protocol/, chapter "History".
 """
 
-_ENDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
+_OWN_EVENT_KINDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
 """A map from the cause of a node's absence to the kind of history event that the node itself records in that case."""
 
 _OTHER_KEY: Final = "neighbour"
-_CUTS: Final = ("deaf", "unheard")
-_FILES: Final = ("nodelist", "transport")
-OF_ABSENT: Final = (_OTHER_KEY, QUARANTINE, *_CUTS, *_FILES)
+_BROKEN_LINK_KINDS: Final = ("deaf", "unheard")
+_MISMATCH_KINDS: Final = ("nodelist", "transport")
+OF_ABSENT: Final = (_OTHER_KEY, QUARANTINE, *_BROKEN_LINK_KINDS, *_MISMATCH_KINDS)
 """Warning kinds that explain why a node is absent."""
 
 
@@ -119,42 +119,44 @@ class Absence:
 def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Absence:
     """Determine why a node is not a member."""
     nodeid = node.nodeid
-    went = next(departures(nodeid, events), None)
-    event = None if went is None else went[0]
+    departure = next(departures(nodeid, events), None)
+    event = None if departure is None else departure[0]
     case = next((each for each in status.quarantined if each.nodeid == nodeid), None)
     waits = case is not None and case.state == "waiting"
     repair = f"{_CABLE}; after the repair, totemctl cluster readmit {nodeid} ends the wait" if waits else _CABLE
     for warning in status.warnings:
         # If this node is the one excluded by a cut link, that explains the absence of all others.
-        if nodeid not in warning.nodes and (warning.kind not in _CUTS or warning.nodes[0] != status.nodeid):
+        if nodeid not in warning.nodes and (
+            warning.kind not in _BROKEN_LINK_KINDS or warning.nodes[0] != status.nodeid
+        ):
             continue
         if warning.kind == _OTHER_KEY:
             return Absence(nodeid, "key", event)
-        if warning.kind in _CUTS:
+        if warning.kind in _BROKEN_LINK_KINDS:
             remedy = "" if case is None else f"{repair} (node {nodeid} is quarantined; {next_attempt_text(case)})"
-            return Absence(nodeid, "cut", event, _cut(warning, status), remedy)
-        if warning.kind in _FILES:
+            return Absence(nodeid, "cut", event, _broken_link_text(warning, status), remedy)
+        if warning.kind in _MISMATCH_KINDS:
             sentence, _, remedy = warning.text.rpartition("; ")
             return Absence(nodeid, "file", event, sentence, remedy)
     if case is not None:
         return Absence(nodeid, "quarantined", event, quarantine_text(case), repair)
-    if went is None:
+    if departure is None:
         return Absence(nodeid, "unseen")
-    cause = _CAUSES.get(went[1], "silence")
+    cause = _CAUSES.get(departure[1], "silence")
     # The event's text says which node cannot hear which.
-    sentence = next((part for part in went[0].text.split("; ") if "cut off" in part), "") if cause == "cut" else ""
-    return Absence(nodeid, cause, went[0], sentence)
+    sentence = next((part for part in departure[0].text.split("; ") if "cut off" in part), "") if cause == "cut" else ""
+    return Absence(nodeid, cause, departure[0], sentence)
 
 
-def _cut(warning: ClusterWarning, status: Status) -> str:
+def _broken_link_text(warning: ClusterWarning, status: Status) -> str:
     """Return a sentence that says which node is excluded by a broken link, and whether one or both directions fail.
 
     The first node in `warning` is the excluded one.
     """
-    outside = warning.nodes[0]
-    kinds = {other.kind for other in status.warnings if other.kind in _CUTS and other.nodes[0] == outside}
+    excluded = warning.nodes[0]
+    kinds = {other.kind for other in status.warnings if other.kind in _BROKEN_LINK_KINDS and other.nodes[0] == excluded}
     direction = "in both directions" if len(kinds) == 2 else "in one direction"
-    return f"node {outside} is excluded because its link is cut {direction}: {warning.text.partition(';')[0]}"
+    return f"node {excluded} is excluded because its link is cut {direction}: {warning.text.partition(';')[0]}"
 
 
 def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple[HistoryEvent, str]]:
@@ -176,10 +178,10 @@ def return_of(
     """
     # A node that returns before it is missed leaves and joins in the same membership change.
     until = events[: events.index(joined) + 1]
-    went = next(departures(nodeid, until), None)
-    if went is None:
+    departure = next(departures(nodeid, until), None)
+    if departure is None:
         return None
-    event, how = went
+    event, how = departure
     begin, end = event.time - CLOCKS_S, joined.time + CLOCKS_S
     own = [each for each in events if each.node == nodeid and begin <= each.time <= end]
     why, proof = _reason(own, _CAUSES.get(how, "silence"))
@@ -194,7 +196,7 @@ def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[History
     """
     # The node may have been started and stopped several times since.
     ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]
-    for event in sorted(ends, key=lambda event: event.kind != _ENDS.get(cause)):
+    for event in sorted(ends, key=lambda event: event.kind != _OWN_EVENT_KINDS.get(cause)):
         if event.kind == "stopped":
             return f"it had been stopped: {event.details.get('reason')}", (event,)
         if event.details.get("machine") == "restarted":
@@ -206,8 +208,8 @@ def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[History
         return "it had been excluded because the links to it were lossy, slow or flapping", ()
     for event in reversed(own):
         if event.kind == "stalled":
-            short = shortage(event)
-            why = f"its host had been overloaded, processes waited for {short}" if short else "it had stalled"
+            overloaded = shortage(event)
+            why = f"its host had been overloaded, processes waited for {overloaded}" if overloaded else "it had stalled"
             return f"{why}: {event.text}", (event,)
         if event.kind == "membership" and event.details.get("left"):
             return "its network had been cut: its daemon kept running alone", (event,)
@@ -220,10 +222,10 @@ def shortage(stall: HistoryEvent) -> str:
     Return "" if the `stall` event shows no overload, as when the daemon was stopped or its host was frozen.
     """
     pressure = stall.details.get("pressure")
-    short = {
+    overloaded = {
         name: share
         for name, share in (pressure.items() if isinstance(pressure, dict) else ())
         if isinstance(share, int | float) and share >= SHORT_PERCENT
     }
-    what = max(short, key=lambda name: short[name], default="")
+    what = max(overloaded, key=lambda name: overloaded[name], default="")
     return {"cpu": "the CPU", "io": "disk I/O"}.get(what, what)

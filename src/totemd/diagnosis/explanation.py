@@ -51,7 +51,7 @@ _LOSS: Final = "loss"
 _LINK: Final = "link down"
 """The warning kind for a node that is unreachable on one of several links."""
 
-_FOUND: Final = ("membership", "quorum_gained", "quorum_lost", "configuration", "link_up", "disk_works")
+_CHANGE_KINDS: Final = ("membership", "quorum_gained", "quorum_lost", "configuration", "link_up", "disk_works")
 """Event kinds that can be reported as the last change of a healthy cluster."""
 
 
@@ -99,7 +99,7 @@ def troubles(
 ) -> tuple[Explanation, ...]:
     """Return the current problems, the most important first. The result is empty for a healthy cluster."""
     found = [
-        *_kept_out(status),
+        *_refusals(status),
         *_absences(status, nodes, events),
         *_disks(events),
         *_refused_files(events),
@@ -112,7 +112,7 @@ def troubles(
     return tuple(found if status.quorate else _without_quorum(status, found))
 
 
-def _kept_out(status: Status) -> Iterator[Explanation]:
+def _refusals(status: Status) -> Iterator[Explanation]:
     """Explain why this node is excluded from the other nodes' ring."""
     me = status.nodeid
     reasons = dict.fromkeys((refusal.text, refusal.remedy) for refusal in status.refused_by)
@@ -159,12 +159,12 @@ def _excluded(status: Status) -> Explanation:
 
 def _grouped(absences: Sequence[Absence]) -> Iterator[Explanation]:
     """Yield one explanation for each group of nodes that left in the same way at the same time."""
-    together: dict[object, list[Absence]] = {}
+    groups: dict[object, list[Absence]] = {}
     for absence in absences:
         event = absence.event
         key = absence.cause, absence.sentence, event and (event.node, event.number)
-        together.setdefault(key, []).append(absence)
-    for same in together.values():
+        groups.setdefault(key, []).append(absence)
+    for same in groups.values():
         first, who = same[0], tuple(absence.nodeid for absence in same)
         words = ABSENT[first.cause]
         sentence = first.sentence or f"{listed(who)} {words.of_one if len(who) == 1 else words.of_several}"
@@ -205,12 +205,12 @@ def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanatio
         )
         return [Explanation("no_quorum", f"there is no quorum: {count}; {why}", "see totemctl cluster status")]
     first, *others = found
-    bring = "; if those nodes are permanently lost: totemctl cluster expected N" if first.cause in _MAY_BE_LOST else ""
+    hint = "; if those nodes are permanently lost: totemctl cluster expected N" if first.cause in _MAY_BE_LOST else ""
     return [
         Explanation(
             first.cause,
             f"there is no quorum ({count}): {first.sentence}",
-            first.remedy + bring,
+            first.remedy + hint,
             first.undecided,
             first.nodes,
             first.evidence,
@@ -253,8 +253,8 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
     members = {member.nodeid for member in status.members}
     # Assume that a node unreachable from here on a link is unreachable for the others too, and report it once.
     known = {(link.number, node.nodeid) for node in nodes for link in node.links if not link.up}
-    for number, event, far in _noted_links(events):
-        ends = {event.node, *far}
+    for number, event, peers in _down_links_in_history(events):
+        ends = {event.node, *peers}
         if status.nodeid in ends or not ends <= members or any((number, end) in known for end in ends):
             continue
         known |= {(number, end) for end in ends}
@@ -262,7 +262,7 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
         yield Explanation("link_down", event.text, remedy, undecided, tuple(sorted(ends)), (event,))
 
 
-def _noted_links(events: Sequence[HistoryEvent]) -> Iterator[tuple[int, HistoryEvent, set[NodeId]]]:
+def _down_links_in_history(events: Sequence[HistoryEvent]) -> Iterator[tuple[int, HistoryEvent, set[NodeId]]]:
     """Yield the links that are still down according to the history events.
 
     Each item is the link number, the event that reported the failure, and the nodes that the reporting node cannot
@@ -271,18 +271,18 @@ def _noted_links(events: Sequence[HistoryEvent]) -> Iterator[tuple[int, HistoryE
     down: dict[tuple[NodeId, int, NodeId], HistoryEvent] = {}
     for event in events:
         if event.kind == "started":
-            down = {place: word for place, word in down.items() if place[0] != event.node}
+            down = {place: report for place, report in down.items() if place[0] != event.node}
         elif event.kind in ("link_down", "link_up"):
-            number, far = event.details.get("link"), event.details.get("to")
-            if not isinstance(number, int) or not isinstance(far, list):
+            number, peers = event.details.get("link"), event.details.get("to")
+            if not isinstance(number, int) or not isinstance(peers, list):
                 continue
-            for nodeid in far:
+            for nodeid in peers:
                 down.pop((event.node, number, nodeid), None)
                 if event.kind == "link_down":
                     down[event.node, number, nodeid] = event
-    words = {(event.node, event.number): event for event in down.values()}
-    for key, event in words.items():
-        places = [place for place, word in down.items() if (word.node, word.number) == key]
+    reports = {(event.node, event.number): event for event in down.values()}
+    for key, event in reports.items():
+        places = [place for place, report in down.items() if (report.node, report.number) == key]
         yield places[0][1], event, {nodeid for _, _, nodeid in places}
 
 
@@ -296,10 +296,10 @@ def _losses(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explanat
         between_two = len(warning.nodes) == 2
         nodes = warning.nodes if between_two else warning.nodes[:1]
         undecided = "which end loses the packets" if between_two else ""
-        yield Explanation("loss", sentence, remedy, undecided, nodes, _told(warning, events))
+        yield Explanation("loss", sentence, remedy, undecided, nodes, _warning_evidence(warning, events))
 
 
-def _told(warning: ClusterWarning, events: Sequence[HistoryEvent]) -> tuple[HistoryEvent, ...]:
+def _warning_evidence(warning: ClusterWarning, events: Sequence[HistoryEvent]) -> tuple[HistoryEvent, ...]:
     """Return the history event that recorded the start of this warning, if any."""
     for event in reversed(events):
         if event.details.get("warning") == warning.kind and set(event.nodes) == set(warning.nodes):
@@ -336,10 +336,12 @@ def paused(events: Sequence[HistoryEvent], time: float) -> set[NodeId]:
 
 def stalled(event: HistoryEvent) -> Explanation:
     """Explain a daemon's "stalled" history event as caused by an overloaded host, or else by a frozen one."""
-    short = shortage(event)
-    if short:
-        sentence = f"the host of node {event.node} was overloaded, processes waited for {short}: {event.text}"
-        remedy = f"check what uses {short} there: top; the daemon should have real-time priority: systemctl cat totemd"
+    resource = shortage(event)
+    if resource:
+        sentence = f"the host of node {event.node} was overloaded, processes waited for {resource}: {event.text}"
+        remedy = (
+            f"check what uses {resource} there: top; the daemon should have real-time priority: systemctl cat totemd"
+        )
         return Explanation("overload", sentence, remedy, "", (event.node,), (event,))
     sentence = f"node {event.node} was frozen, with no sign of overload: {event.text}"
     remedy = "if its hypervisor paused, migrated or snapshotted it, announce that next time: totemctl pause SECONDS"
@@ -372,12 +374,14 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explan
             continue
         text, _, remedy = warning.text.rpartition("; ")
         cause, sentence = warning.kind.replace(" ", "_"), text or warning.text
-        yield Explanation(cause, sentence, remedy if text else "", "", warning.nodes, _told(warning, events))
+        yield Explanation(
+            cause, sentence, remedy if text else "", "", warning.nodes, _warning_evidence(warning, events)
+        )
 
 
 def _last_change(events: Sequence[HistoryEvent]) -> Explanation:
     """Describe the last change of a healthy cluster."""
-    changes = [event for event in reversed(events) if event.kind in _FOUND]
+    changes = [event for event in reversed(events) if event.kind in _CHANGE_KINDS]
     if not changes:
         return Explanation("nothing", "nothing is wrong, and the history shows no changes", "")
     last = changes[0]

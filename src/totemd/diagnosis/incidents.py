@@ -16,9 +16,9 @@ _NOTICED_S: Final = 60.0
 
 def mishaps(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
     """Return the recent incidents: nodes that failed and have rejoined, and hosts that stalled."""
-    back = [found for found in returns(events, now - RECENT_S) if not _in_order(found)]
-    told = [event for found in back for event in found.evidence]
-    return (*back, *(stall for stall in machine_stalls(events, now) if stall.evidence[0] not in told))
+    back = [found for found in returns(events, now - RECENT_S) if not _left_cleanly(found)]
+    reported = [event for found in back for event in found.evidence]
+    return (*back, *(stall for stall in machine_stalls(events, now) if stall.evidence[0] not in reported))
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
@@ -66,7 +66,7 @@ def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanatio
                 yield found
 
 
-def _in_order(back: Explanation) -> bool:
+def _left_cleanly(back: Explanation) -> bool:
     """Return whether the absence that `back` explains began with a clean shutdown of the node."""
     ways = [event.details.get("left") for event in back.evidence if event.kind == "membership"]
     return any(isinstance(left, dict) and back.nodes[0] in left.get("left", ()) for left in ways)

@@ -32,7 +32,7 @@ _ERROR: Final = struct.Struct("=i")
 _ANSWER_SIZE_MAX: Final = 1 << 16
 """Receive buffer for one netlink datagram. The kernel fills at most half of it."""
 
-_PATIENCE_S: Final = 1.0
+_TIMEOUT_S: Final = 1.0
 """Timeout for the kernel's reply, which is normally immediate."""
 
 RTMGRP_LINK: Final = 1
@@ -203,13 +203,13 @@ def address_is_up(settings: TransportSettings) -> bool:
 
 def _interface_addresses() -> Iterator[tuple[int, bytes, int]]:
     """Yield (interface index, packed address, prefix length) for every IPv4 and IPv6 address. Raises OSError."""
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as asked:
-        asked.settimeout(_PATIENCE_S)
-        question = _MESSAGE.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
-        size = _HEADER.size + len(question)
-        asked.sendto(_HEADER.pack(size, RTM_GETADDR, NLM_F_REQUEST | NLM_F_DUMP, 1, 0) + question, (0, 0))
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as netlink:
+        netlink.settimeout(_TIMEOUT_S)
+        request = _MESSAGE.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
+        size = _HEADER.size + len(request)
+        netlink.sendto(_HEADER.pack(size, RTM_GETADDR, NLM_F_REQUEST | NLM_F_DUMP, 1, 0) + request, (0, 0))
         while True:
-            for kind, body in _messages(asked.recv(_ANSWER_SIZE_MAX)):
+            for kind, body in _messages(netlink.recv(_ANSWER_SIZE_MAX)):
                 if kind == NLMSG_DONE:
                     return
                 if kind == NLMSG_ERROR:

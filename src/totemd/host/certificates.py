@@ -44,7 +44,7 @@ def own_certificate(file: Path, names: Iterable[str] = ()) -> bytes:
     """
     data = read_file(file, FILE_SIZE_MAX)
     if data is None or not _is_usable(data):
-        data = _made(names)
+        data = _generate(names)
         replace_file(file, data, 0o600)
     return fingerprint(data)
 
@@ -64,7 +64,7 @@ def _is_usable(pem: bytes) -> bool:
     return True
 
 
-def _made(names: Iterable[str]) -> bytes:
+def _generate(names: Iterable[str]) -> bytes:
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec

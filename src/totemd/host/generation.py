@@ -39,9 +39,9 @@ class Generation:
         magic, size, _, flags = _HEAD.unpack_from(page)
         if magic != _MAGIC or size < _HEAD.size:
             raise ValueError(f"{device} is not a vmclock device")
-        told = flags & _HAS_GENERATION and size >= _GENERATION_AT + _WORD
+        has_generation = flags & _HAS_GENERATION and size >= _GENERATION_AT + _WORD
         self._words = memoryview(page).cast("Q")
-        self._at = (_GENERATION_AT if told else _MARKER_AT) // _WORD
+        self._at = (_GENERATION_AT if has_generation else _MARKER_AT) // _WORD
         self._seen = self._words[self._at]
 
     def has_changed(self) -> bool:

@@ -57,8 +57,8 @@ class Logger:
         """
         self._settings = settings
         levels = ("debug", "debug") if settings.debug else (settings.level, settings.logfile_level)
-        self._least = _priorities(*levels)
-        self._places = dict(settings.places)
+        self._thresholds = _priorities(*levels)
+        self._destinations = dict(settings.places)
         self._by_subsystem = {name: _priorities(*own) for name, *own in settings.subsystems}
 
     def reopen(self) -> None:
@@ -69,7 +69,7 @@ class Logger:
     def log(self, level: str, subsystem: str, text: str) -> None:
         """Queue one line. Beyond a few repeats in ten seconds, identical lines are only counted."""
         priority = LEVELS.get(level, syslog.LOG_INFO)
-        if priority > max(self._by_subsystem.get(subsystem, self._least)):
+        if priority > max(self._by_subsystem.get(subsystem, self._thresholds)):
             return
         if not text.isprintable():
             # The text may contain external input. Keep each event on one line and control sequences off terminals.
@@ -130,11 +130,13 @@ class Logger:
             # Closing flushes, which fails on a full disk.
             with suppress(OSError):
                 file.close()
-        places: tuple[LoggingSettings | LogPlaces, ...] = (settings, *self._places.values())
-        if any(place.to_syslog for place in places):
+        places: tuple[LoggingSettings | LogPlaces, ...] = (settings, *self._destinations.values())
+        if any(destination.to_syslog for destination in places):
             facility = SYSLOG_FACILITIES.get(settings.syslog_facility, SYSLOG_FACILITIES["daemon"]) << 3
             syslog.openlog("totemd", syslog.LOG_PID, facility)
-        for path in dict.fromkeys(place.logfile for place in places if place.to_logfile and place.logfile):
+        for path in dict.fromkeys(
+            destination.logfile for destination in places if destination.to_logfile and destination.logfile
+        ):
             try:
                 self._files[path] = open(path, "a", encoding="utf-8", opener=_open_file)  # noqa: SIM115 - kept for life
             except OSError as error:
@@ -147,23 +149,23 @@ class Logger:
             clock = time.strftime("%b %d %H:%M:%S", time.localtime(now))
             line = f"{clock}.{int(now * 1000) % 1000:03d} {line}"
         priority = LEVELS.get(level, syslog.LOG_INFO)
-        usual, in_file = self._by_subsystem.get(subsystem, self._least)
-        place = self._places.get(subsystem, settings)
+        usual, in_file = self._by_subsystem.get(subsystem, self._thresholds)
+        destination = self._destinations.get(subsystem, settings)
         # A closed pipe or full disk on one destination must not affect the others. If both stderr and syslog lead to
         # the journal, use only syslog, so that the line appears once.
-        to_stderr = place.to_stderr and not (place.to_syslog and self._journal)
+        to_stderr = destination.to_stderr and not (destination.to_syslog and self._journal)
         if to_stderr and priority <= usual and self._stderr is not None:
             # The journal adds its own timestamp and takes the priority from this prefix (sd-daemon(3)).
-            told = f"<{priority}>[{subsystem}] {text}\n" if self._journal else line
+            output = f"<{priority}>[{subsystem}] {text}\n" if self._journal else line
             # Avoid sys.stderr: a thread stuck holding its lock would abort interpreter shutdown.
             with suppress(OSError):
-                os.write(self._stderr, told.encode(errors="replace"))
-        file = self._files.get(place.logfile or "") if place.to_logfile else None
+                os.write(self._stderr, output.encode(errors="replace"))
+        file = self._files.get(destination.logfile or "") if destination.to_logfile else None
         if file is not None and priority <= in_file:
             with suppress(OSError):
                 file.write(line)
                 file.flush()
-        if place.to_syslog and priority <= usual:
+        if destination.to_syslog and priority <= usual:
             syslog.syslog(priority, f"[{subsystem}] {text}")
 
 

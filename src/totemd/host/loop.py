@@ -50,7 +50,7 @@ class Loop(trio.abc.Instrument):
         self._wakeup = Wakeup()
         try:
             async with trio.open_nursery() as nursery:
-                await nursery.start(self._answer_bell)
+                await nursery.start(self._handle_wakeups)
                 self._driver.trio_descriptor = watching_epoll(self._wakeup.descriptor)
                 if self._driver.trio_descriptor >= 0:
                     self._epoll.register(self._driver.trio_descriptor, select.EPOLLIN)
@@ -66,7 +66,7 @@ class Loop(trio.abc.Instrument):
             self._epoll.unregister(self._driver.trio_descriptor)
         self._wakeup.close()
 
-    async def _answer_bell(self, task_status: trio.TaskStatus[None]) -> None:
+    async def _handle_wakeups(self, task_status: trio.TaskStatus[None]) -> None:
         task_status.started()
         while True:
             await trio.lowlevel.wait_readable(self._wakeup.descriptor)

@@ -13,9 +13,9 @@ LINES_SIZE: Final = 512
 
 _BOOT: Final = Path("/proc/sys/kernel/random/boot_id")
 _PRESSURE: Final = Path("/proc/pressure")
-_SCHEDULED: Final = Path("/proc/self/schedstat")
-_GROUP: Final = Path("/proc/self/cgroup")
-_GROUPS: Final = Path("/sys/fs/cgroup")
+_SCHEDSTAT: Final = Path("/proc/self/schedstat")
+_CGROUP: Final = Path("/proc/self/cgroup")
+_CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
 
 
 def boot_word() -> str:
@@ -34,16 +34,16 @@ class Pressure:
     """
 
     def __init__(self) -> None:
-        group = _own_group()
-        self._processor = _opened(_SCHEDULED)
-        self._others = {name: _opened(group / f"{name}.pressure", _PRESSURE / name) for name in ("memory", "io")}
-        waits = self._processor_waits()
-        self._turns = waits or (0, 0)
+        group = _own_cgroup()
+        self._schedstat = _open_first(_SCHEDSTAT)
+        self._others = {name: _open_first(group / f"{name}.pressure", _PRESSURE / name) for name in ("memory", "io")}
+        waits = self._cpu_waits()
+        self._last_cpu_waits = waits or (0, 0)
         self._before = self._waited_s(waits)
 
     def close(self) -> None:
         """Close the statistics files."""
-        for descriptor in (self._processor, *self._others.values()):
+        for descriptor in (self._schedstat, *self._others.values()):
             if descriptor is not None:
                 os.close(descriptor)
 
@@ -54,27 +54,27 @@ class Pressure:
         This also starts a new measurement interval. Call it regularly: `during` is accurate only for a period that
         began soon after a call.
         """
-        waits = self._processor_waits()
+        waits = self._cpu_waits()
         self._before = self._waited_s(waits)
-        (waited_before_ns, turns_before), self._turns = self._turns, waits or (0, 0)
-        waited_ns, turns = self._turns
-        return (waited_ns - waited_before_ns) / (turns - turns_before) / 1e9 if turns > turns_before else 0.0
+        (waited_before_ns, slices_before), self._last_cpu_waits = self._last_cpu_waits, waits or (0, 0)
+        waited_ns, slices = self._last_cpu_waits
+        return (waited_ns - waited_before_ns) / (slices - slices_before) / 1e9 if slices > slices_before else 0.0
 
     def processor_waited_s(self) -> float:
         """Return the total CPU wait time since the daemon started."""
-        waits = self._processor_waits()
+        waits = self._cpu_waits()
         return 0.0 if waits is None else waits[0] / 1e9
 
     def during(self, length_s: float) -> dict[str, float]:
         """Return the time spent waiting for the CPU, memory and disk, each as a percentage of the last `length_s`
         seconds."""
-        before, self._before = self._before, self._waited_s(self._processor_waits())
+        before, self._before = self._before, self._waited_s(self._cpu_waits())
         waited = {name: waited_s - before.get(name, waited_s) for name, waited_s in self._before.items()}
         return {name: round(min(100.0, 100 * waited_s / length_s), 1) for name, waited_s in waited.items()}
 
     def _waited_s(self, waits: tuple[int, int] | None) -> dict[str, float]:
         """Return the total seconds spent waiting for the CPU, memory and disk so far. `waits` holds the CPU figures
-        from `_processor_waits`."""
+        from `_cpu_waits`."""
         found = {}
         if waits is not None:
             # A stopped or frozen process accumulates no wait time, however busy the host is.
@@ -85,15 +85,15 @@ class Pressure:
                 found[name] = int(_read(descriptor).split()[4].partition(b"=")[2]) / 1e6
         return found
 
-    def _processor_waits(self) -> tuple[int, int] | None:
+    def _cpu_waits(self) -> tuple[int, int] | None:
         """Return the main thread's total CPU wait time in ns, and the number of times it was scheduled."""
         with suppress(OSError, ValueError):
-            _, waited_ns, turns = _read(self._processor).split()
-            return int(waited_ns), int(turns)
+            _, waited_ns, slices = _read(self._schedstat).split()
+            return int(waited_ns), int(slices)
         return None
 
 
-def _opened(*files: Path) -> int | None:
+def _open_first(*files: Path) -> int | None:
     """Open the first readable one of `files` and return its descriptor, or None. The caller keeps it open, because it
     is read every few seconds."""
     for file in files:
@@ -112,12 +112,12 @@ def _read(descriptor: int | None) -> bytes:
     return b"" if descriptor is None else os.pread(descriptor, LINES_SIZE, 0)
 
 
-def _own_group() -> Path:
+def _own_cgroup() -> Path:
     """Return the path of this process's cgroup. Its pressure files are needed because the service cannot see
     /proc/pressure."""
     with suppress(OSError):
-        return _GROUPS / _GROUP.read_text().partition("0::/")[2].strip()
-    return _GROUPS
+        return _CGROUP_ROOT / _CGROUP.read_text().partition("0::/")[2].strip()
+    return _CGROUP_ROOT
 
 
 def disk_problem(directory: Path) -> str | None:

@@ -18,16 +18,16 @@ Argument = TypeVar("Argument")
 def raise_priority(settings: SystemSettings) -> str | None:
     """Switch to round-robin real-time scheduling if configured. Return the reason for a failure, or None."""
     if not settings.sched_rr:
-        return _be_nice(settings.nice)
+        return _set_nice(settings.nice)
     try:
         priority = os.sched_get_priority_max(os.SCHED_RR)
         # Child processes must not inherit the policy.
         os.sched_setscheduler(0, os.SCHED_RR | os.SCHED_RESET_ON_FORK, os.sched_param(priority))
     except AttributeError:
-        _be_nice(NICE_BEST)
+        _set_nice(NICE_BEST)
         return "no real-time scheduling (this Python lacks it): on a busy host the token may be late"
     except OSError as error:
-        _be_nice(NICE_BEST)
+        _set_nice(NICE_BEST)
         return (
             f"no real-time scheduling ({error.strerror}): on a busy host the token may be late; run as root, raise "
             "the limit (systemd: LimitRTPRIO=99) or give CAP_SYS_NICE, or set system.sched_rr: no"
@@ -60,7 +60,7 @@ def at_this_priority(action: Callable[[Argument], None]) -> Callable[[Argument],
     return run
 
 
-def _be_nice(nice: int | None) -> str | None:
+def _set_nice(nice: int | None) -> str | None:
     if nice is None:
         return None
     try:

@@ -74,10 +74,10 @@ def watchdog_period_s() -> float | None:
     """Return the watchdog period for this process, or None if the watchdog is off (sd_watchdog_enabled(3))."""
     try:
         period_us = int(os.environ.get("WATCHDOG_USEC", ""))
-        whose = int(os.environ.get("WATCHDOG_PID", "") or os.getpid())
+        pid = int(os.environ.get("WATCHDOG_PID", "") or os.getpid())
     except ValueError:
         return None
-    return period_us / 1e6 if period_us > 0 and whose == os.getpid() else None
+    return period_us / 1e6 if period_us > 0 and pid == os.getpid() else None
 
 
 async def keep_informed(summary: Callable[[], str]) -> None:
@@ -86,13 +86,13 @@ async def keep_informed(summary: Callable[[], str]) -> None:
         return
     watchdog_s = watchdog_period_s()
     period_s = STATUS_PERIOD_S if watchdog_s is None else min(STATUS_PERIOD_S, watchdog_s / WATCHDOG_SHARE)
-    told = ""
+    last_status = ""
     while True:
         assignments = [] if watchdog_s is None else ["WATCHDOG=1"]
         status = one_line(summary())
-        if status != told:
+        if status != last_status:
             assignments.append(f"STATUS={status}")
-            told = status
+            last_status = status
         if assignments:
             notify_service_manager(*assignments, wait_s=0)
         await trio.sleep(period_s)

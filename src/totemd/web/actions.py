@@ -12,7 +12,7 @@ from totemd.record import record
 NODE: Final = "NODE"
 """The placeholder for a node's name in a command."""
 
-_PLAIN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
+_SAFE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 """The pattern for node names that are safe in a shell command. A node with any other name is referred to by id."""
 
 
@@ -31,7 +31,7 @@ class Action:
     nodeid: int | None = None
 
 
-_ABOUT_ALL: Final = (
+_CLUSTER_ACTIONS: Final = (
     (
         "totemctl cluster invite",
         "Until the ticket expires, anyone who has it can join as a node and obtain the cluster's key.",
@@ -57,7 +57,7 @@ _ABOUT_ALL: Final = (
     ("totemctl report", "None. The report contains names and addresses, but no keys."),
 )
 
-_ABOUT_OTHER: Final = (
+_REMOTE_ACTIONS: Final = (
     # The first entry applies only to current members.
     ("totemctl kill NODE", "Services on that node are not stopped first."),
     (
@@ -66,14 +66,14 @@ _ABOUT_OTHER: Final = (
     ),
 )
 
-_ABOUT_OWN: Final = (
+_LOCAL_ACTIONS: Final = (
     ("totemctl shutdown", "Services on this host that need the cluster are not stopped first."),
     ("totemctl pause 15", "No messages flow anywhere in the cluster during the pause."),
     ("totemctl cluster leave", "Permanent: this host can only rejoin as a new node, with a ticket."),
 )
 
 
-_TYPED: Final = ("totemctl cluster config edit", "totemctl cluster expected N")
+_TERMINAL_ONLY: Final = ("totemctl cluster config edit", "totemctl cluster expected N")
 """Commands that cannot be run from the web UI, because they are interactive or need a number."""
 
 
@@ -83,8 +83,10 @@ def words_of(entry: object, nodeid: object) -> list[str] | None:
     Return None if the command is not on the list of those that the web UI may run, or if it needs a node id and has
     none.
     """
-    listed = {command for command, _ in (*_ABOUT_ALL, *_ABOUT_OTHER, *_ABOUT_OWN)}.difference(_TYPED)
-    if entry not in listed or (NODE in str(entry) and type(nodeid) is not int):
+    allowed = {command for command, _ in (*_CLUSTER_ACTIONS, *_REMOTE_ACTIONS, *_LOCAL_ACTIONS)}.difference(
+        _TERMINAL_ONLY
+    )
+    if entry not in allowed or (NODE in str(entry) and type(nodeid) is not int):
         return None
     return [str(nodeid) if word == NODE else word for word in str(entry).split()[1:]]
 
@@ -92,23 +94,23 @@ def words_of(entry: object, nodeid: object) -> list[str] | None:
 def about_all(parser: argparse.ArgumentParser) -> list[Action]:
     """Return the totemctl commands that the web UI offers for the cluster as a whole."""
     return [
-        Action(command, _description(parser, command), risk, "" if command in _TYPED else command)
-        for command, risk in _ABOUT_ALL
+        Action(command, _description(parser, command), risk, "" if command in _TERMINAL_ONLY else command)
+        for command, risk in _CLUSTER_ACTIONS
     ]
 
 
 def about_node(parser: argparse.ArgumentParser, node: Node, status: Status) -> list[Action]:
     """Return the totemctl commands that the web UI offers for `node`, with the node's name filled in."""
     found = []
-    for command, risk in _ABOUT_OWN if node.local else _ABOUT_OTHER[node.state != "member" :]:
-        name = node.name if _PLAIN.fullmatch(node.name) else str(node.nodeid)
-        risks = risk if "pause" in command else f"{risk} {_loss(node, status)}".rstrip()
+    for command, risk in _LOCAL_ACTIONS if node.local else _REMOTE_ACTIONS[node.state != "member" :]:
+        name = node.name if _SAFE_NAME.fullmatch(node.name) else str(node.nodeid)
+        risks = risk if "pause" in command else f"{risk} {_quorum_effect(node, status)}".rstrip()
         what = _description(parser, command)
         found.append(Action(command.replace(NODE, name), what.replace(NODE, name), risks, command, node.nodeid))
     return found
 
 
-def _loss(node: Node, status: Status) -> str:
+def _quorum_effect(node: Node, status: Status) -> str:
     """Describe the effect on quorum of losing this node."""
     if status.provider is None or not status.quorate or node.state != "member":
         return ""

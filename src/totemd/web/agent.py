@@ -57,26 +57,26 @@ class Agent:
     def __init__(self, stream: trio.SocketStream, lines: Lines) -> None:
         self._stream = stream
         self._lines = lines
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
         self._number = 0
-        self._told, self._answers = trio.open_memory_channel[bytes](1)
+        self._send_answer, self._answers = trio.open_memory_channel[bytes](1)
         self.is_there = True
 
     async def serve(self) -> None:
         """Receive command results from the connected `totemctl web login --act` process until it disconnects."""
         try:
             while line := await self._lines.take():
-                await self._told.send(line)
+                await self._send_answer.send(line)
         finally:
             self.is_there = False
-            self._told.close()
+            self._send_answer.close()
 
     async def run(self, command: str, nodeid: object) -> str:
         """Have the connected `totemctl web login --act` process run a command, and return the command's output.
 
         Raise ConnectionLost if no valid reply arrives.
         """
-        async with self._turn:
+        async with self._lock:
             self._number += 1
             request = {"number": self._number, "command": command, "nodeid": nodeid}
             try:

@@ -69,8 +69,8 @@ class Application:
         self._templates = _templates()
         self.asgi: Any = Starlette(
             routes=[
-                *(Route(f"/{name}", _giving(name, kind)) for name, kind in FILES.items()),
-                *(Route(path, _giving("page.html", "text/html")) for path in views.by_path),
+                *(Route(f"/{name}", _static_file(name, kind)) for name, kind in FILES.items()),
+                *(Route(path, _static_file("page.html", "text/html")) for path in views.by_path),
                 *(Route(f"/view{path}", self._view) for path in views.by_path),
                 Route("/login", self._login, methods=["POST"]),
                 Route("/run", self._run, methods=["POST"]),
@@ -86,47 +86,47 @@ class Application:
         if session is None:
             await trio.sleep(WRONG_S)
             return PlainTextResponse("This link has expired or was already used.\n", 403)
-        given = self._logins.find(session, trio.current_time())
-        self._log(f"{given.user if given else 'nobody'} has logged in")
+        login = self._logins.find(session, trio.current_time())
+        self._log(f"{login.user if login else 'nobody'} has logged in")
         return JSONResponse({"session": session})
 
     async def _run(self, request: Request) -> Response:
         """Handle POST /run: have the user's `totemctl web login --act` run a command, and return the output."""
-        given = self._logins.find(_shown(request), trio.current_time())
-        if given is None:
+        login = self._logins.find(_bearer_token(request), trio.current_time())
+        if login is None:
             return PlainTextResponse(LOG_IN, 401)
         try:
             wanted = json.loads(await _body(request))
             command, nodeid = str(wanted["command"]), wanted["nodeid"]
         except (ValueError, KeyError, TypeError):
             return PlainTextResponse("Invalid command request.\n", 400)
-        if given.agent is None:
+        if login.agent is None:
             return PlainTextResponse("This session is read-only. To run commands: totemctl web login --act\n", 403)
-        self._log(f"{given.user} runs: {printable(command)}" + (f" ({nodeid})" if isinstance(nodeid, int) else ""))
+        self._log(f"{login.user} runs: {printable(command)}" + (f" ({nodeid})" if isinstance(nodeid, int) else ""))
         try:
-            return PlainTextResponse(await given.agent.run(command, nodeid))
+            return PlainTextResponse(await login.agent.run(command, nodeid))
         except TotemdClientError as error:
             return PlainTextResponse(f"{error}\n", 503)
 
     async def _logout(self, request: Request) -> Response:
-        self._logins.end(_shown(request))
+        self._logins.end(_bearer_token(request))
         return Response(status_code=204)
 
     async def _view(self, request: Request) -> Response:
-        given = self._logins.find(_shown(request), trio.current_time())
-        if given is None:
+        login = self._logins.find(_bearer_token(request), trio.current_time())
+        if login is None:
             return PlainTextResponse(LOG_IN, 401)
         view = self._views.by_path[request.url.path.removeprefix("/view")]
         try:
             name, content = await view(dict(request.query_params))
         except TotemdClientError as error:
             name, content = "away.html", {"problem": str(error)}
-        acts = given.agent is not None and given.agent.is_there
+        acts = login.agent is not None and login.agent.is_there
         return Response(self._templates.get_template(name).render(content, acts=acts), media_type="text/html")
 
     async def _metrics(self, request: Request) -> Response:
         expected = self._token()
-        if not expected or not compare_digest(sha256(_shown(request).encode()).hexdigest(), expected):
+        if not expected or not compare_digest(sha256(_bearer_token(request).encode()).hexdigest(), expected):
             text = "A token is required: create one with totemctl web token.\n"
             return PlainTextResponse(text, 401, {"WWW-Authenticate": "Bearer"})
         try:
@@ -148,17 +148,17 @@ async def _body(request: Request) -> bytes:
     return body[:BODY_BYTES_MAX]
 
 
-def _giving(name: str, kind: str) -> Callable[[Request], Any]:
+def _static_file(name: str, kind: str) -> Callable[[Request], Any]:
     """Return a request handler that serves one of the static files."""
     data = (PAGES / name).read_bytes()
 
-    async def give(request: Request) -> Response:
+    async def respond(request: Request) -> Response:
         return Response(data, media_type=kind)
 
-    return give
+    return respond
 
 
-def _shown(request: Request) -> str:
+def _bearer_token(request: Request) -> str:
     """Return the request's bearer token, or an empty string."""
     kind, _, secret = str(request.headers.get("authorization", "")).partition(" ")
     return secret if kind.lower() == "bearer" else ""

@@ -26,9 +26,9 @@ async def configuration(source: Source, file: str, query: Query) -> Filled:
         entries = await source.ask(lambda client: client.config_history())
     except Refused as refusal:
         if refusal.code == "not_supported":
-            return await _by_hand(status, file)
+            return await _unmanaged_view(status, file)
         return nothing(refusal.message, "/configuration")
-    before = await _before(source, shown)
+    before = await _previous_version(source, shown)
     edited = ""
     if wanted is None and shown.edited and shown.text is not None:
         text, _ = await trio.to_thread.run_sync(_text_of, shown.file)
@@ -44,7 +44,7 @@ async def configuration(source: Source, file: str, query: Query) -> Filled:
     }
 
 
-async def _by_hand(status: Status, file: str) -> Filled:
+async def _unmanaged_view(status: Status, file: str) -> Filled:
     """Build the view for an unmanaged cluster, which has only a file and no earlier versions."""
     file = status.configuration.file if status.configuration else file
     text, reason = await trio.to_thread.run_sync(_text_of, file)
@@ -52,7 +52,7 @@ async def _by_hand(status: Status, file: str) -> Filled:
     return "file.html", {"file": file, "text": text, "reason": reason, "waiting": waiting}
 
 
-async def _before(source: Source, shown: ConfigurationVersion) -> ConfigurationVersion | None:
+async def _previous_version(source: Source, shown: ConfigurationVersion) -> ConfigurationVersion | None:
     """Return the configuration version that precedes `shown`, or None if it is unavailable."""
     if shown.version < 2:
         return None

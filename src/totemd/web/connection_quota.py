@@ -23,26 +23,26 @@ class Room:
         self._port = port
         self._files_max = files_max
         self._connections_max = connections_max
-        self._seen: dict[int, int] = {}
+        self._first_scan: dict[int, int] = {}
         """A map from each connection's socket inode to the number of the first scan that found it, which shows its
         age."""
-        self._looks = 0
+        self._scans = 0
 
     def make(self) -> None:
         """Enforce the connection limit by dropping the oldest connections of the address that has the most."""
-        self._looks += 1
-        here: dict[str, list[tuple[int, int, int]]] = defaultdict(list)
+        self._scans += 1
+        by_address: dict[str, list[tuple[int, int, int]]] = defaultdict(list)
         for descriptor in range(self._files_max):
             found = _connection(descriptor, self._port)
             if found is not None:
                 address, inode = found
-                here[address].append((self._seen.get(inode, self._looks), inode, descriptor))
-        self._seen = {inode: since for connections in here.values() for since, inode, _ in connections}
-        for connections in here.values():
+                by_address[address].append((self._first_scan.get(inode, self._scans), inode, descriptor))
+        self._first_scan = {inode: since for connections in by_address.values() for since, inode, _ in connections}
+        for connections in by_address.values():
             connections.sort(reverse=True)
-        for _ in range(len(self._seen) - self._connections_max):
-            _, _, descriptor = max(here.values(), key=len).pop()
-            _hang_up(descriptor)
+        for _ in range(len(self._first_scan) - self._connections_max):
+            _, _, descriptor = max(by_address.values(), key=len).pop()
+            _disconnect(descriptor)
 
 
 def _connection(descriptor: int, port: int) -> tuple[str, int] | None:
@@ -51,18 +51,18 @@ def _connection(descriptor: int, port: int) -> tuple[str, int] | None:
     with suppress(OSError):
         found = os.fstat(descriptor)
         if stat.S_ISSOCK(found.st_mode):
-            looked_at = socket.socket(fileno=descriptor)
+            sock = socket.socket(fileno=descriptor)
             try:
-                if looked_at.family in (socket.AF_INET, socket.AF_INET6) and looked_at.getsockname()[1] == port:
-                    return str(looked_at.getpeername()[0]), found.st_ino
+                if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.getsockname()[1] == port:
+                    return str(sock.getpeername()[0]), found.st_ino
             finally:
-                looked_at.detach()
+                sock.detach()
     return None
 
 
-def _hang_up(descriptor: int) -> None:
+def _disconnect(descriptor: int) -> None:
     """Shut down the connection. The HTTP server then reads end-of-file and closes the descriptor."""
-    looked_at = socket.socket(fileno=descriptor)
+    sock = socket.socket(fileno=descriptor)
     with suppress(OSError):
-        looked_at.shutdown(socket.SHUT_RDWR)
-    looked_at.detach()
+        sock.shutdown(socket.SHUT_RDWR)
+    sock.detach()

@@ -20,7 +20,7 @@ async def files(query: Query) -> Filled:
     path = query.get("path") or "/"
     try:
         async with open_files_async(None, name="totemctl web") as store:
-            return await _shown(store, path)
+            return await _path_view(store, path)
     except CannotConnect as error:
         return nothing(f"{error}. To enable the shared files on this node: systemctl enable --now totemd-files")
     except Refused as refusal:
@@ -29,9 +29,9 @@ async def files(query: Query) -> Filled:
         return nothing(str(error), "/files")
 
 
-async def _shown(store: AsyncFiles, path: str) -> Filled:
+async def _path_view(store: AsyncFiles, path: str) -> Filled:
     status = await store.status()
-    if not await _is_for_all(store, path):
+    if not await _is_world_readable(store, path):
         return nothing(f"{path} is not world-readable.", "/files")
     entry = await store.stat(path) if path != "/" else None
     is_directory = entry is None or entry.kind == "directory"
@@ -51,7 +51,7 @@ async def _shown(store: AsyncFiles, path: str) -> Filled:
     }
 
 
-async def _is_for_all(store: AsyncFiles, path: str) -> bool:
+async def _is_world_readable(store: AsyncFiles, path: str) -> bool:
     """Return whether all users may read the shared file `path` and traverse the directories above it.
 
     The web UI checks this itself, because totemd-files would allow everything if the web UI ran as root.

@@ -20,11 +20,11 @@ ANSWER_BYTES_MAX: Final = 65536
 def login(arguments: Namespace) -> int:
     """Run `totemctl web login`."""
     with _Service(arguments) as service:
-        told = service.ask(do="login", acts=arguments.act)
+        reply = service.ask(do="login", acts=arguments.act)
         if arguments.json:
-            print_json(told)
+            print_json(reply)
         else:
-            _tell(told)
+            _print_link(reply)
             # With --act this command keeps running, and a pipe would get the link only when it ends.
             sys.stdout.flush()
         if arguments.act:
@@ -32,15 +32,15 @@ def login(arguments: Namespace) -> int:
     return 0
 
 
-def _tell(told: dict[str, Any]) -> None:
-    print(told["link"])
-    print(f"Open the link in a browser. It is valid for one login within {told['seconds'] // 60} minutes.")
-    if told["fingerprint"]:
+def _print_link(reply: dict[str, Any]) -> None:
+    print(reply["link"])
+    print(f"Open the link in a browser. It is valid for one login within {reply['seconds'] // 60} minutes.")
+    if reply["fingerprint"]:
         print(
-            f"If the browser does not trust the certificate, compare the SHA-256 fingerprint:\n  {told['fingerprint']}"
+            f"If the browser does not trust the certificate, compare the SHA-256 fingerprint:\n  {reply['fingerprint']}"
         )
     else:
-        port, host = told["port"], socket.gethostname()
+        port, host = reply["port"], socket.gethostname()
         print(f"To connect from another host, first run this there:\n  ssh -N -L {port}:127.0.0.1:{port} root@{host}")
 
 
@@ -49,8 +49,8 @@ def _act(service: "_Service", arguments: Namespace) -> None:
     from totemd.web.agent import carry_out
 
     progress(arguments, "commands chosen in the web UI run here, with your privileges, until Ctrl-C")
-    while request := service.hear():
-        service.say(carry_out(request))
+    while request := service.receive():
+        service.send(carry_out(request))
     raise CommandError("the web UI service has stopped")
 
 
@@ -58,11 +58,11 @@ def token(arguments: Namespace) -> int:
     """Run `totemctl web token`."""
     given = None if arguments.token is None else secret_word(arguments.token, "Token", 1000).strip()
     with _Service(arguments) as service:
-        told = service.ask(do="token", token=given)
+        reply = service.ask(do="token", token=given)
     if arguments.json:
-        print_json(told)
+        print_json(reply)
     elif given is None:
-        print(told["token"])
+        print(reply["token"])
     else:
         print("This token is now valid on this node.")
     return 0
@@ -105,24 +105,24 @@ class _Service:
 
     def ask(self, **request: object) -> dict[str, Any]:
         """Send a request and return the reply. Raise CommandError if there is none or it is an error."""
-        self.say(request)
-        told = self.hear()
+        self.send(request)
+        reply = self.receive()
         self._connection.settimeout(None)
-        if not told or "error" in told:
-            raise CommandError(str(told.get("error") or f"no reply from the web UI at {self._path}"))
-        return told
+        if not reply or "error" in reply:
+            raise CommandError(str(reply.get("error") or f"no reply from the web UI at {self._path}"))
+        return reply
 
-    def say(self, what: Mapping[str, object]) -> None:
+    def send(self, what: Mapping[str, object]) -> None:
         """Send `what` to the web server as one line of JSON. Raise CommandError on failure."""
         try:
             self._connection.sendall(json.dumps(what).encode() + b"\n")
         except OSError as error:
             raise self._failure(error) from None
 
-    def hear(self) -> dict[str, Any]:
+    def receive(self) -> dict[str, Any]:
         """Return the next message, or an empty dict at the end of the stream. Raise CommandError on failure."""
         try:
-            told = json.loads(self._answers.readline(ANSWER_BYTES_MAX) or b"{}")
+            reply = json.loads(self._answers.readline(ANSWER_BYTES_MAX) or b"{}")
         except (OSError, ValueError) as error:
             raise self._failure(error) from None
-        return told if isinstance(told, dict) else {}
+        return reply if isinstance(reply, dict) else {}

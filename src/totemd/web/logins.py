@@ -35,27 +35,27 @@ class Secrets:
 
     def __init__(self, valid_s: float) -> None:
         self._valid_s = valid_s
-        self._given: dict[bytes, Given] = {}
+        self._issued: dict[bytes, Given] = {}
         """The issued secrets by hash, oldest first."""
 
     def give(self, user: str, now: float, agent: Agent | None = None) -> str:
         """Create and return a random secret that identifies a new login link or browser session of `user`."""
-        self._given = {hashed: given for hashed, given in self._given.items() if given.until > now}
-        theirs = [hashed for hashed, given in self._given.items() if given.user == user]
+        self._issued = {hashed: issued for hashed, issued in self._issued.items() if issued.until > now}
+        theirs = [hashed for hashed, issued in self._issued.items() if issued.user == user]
         if len(theirs) >= OF_USER_MAX:
-            del self._given[theirs[0]]
+            del self._issued[theirs[0]]
         secret = secrets.token_urlsafe(32)
-        self._given[_hashed(secret)] = Given(user, now + self._valid_s, agent)
+        self._issued[_hashed(secret)] = Given(user, now + self._valid_s, agent)
         return secret
 
     def find(self, secret: str, now: float) -> Given | None:
         """Return the user and expiry time that belong to a login or session secret, or None if it is not valid."""
-        given = self._given.get(_hashed(secret))
-        return None if given is None or given.until <= now else given
+        issued = self._issued.get(_hashed(secret))
+        return None if issued is None or issued.until <= now else issued
 
     def take_back(self, secret: str) -> None:
         """Revoke the login link or browser session that `secret` identifies."""
-        self._given.pop(_hashed(secret), None)
+        self._issued.pop(_hashed(secret), None)
 
 
 class Logins:
@@ -74,9 +74,9 @@ class Logins:
 
         Return None if the link is invalid or has expired.
         """
-        given = self._links.find(link, now)
+        issued = self._links.find(link, now)
         self._links.take_back(link)
-        return None if given is None else self._sessions.give(given.user, now, given.agent)
+        return None if issued is None else self._sessions.give(issued.user, now, issued.agent)
 
     def find(self, session: str, now: float) -> Given | None:
         """Return the user and expiry of the browser session with this secret, or None if it is unknown or expired."""

@@ -67,10 +67,10 @@ def draw(nodes: Sequence[Node], names: Mapping[int, str]) -> Picture:
     dots = tuple(_dot(node, number, len(known), names) for number, node in enumerate(known))
     members = [f"{dot.x:.1f},{dot.y:.1f}" for dot in dots if dot.node.state == "member"]
     here = next((dot for dot in dots if dot.node.local), None)
-    ways = tuple(way for dot in dots if not dot.node.local and (way := _way(dot)) is not None)
-    room = 2 * LETTER * max((len(dot.name) for dot in dots), default=0) + 10
-    height = 2 * LABEL_AT + (44 if len(known) <= LEVEL_MAX else room)
-    return Picture(dots, " ".join(members), here, ways, 2 * LABEL_AT + room, height)
+    ways = tuple(way for dot in dots if not dot.node.local and (way := _faulty_path(dot)) is not None)
+    label_space = 2 * LETTER * max((len(dot.name) for dot in dots), default=0) + 10
+    height = 2 * LABEL_AT + (44 if len(known) <= LEVEL_MAX else label_space)
+    return Picture(dots, " ".join(members), here, ways, 2 * LABEL_AT + label_space, height)
 
 
 def _dot(node: Node, number: int, count: int, names: Mapping[int, str]) -> Dot:
@@ -87,7 +87,7 @@ def _dot(node: Node, number: int, count: int, names: Mapping[int, str]) -> Dot:
     return Dot(node, RADIUS * x, RADIUS * y, name, turn - 180 * is_left, "end" if is_left else "start", at, 4)
 
 
-def _way(dot: Dot) -> Way | None:
+def _faulty_path(dot: Dot) -> Way | None:
     if dot.node.state != "member":
         return None
     _, loss_percent, _ = figures(dot.node)

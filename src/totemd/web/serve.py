@@ -61,14 +61,14 @@ def serve(arguments: Namespace) -> int:
     listening = _listen(arguments.listen, arguments.port)
     keep_memory_secret()
     os.umask(0o077)
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(FILES_MAX, most), most))
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(FILES_MAX, hard_limit), hard_limit))
     certificate = None
     fingerprint = b""
     if not ipaddress.ip_address(arguments.listen).is_loopback:
         certificate, fingerprint = _certificate(arguments, names)
-    place = _place(listening, names, fingerprint)
-    trio.run(partial(_run, arguments, listening, certificate, names, place))
+    endpoint = _endpoint(listening, names, fingerprint)
+    trio.run(partial(_run, arguments, listening, certificate, names, endpoint))
     return 0
 
 
@@ -106,7 +106,7 @@ def _certificate(arguments: Namespace, names: list[str]) -> tuple[Path, bytes]:
         raise CommandError(f"--certificate {arguments.certificate}: {error}") from None
 
 
-def _place(listening: socket.socket, names: list[str], fingerprint: bytes) -> Place:
+def _endpoint(listening: socket.socket, names: list[str], fingerprint: bytes) -> Place:
     address, port = listening.getsockname()[:2]
     if not fingerprint:
         # Avoid "localhost", because another user could listen on its other address (IPv4 or IPv6).
@@ -120,7 +120,7 @@ def _in_url(address: str) -> str:
 
 
 async def _run(
-    arguments: Namespace, listening: socket.socket, certificate: Path | None, names: list[str], place: Place
+    arguments: Namespace, listening: socket.socket, certificate: Path | None, names: list[str], endpoint: Place
 ) -> None:
     import trio
     from hypercorn.config import Config
@@ -144,11 +144,11 @@ async def _run(
             return {"token": tokens.change(request.get("token"))}
         if request.get("do") != "login":
             raise CommandError("unknown request: restart totemd-web so that it runs the same version")
-        link = f"{place.link}#login={logins.link(user, trio.current_time(), agent)}"
-        return {"link": link, "seconds": int(LINK_S), "fingerprint": place.fingerprint, "port": place.port}
+        link = f"{endpoint.link}#login={logins.link(user, trio.current_time(), agent)}"
+        return {"link": link, "seconds": int(LINK_S), "fingerprint": endpoint.fingerprint, "port": endpoint.port}
 
     application = Application(source, Views(source, arguments.socket), logins, lambda: tokens.hashed, _log, names)
-    doors = LoginSocket(arguments.run_dir, answer)
+    login_socket = LoginSocket(arguments.run_dir, answer)
     config = Config()
     config.bind = [f"fd://{listening.detach()}"]
     config.alpn_protocols = ["http/1.1"]
@@ -161,20 +161,20 @@ async def _run(
     # Otherwise a client that exhausts the descriptors could flood the journal.
     logging.getLogger("trio.serve_listeners").disabled = True
 
-    async def make_room() -> None:
-        room = Room(place.port, FILES_MAX, CONNECTIONS_MAX)
+    async def enforce_quota() -> None:
+        quota = Room(endpoint.port, FILES_MAX, CONNECTIONS_MAX)
         while True:
             await trio.sleep(LOOK_S)
-            room.make()
+            quota.make()
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(make_room)
+            nursery.start_soon(enforce_quota)
             nursery.start_soon(source.run)
-            nursery.start_soon(doors.run)
+            nursery.start_soon(login_socket.run)
             await nursery.start(partial(serve_http, application.asgi, config))
-            _log(f"the web UI is at {place.link}")
-            nursery.start_soon(keep_informed, lambda: f"the web UI is at {place.link}")
+            _log(f"the web UI is at {endpoint.link}")
+            nursery.start_soon(keep_informed, lambda: f"the web UI is at {endpoint.link}")
             notify_service_manager("READY=1")
             async for _ in signals:
                 break

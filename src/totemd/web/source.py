@@ -48,26 +48,26 @@ class Shared(Generic[T]):
 
     def __init__(self, ask: Callable[[], Awaitable[T]], kept_s: float) -> None:
         self._ask = ask
-        self._kept_s = kept_s
-        self._asking = trio.Lock()
+        self._ttl_s = kept_s
+        self._lock = trio.Lock()
         self._answers: list[T] = []
         """The cached result, as a list of at most one element."""
         self._failure: TotemdClientError | None = None
-        self._old_at = -inf
+        self._expires_at = -inf
 
     async def get(self) -> T:
         """Return the cached query result, repeating the query first if the cache has expired.
 
         Raise TotemdClientError if the query failed.
         """
-        async with self._asking:
-            if trio.current_time() >= self._old_at:
+        async with self._lock:
+            if trio.current_time() >= self._expires_at:
                 self._failure = None
                 try:
                     self._answers = [await self._ask()]
                 except TotemdClientError as error:
                     self._failure = error
-                self._old_at = trio.current_time() + self._kept_s
+                self._expires_at = trio.current_time() + self._ttl_s
             if self._failure is not None:
                 raise self._failure.with_traceback(None)
             return self._answers[0]
@@ -81,8 +81,8 @@ class Source:
         self._client: Client | None = None
         self._problem = "the daemon has not been queried yet"
         self._events: dict[tuple[int, int], HistoryEvent] = {}
-        self._seen = Shared(self._look, KEPT_S)
-        self._metrics = Shared(self._count, KEPT_S)
+        self._snapshot = Shared(self._fetch_snapshot, KEPT_S)
+        self._metrics = Shared(self._fetch_metrics, KEPT_S)
         self.last: Seen | None = None
         """The last snapshot that was fetched successfully."""
 
@@ -92,21 +92,21 @@ class Source:
             try:
                 async with (
                     open_client(self._socket, name="totemctl web") as client,
-                    client.history_track() as happening,
+                    client.history_track() as subscription,
                 ):
                     self._events.clear()
-                    self._note(await client.history(limit=EVENTS_MAX))
+                    self._add_events(await client.history(limit=EVENTS_MAX))
                     self._client = client
-                    async for event in happening:
+                    async for event in subscription:
                         if not isinstance(event, DaemonRestarted):
-                            self._note([event])
+                            self._add_events([event])
             except TotemdClientError as error:
                 self._problem = str(error)
             finally:
                 self._client = None
             await trio.sleep(AGAIN_S)
 
-    def _note(self, events: Iterable[HistoryEvent]) -> None:
+    def _add_events(self, events: Iterable[HistoryEvent]) -> None:
         self._events |= {(event.node, event.number): event for event in events}
         if len(self._events) > 2 * EVENTS_MAX:
             self._events = {(event.node, event.number): event for event in self._latest()}
@@ -122,7 +122,7 @@ class Source:
 
     async def seen(self) -> Seen:
         """Return a current snapshot of the cluster. Raise TotemdClientError if the daemon does not answer."""
-        return await self._seen.get()
+        return await self._snapshot.get()
 
     async def metrics(self) -> tuple[Metric, ...]:
         """Return the daemon's metrics. Raise TotemdClientError if it does not answer."""
@@ -136,11 +136,11 @@ class Source:
             return await question(self._client)
         raise ConnectionLost(f"the daemon has not answered within {PATIENCE_S:g} s")
 
-    async def _look(self) -> Seen:
+    async def _fetch_snapshot(self) -> Seen:
         now, status = time.time(), await self.ask(lambda client: client.status())
         nodes, events = await self.ask(lambda client: client.nodes()), self._latest()
         self.last = Seen(now, status, nodes, events, explain(status, nodes, events, now))
         return self.last
 
-    async def _count(self) -> tuple[Metric, ...]:
+    async def _fetch_metrics(self) -> tuple[Metric, ...]:
         return await self.ask(lambda client: client.metrics())

@@ -62,7 +62,7 @@ class Views:
 
     async def cluster(self, query: Query) -> Filled:
         """Build the cluster overview."""
-        seen, problem = await self._last_seen()
+        seen, problem = await self._latest_snapshot()
         if seen is None:
             return "away.html", {"problem": problem}
         status, names = seen.status, names_of(seen.nodes)
@@ -76,12 +76,15 @@ class Views:
                 *_grouped(cluster_lines(status, change_lines(None, quorate=status.quorate))),
                 *_grouped(detector_lines(status)),
             ],
-            "quorum": [*_grouped(quorum_lines(status)), *(("If nodes fail", text) for text in _loss(status))],
+            "quorum": [
+                *_grouped(quorum_lines(status)),
+                *(("If nodes fail", text) for text in _fault_tolerance(status)),
+            ],
             "nodes": [_row(node) for node in seen.nodes],
             "linked": any(node.links for node in seen.nodes),
         }
 
-    async def _last_seen(self) -> tuple[Seen | None, str]:
+    async def _latest_snapshot(self) -> tuple[Seen | None, str]:
         """Return a snapshot of the cluster and an error message, which is empty if the daemon answered.
 
         If the daemon is unreachable, the snapshot is the last one that was fetched, or None.
@@ -93,7 +96,7 @@ class Views:
 
     async def node(self, query: Query) -> Filled:
         """Build the view of one node, with its links and the available actions."""
-        seen, problem = await self._last_seen()
+        seen, problem = await self._latest_snapshot()
         if seen is None:
             return "away.html", {"problem": problem}
         node = next((node for node in seen.nodes if str(node.nodeid) == query.get("id")), None)
@@ -111,7 +114,7 @@ class Views:
 
     async def history(self, query: Query) -> Filled:
         """Build the history view, newest event first."""
-        seen, problem = await self._last_seen()
+        seen, problem = await self._latest_snapshot()
         if seen is None:
             return "away.html", {"problem": problem}
         kind, nodeid, first = query.get("kind", ""), query.get("node", ""), number(query.get("from"))
@@ -177,7 +180,7 @@ def _grouped(lines: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
     return found
 
 
-def _loss(status: Status) -> Iterable[str]:
+def _fault_tolerance(status: Status) -> Iterable[str]:
     """Yield a sentence on how many nodes may fail before quorum is lost."""
     if status.provider is None or not status.quorate:
         return
@@ -210,6 +213,6 @@ def _is_wanted(event: HistoryEvent, kind: str, nodeid: str) -> bool:
 
 
 def _diagnose(arguments: Namespace) -> list[Finding]:
-    told = ask_daemon(arguments)
-    networks = render.by_network((node, link) for node in told.nodes for link in node.links)
-    return list(examine(arguments, told, networks, sends=False))
+    replies = ask_daemon(arguments)
+    networks = render.by_network((node, link) for node in replies.nodes for link in node.links)
+    return list(examine(arguments, replies, networks, sends=False))

@@ -187,20 +187,20 @@ async def test_clients_are_accepted_one_at_a_time(monkeypatch: pytest.MonkeyPatc
                 await trio.lowlevel.checkpoint()
                 number += 1
 
-        let_in = world.qb._let_in
+        let_in = world.qb._admit
 
         def noted(*arguments: Any) -> bool:
             turns.append(number)
             return let_in(*arguments)
 
-        monkeypatch.setattr(world.qb, "_let_in", noted)
+        monkeypatch.setattr(world.qb, "_admit", noted)
         streams = []
         for _ in range(8):
             stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
             stream.connect(abstract_address(world.name))
             streams.append(stream)
         with trio.fail_after(WAIT_S):
-            while world.qb._strangers < len(streams):
+            while world.qb._handshakes < len(streams):
                 await trio.sleep(0.01)
         for stream in streams:
             stream.send(AUTHENTICATE.pack(-1, AUTHENTICATE.size, 12328))

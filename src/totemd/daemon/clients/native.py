@@ -103,7 +103,7 @@ class Clients:
         self._pump = pump
         self._connections: set[Connection] = set()
         self._connections_max = connections_max(CLIENTS_MAX)
-        self._ending = False
+        self._shutting_down = False
 
     async def serve(self) -> None:
         """Accept and serve clients until cancelled."""
@@ -149,7 +149,7 @@ class Clients:
         """Read one chunk from a client and handle some of its requests."""
         connection = self.by_descriptor[descriptor]
         if connection.reading.cancel_called:
-            self._forget(connection)
+            self._stop_reading(connection)
             return
         if connection in self._unfinished:
             return
@@ -193,14 +193,14 @@ class Clients:
             del self.by_descriptor[connection.socket.fileno()]
             self._epoll.unregister(connection.socket.fileno())
 
-    def _forget(self, connection: Connection) -> None:
+    def _stop_reading(self, connection: Connection) -> None:
         """Stop reading from a connection. Its task closes it."""
         self._unfinished.pop(connection, None)
         self._watch(connection, on=False)
 
     async def drain(self) -> None:
         """Wait up to FAREWELL_S at shutdown for clients to read their last events."""
-        self._ending = True
+        self._shutting_down = True
         with trio.move_on_after(FAREWELL_S):
             while any(connection.unwritten and not connection.broken for connection in self._connections):
                 await trio.sleep(0.01)
@@ -216,7 +216,7 @@ class Clients:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write, connection)
                 with connection.reading:
-                    await self._greet(connection)
+                    await self._read_hello(connection)
                 if connection.reading.cancelled_caught and not session.greeted and not connection.broken:
                     session.close(f"no hello within {HELLO_TIMEOUT_S:.0f} s")
                 nursery.cancel_scope.cancel()
@@ -226,15 +226,15 @@ class Clients:
         finally:
             self._connections.discard(connection)
             del self._by_session[session]
-            self._forget(connection)
-            self._report(session)
+            self._stop_reading(connection)
+            self._log_disconnect(session)
             self._node.session_closed(session, trio.current_time())
             sock.close()
             self._pump()
 
-    def _report(self, session: Session) -> None:
+    def _log_disconnect(self, session: Session) -> None:
         """Log a client that the daemon disconnected."""
-        if session.closing is None or self._ending:
+        if session.closing is None or self._shutting_down:
             return
         who = f"a client of user {session.credentials.uid}"
         if session.greeted:
@@ -244,7 +244,7 @@ class Clients:
             )
         self._node.log("warning", "IPC", f"{who} was disconnected: {session.closing}")
 
-    async def _greet(self, connection: Connection) -> None:
+    async def _read_hello(self, connection: Connection) -> None:
         """Read the client's hello, hand the connection to the main loop, and wait until reading ends."""
         session = connection.session
         connection.reading.deadline = trio.current_time() + HELLO_TIMEOUT_S
@@ -279,11 +279,11 @@ def connections_max(wanted: int, *, each: int = 1, others: int = 0) -> int:
     of the limit (setrlimit(2)).
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    asked = each * wanted + others + DESCRIPTORS_RESERVED
-    if soft != resource.RLIM_INFINITY and soft < asked:
+    needed = each * wanted + others + DESCRIPTORS_RESERVED
+    if soft != resource.RLIM_INFINITY and soft < needed:
         with suppress(OSError, ValueError):
             resource.setrlimit(
-                resource.RLIMIT_NOFILE, (asked if hard == resource.RLIM_INFINITY else min(hard, asked), hard)
+                resource.RLIMIT_NOFILE, (needed if hard == resource.RLIM_INFINITY else min(hard, needed), hard)
             )
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:

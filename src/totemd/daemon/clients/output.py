@@ -68,13 +68,13 @@ class Output:
         chunk if the socket may be full."""
         if self._full or self._begun_bytes:
             return memoryview(self._chunks[0])[self._begun_bytes :]
-        together, size = [], 0
+        batch, size = [], 0
         for chunk in self._chunks:
-            together.append(chunk)
+            batch.append(chunk)
             size += len(chunk)
             if size >= WRITE_SIZE:
                 break
-        return b"".join(together)
+        return b"".join(batch)
 
     def _remove(self, count: int) -> None:
         count += self._begun_bytes

@@ -65,14 +65,14 @@ class QbClients:
         self._kind = ConnectionType.SOCKET if wants_sockets else ConnectionType.SHARED_MEMORY
         self._pump = pump
         self._epoll = epoll
-        self.door = QbDoor(node, trio.current_time, pump, self._close, self._look_soon)
+        self.door = QbDoor(node, trio.current_time, pump, self._close, self._schedule_retry)
         self._by_session: dict[QbSession, QbConnection] = {}
         self._work = trio.Event()
         self._retrying = False
         """Whether the retry task is already polling full ring buffers."""
-        self._strangers = 0
-        self._uninvited = 0
-        self._door = trio.Lock()
+        self._handshakes = 0
+        self._unauthorized_handshakes = 0
+        self._admission_lock = trio.Lock()
         """A lock that admits one new client at a time, so that the ring can run between clients: creating a client's
         shared-memory files is slow."""
         self._connections_max = connections_max(QB_CLIENTS_MAX, each=DESCRIPTORS_EACH, others=DESCRIPTORS_OTHERS)
@@ -102,7 +102,7 @@ class QbClients:
         while True:
             await trio.lowlevel.wait_readable(listener)
             try:
-                if self._strangers >= STRANGERS_MAX:
+                if self._handshakes >= STRANGERS_MAX:
                     raise OSError(errno.EMFILE, "")
                 stream, _ = listener.accept()
             except BlockingIOError:
@@ -111,36 +111,36 @@ class QbClients:
                 # Too many descriptors or pending handshakes: clients wait in the backlog until there are fewer.
                 await trio.sleep(0.1)
                 continue
-            uninvited = self._is_uninvited(stream)
-            if uninvited and self._uninvited >= UNINVITED_MAX:
+            unauthorized = self._is_unauthorized(stream)
+            if unauthorized and self._unauthorized_handshakes >= UNINVITED_MAX:
                 stream.close()
                 continue
-            self._strangers += 1
-            self._uninvited += uninvited
-            nursery.start_soon(self._greet, service, stream, uninvited)
+            self._handshakes += 1
+            self._unauthorized_handshakes += unauthorized
+            nursery.start_soon(self._handshake, service, stream, unauthorized)
 
-    def _is_uninvited(self, stream: socket.socket) -> bool:
+    def _is_unauthorized(self, stream: socket.socket) -> bool:
         try:
             return self._node.access.refusal(peer_credentials(stream)) is not None
         except OSError:
             return True
 
-    async def _greet(self, service: QbService, stream: socket.socket, uninvited: bool) -> None:
-        kept = False
+    async def _handshake(self, service: QbService, stream: socket.socket, unauthorized: bool) -> None:
+        admitted = False
         try:
             stream.setblocking(False)
             with trio.move_on_after(HANDSHAKE_S), suppress(OSError, BadRing):
                 data, credentials = await receive_request(stream)
-                async with self._door:
+                async with self._admission_lock:
                     self._node.set_time(trio.current_time())
-                    kept = self._let_in(service, stream, handshake.decode_request(data), credentials)
+                    admitted = self._admit(service, stream, handshake.decode_request(data), credentials)
         finally:
-            self._strangers -= 1
-            self._uninvited -= uninvited
-            if not kept:
+            self._handshakes -= 1
+            self._unauthorized_handshakes -= unauthorized
+            if not admitted:
                 stream.close()
 
-    def _let_in(self, service: QbService, stream: socket.socket, message_max: int, credentials: Credentials) -> bool:
+    def _admit(self, service: QbService, stream: socket.socket, message_max: int, credentials: Credentials) -> bool:
         """Accept or reject a new client and send the handshake reply. Return False if the client was rejected."""
         refusal = self._node.qb.refusal(credentials)
         if not refusal and len(self._by_session) >= self._connections_max:
@@ -159,10 +159,10 @@ class QbClients:
             for descriptor in connection.descriptors:
                 self.door.by_descriptor[descriptor] = connection
                 self._epoll.register(descriptor, select.EPOLLIN)
-            whole = stream.send(reply) == len(reply)
+            sent = stream.send(reply) == len(reply)
         except OSError:
-            whole = False
-        if not whole:
+            sent = False
+        if not sent:
             connection.session.cut("")
         self._pump()
         return True
@@ -178,16 +178,16 @@ class QbClients:
             datagrams = Datagrams(service.name, credentials, number, message_max)
             session = sessions.open(service, credentials, datagrams, process_name=name)
             paths: tuple[str, ...] = (datagrams.control, datagrams.base, "")
-            connection: QbConnection = DatagramConnection(stream, datagrams, session, self._change)
+            connection: QbConnection = DatagramConnection(stream, datagrams, session, self._set_event_mask)
         else:
             memory = SharedMemory(service.name, credentials, number, message_max)
-            channel = MemoryChannel(stream, memory, message_max, self._change, self.door.unannounced)
+            channel = MemoryChannel(stream, memory, message_max, self._set_event_mask, self.door.unannounced)
             session = sessions.open(service, credentials, channel, process_name=name)
             paths = memory.paths
             connection = MemoryConnection(stream, memory, channel, session)
         return connection, handshake.accept(self._kind, message_max, number, *paths)
 
-    def _look_soon(self) -> None:
+    def _schedule_retry(self) -> None:
         """Wake the task that retries writing to clients, because some output is waiting for buffer space."""
         if not self._retrying:
             self._work.set()
@@ -203,27 +203,27 @@ class QbClients:
             while sessions.with_work:
                 self._work = trio.Event()
                 turn = Turn()
-                moved, goes_on = False, False
+                progressed, goes_on = False, False
                 self._node.set_time(trio.current_time())
                 for session in list(sessions.with_work):
                     queued_bytes = session.queued_bytes
                     if session.flush():
                         sessions.with_work.pop(session, None)
-                    moved = moved or session.queued_bytes < queued_bytes
+                    progressed = progressed or session.queued_bytes < queued_bytes
                     goes_on = goes_on or session.goes_on
                     await turn.end_in_time()
                 self._pump()
                 if goes_on:
                     await trio.lowlevel.checkpoint()
                 else:
-                    delay_s = RETRY_S[0] if moved else min(delay_s * 1.5, RETRY_S[1])
+                    delay_s = RETRY_S[0] if progressed else min(delay_s * 1.5, RETRY_S[1])
                     with trio.move_on_after(delay_s):
                         await self._work.wait()
             self._retrying = False
 
     # Helpers
 
-    def _change(self, descriptor: int, events: int) -> None:
+    def _set_event_mask(self, descriptor: int, events: int) -> None:
         self._epoll.modify(descriptor, events)
 
     def _close(self, session: QbSession) -> None:
@@ -300,8 +300,8 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
         where = " and ".join(map(str, DIRECTORIES))
         text = f"corosync's client libraries are also served on socket files in {where}, because {FILES_WANTED} exists"
         node.log("info", "IPC", f"{text}; in a systemd unit that needs PrivateTmp=no and ReadWritePaths=/run")
-        for hindrance in sockets.make_files(DIRECTORIES):
-            node.log("warning", "IPC", f"clients that look for sockets there cannot connect: {hindrance}")
+        for problem in sockets.make_files(DIRECTORIES):
+            node.log("warning", "IPC", f"clients that look for sockets there cannot connect: {problem}")
     removed = sweep(frozenset(QB_SERVICES))
     if removed:
         node.log("info", "IPC", f"removed the shared memory of {removed} connections to daemons that are gone")

@@ -35,7 +35,7 @@ A client is hasty if, this many times in a row, it sends at most HASTY_REQUESTS 
 ones while it has unread events.
 """
 
-_NOTICE: Final = bytes(1)
+_WAKEUP_BYTE: Final = bytes(1)
 
 FLOW: Final = Struct("=i")
 
@@ -162,7 +162,7 @@ class MemoryChannel:
         self._events = memory.events
         self._put_response = memory.responses.put
         self._write_event = memory.events.write
-        self._owed = 0
+        self._pending_wakeups = 0
         """The number of wake-up bytes (one per event) still to be sent to the client, because its stream socket was
         full."""
         self._listens = True
@@ -201,21 +201,21 @@ class MemoryChannel:
         if not count:
             return
         self._events.announce()
-        if not self._owed:
+        if not self._pending_wakeups:
             try:
-                count -= self._stream.send(_NOTICE if count == 1 else bytes(min(count, NOTICES_MAX)))
+                count -= self._stream.send(_WAKEUP_BYTE if count == 1 else bytes(min(count, NOTICES_MAX)))
             except BlockingIOError:
                 pass
             except OSError:
                 raise BadRing("") from None
             if count:
-                self._owed = count
+                self._pending_wakeups = count
                 self._watch_stream()
         else:
-            self._owed += count
+            self._pending_wakeups += count
 
     def _watch_stream(self) -> None:
-        events = (select.EPOLLIN if self._listens else 0) | (select.EPOLLOUT if self._owed else 0)
+        events = (select.EPOLLIN if self._listens else 0) | (select.EPOLLOUT if self._pending_wakeups else 0)
         self._watch(self._stream.fileno(), events)
 
     def listen(self, *, at_once: bool) -> None:
@@ -228,7 +228,7 @@ class MemoryChannel:
 
         Returns None if fewer than `least` bytes are free or earlier events must be signalled first. Raises BadRing.
         """
-        place = None if self._owed else self._events.place(least)
+        place = None if self._pending_wakeups else self._events.place(least)
         if place is None:
             return None
         memory = self._memory
@@ -243,21 +243,21 @@ class MemoryChannel:
         if undone == UNDONE_ANNOUNCEMENT:
             self._unannounced[self] = None
         elif undone == UNDONE_NOTICE:
-            self._owed += behind
+            self._pending_wakeups += behind
             self._watch_stream()
 
     def pay(self) -> None:
         """Send the wake-up bytes that did not fit into the client's stream socket earlier. Raise BadRing if the client
         is gone."""
-        if not self._owed:
+        if not self._pending_wakeups:
             return
         try:
-            self._owed -= self._stream.send(bytes(min(self._owed, NOTICES_MAX)))
+            self._pending_wakeups -= self._stream.send(bytes(min(self._pending_wakeups, NOTICES_MAX)))
         except BlockingIOError:
             return
         except OSError:
             raise BadRing("") from None
-        if not self._owed:
+        if not self._pending_wakeups:
             self._watch_stream()
 
     def set_flow(self, word: int) -> None:
@@ -280,22 +280,22 @@ class MemoryConnection(QbConnection):
         channel.session = session
         self._requests = memory.requests
         self._receive = stream.recv
-        self._heard_at = 0.0
-        self._hasty_times = 0
+        self._last_request_at = 0.0
+        self._burst_count = 0
 
     def listen(self, *, at_once: bool) -> None:
         super().listen(at_once=at_once)
         self._channel.listen(at_once=at_once)
 
-    def _note_haste(self, count: int, now: float) -> None:
-        soon, self._heard_at = now - self._heard_at < HASTY_S, now
+    def _detect_burst(self, count: int, now: float) -> None:
+        soon, self._last_request_at = now - self._last_request_at < HASTY_S, now
         if count > HASTY_REQUESTS:
             return
         try:
-            self._hasty_times = self._hasty_times + 1 if soon and self._memory.events.has_unread() else 0
+            self._burst_count = self._burst_count + 1 if soon and self._memory.events.has_unread() else 0
         except BadRing as error:
             self.session.cut(str(error))
-        self.is_hasty = self._hasty_times >= HASTY_TIMES
+        self.is_hasty = self._burst_count >= HASTY_TIMES
 
     def handle(self, descriptor: int, events: int, now: float) -> None:
         if events & select.EPOLLOUT:
@@ -318,7 +318,7 @@ class MemoryConnection(QbConnection):
         elif self.announced > UNSERVED_MAX:
             self.session.cut(f"{self.announced} announced requests are pending")
         else:
-            self._note_haste(count, now)
+            self._detect_burst(count, now)
 
     def take(self, count: int) -> Sequence[bytes]:
         messages = self._requests.take_many(min(count, self.announced))

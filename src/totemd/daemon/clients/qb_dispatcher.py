@@ -54,7 +54,7 @@ class QbDoor:
         """Connections with requests that are ready to be handled."""
         self._served: QbConnection | None = None
         """The connection whose requests were handled since the last `flush`."""
-        self._unheard: dict[QbConnection, None] = {}
+        self._paused: dict[QbConnection, None] = {}
         """The connections that are not read for GATHERS_S, so that their rapidly sent requests accumulate."""
         self.listen_at = inf
         """The time at which `listen` must be called to resume reading from briefly paused clients; inf if there are
@@ -77,7 +77,7 @@ class QbDoor:
         connection.handle(descriptor, events, now)
         if connection.is_hasty:
             connection.listen(at_once=False)
-            self._unheard[connection] = None
+            self._paused[connection] = None
             self.listen_at = min(self.listen_at, now + GATHERS_S)
         if connection not in self._unfinished:
             # A client that exceeds its turn continues after the other clients and the token.
@@ -86,9 +86,9 @@ class QbDoor:
 
     def listen(self) -> None:
         """Resume reading from the clients that were paused briefly to let their requests accumulate."""
-        for connection in self._unheard:
+        for connection in self._paused:
             connection.listen(at_once=True)
-        self._unheard.clear()
+        self._paused.clear()
         self.listen_at = inf
 
     def go_on(self) -> None:
@@ -106,7 +106,7 @@ class QbDoor:
         if self.unannounced:
             self.announce()
         if self._served is not None:
-            self._give_back(self._served)
+            self._release_buffer(self._served)
         self._node.qb.tell_flow()
         if self._with_work:
             for session in list(self._with_work):
@@ -126,7 +126,7 @@ class QbDoor:
     def forget(self, connection: QbConnection) -> None:
         """Remove all references to a closed connection."""
         self._waiting.pop(connection, None)
-        self._unheard.pop(connection, None)
+        self._paused.pop(connection, None)
         self._unfinished.pop(connection, None)
         for descriptor in connection.descriptors:
             self.by_descriptor.pop(descriptor, None)
@@ -141,7 +141,7 @@ class QbDoor:
                     channel.session.cut(str(error))
         self.unannounced.clear()
 
-    def _give_back(self, connection: QbConnection) -> None:
+    def _release_buffer(self, connection: QbConnection) -> None:
         """Free the buffer space of a client's handled requests. This is done after their results have been sent,
         because the client is waiting for those."""
         self._served = None

@@ -54,7 +54,7 @@ _LESS_THAN: Final = 2 << 24
 extra waiters only if its count was negative, which it never is."""
 _STEP_MAX: Final = 2047
 """The largest operand that fits into FUTEX_OP."""
-_STEP_KEPT: Final = 16
+_CACHED_STEP_MAX: Final = 16
 """The largest semaphore increment or decrement for which the prepared futex call is cached. Building such a call costs
 as much as delivering several messages."""
 _READ_WRITE: Final = 3
@@ -69,7 +69,7 @@ _LIBC.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
 _LIBC.syscall.restype = ctypes.c_long
 _SYSCALL: Final = _LIBC.syscall
 _FUTEX: Final = _FUTEX_NUMBERS.get(platform.machine(), -1) if sys.maxsize > 1 << 32 else -1
-_NO_MAP: Final = ctypes.c_void_p(-1).value
+_MAP_FAILED: Final = ctypes.c_void_p(-1).value
 
 
 def _operation(step: int) -> int:
@@ -109,15 +109,15 @@ class SharedSemaphore:
         self._file = SharedFile(descriptor)
         begin = ring.SEMAPHORE // PAGE_SIZE * PAGE_SIZE
         page: int | None = _LIBC.mmap(None, PAGE_SIZE, _READ_WRITE, _SHARED, descriptor, begin)
-        if page is None or page == _NO_MAP:
+        if page is None or page == _MAP_FAILED:
             raise MachineError(f"cannot map shared memory: {os.strerror(ctypes.get_errno())}")
         self._page: int | None = page
         # Prepare these calls in advance, because every message needs them.
-        self._add_one = self._adding(1)
-        self._take_one = self._adding(-1)
+        self._add_one = self._prepare_add(1)
+        self._take_one = self._prepare_add(-1)
         self._steps: dict[int, Callable[[], int]] = {}
 
-    def _adding(self, step: int) -> Callable[[], int]:
+    def _prepare_add(self, step: int) -> Callable[[], int]:
         """Return a prepared futex call that adds `step` to the semaphore's count and, if `step` is positive, wakes a
         waiter."""
         if self._page is None:
@@ -136,24 +136,24 @@ class SharedSemaphore:
         if count != 1:
             self._change(count, 1)
         elif self._add_one() < 0:
-            raise _gone()
+            raise _semaphore_error()
 
     def take(self, count: int) -> None:
         if count != 1:
             self._change(count, -1)
         elif self._take_one() < 0:
-            raise _gone()
+            raise _semaphore_error()
 
     def _change(self, count: int, sign: int) -> None:
         while count:
             step = min(count, _STEP_MAX)
             change = self._steps.get(sign * step)
             if change is None:
-                change = self._adding(sign * step)
-                if step <= _STEP_KEPT:
+                change = self._prepare_add(sign * step)
+                if step <= _CACHED_STEP_MAX:
                     self._steps[sign * step] = change
             if change() < 0:
-                raise _gone()
+                raise _semaphore_error()
             count -= step
 
     def value(self) -> int:
@@ -177,7 +177,7 @@ def _no_semaphore() -> int:
     return -1
 
 
-def _gone() -> BadRing:
+def _semaphore_error() -> BadRing:
     return BadRing(f"a ring buffer's semaphore is gone: {os.strerror(ctypes.get_errno())}")
 
 
@@ -236,7 +236,7 @@ class ClientDirectory:
         self._descriptors.append(descriptor)
         self._names.append(name)
         os.fchmod(descriptor, 0o600)
-        self._give_away(descriptor, READ | WRITE)
+        self._grant_access(descriptor, READ | WRITE)
         return descriptor
 
     def give_away(self) -> None:
@@ -244,9 +244,9 @@ class ClientDirectory:
 
         No one else gets access, not even the client's group, whose members could replace the files.
         """
-        self._give_away(self.path, READ | WRITE | ENTER)
+        self._grant_access(self.path, READ | WRITE | ENTER)
 
-    def _give_away(self, what: Path | int, permissions: int) -> None:
+    def _grant_access(self, what: Path | int, permissions: int) -> None:
         """Give the client access to a file or directory by making it the owner.
 
         Without the privilege for chown, grant `permissions` through an ACL instead, unless the client is root.

@@ -44,7 +44,7 @@ class FileBuffers:
         try:
             directory = os.open(self._directory, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError as error:
-            raise _refusal(error) from None
+            raise _service_error(error) from None
         try:
             return self._open_in(directory, name, size_bytes, owner)
         finally:
@@ -66,7 +66,7 @@ class FileBuffers:
         try:
             descriptor = os.open(name, flags, dir_fd=directory)
         except OSError as error:
-            raise _refusal(error) from None
+            raise _service_error(error) from None
         try:
             _check(os.fstat(descriptor), size_bytes, owner)
             with suppress(OSError):
@@ -98,13 +98,13 @@ class FileBuffer:
         try:
             return os.pread(self._descriptor, count, offset)
         except OSError as error:
-            raise _refusal(error) from None
+            raise _service_error(error) from None
 
     def write(self, offset: int, data: bytes) -> None:
         try:
             os.pwrite(self._descriptor, data, offset)
         except OSError as error:
-            raise _refusal(error) from None
+            raise _service_error(error) from None
 
     def close(self) -> None:
         """Close the buffer. This is idempotent."""
@@ -121,7 +121,7 @@ def _check(status: os.stat_result, size_bytes: int, owner: Credentials) -> None:
         raise ServiceError(Code.INVALID_PARAM, f"the buffer has {status.st_size} bytes, not {size_bytes}")
 
 
-def _refusal(error: OSError) -> ServiceError:
+def _service_error(error: OSError) -> ServiceError:
     code = Code.NO_RESOURCES
     if isinstance(error, PermissionError):
         code = Code.ACCESS

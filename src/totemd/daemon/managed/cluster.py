@@ -77,12 +77,12 @@ class ClusterFront:
         self._proposer = proposer
         self._completing = Completing(node.nodeid)
         self._may_change = False
-        self._news = trio.Event()
+        self._changed = trio.Event()
         self._invitations = Invitations(
             state_dir,
             where=lambda: (self.configuration.local.address, self.configuration.join_port),
             new_sponsor=self._new_sponsor,
-            carry=self._carry,
+            carry=self._propose_join_change,
             log=self._log,
         )
         cluster_id = node.configuration.cluster_id
@@ -109,8 +109,8 @@ class ClusterFront:
 
     def notice(self) -> None:
         """Wake the tasks that wait for a change of membership, quorum or configuration."""
-        self._news.set()
-        self._news = trio.Event()
+        self._changed.set()
+        self._changed = trio.Event()
 
     # Client requests
 
@@ -127,12 +127,12 @@ class ClusterFront:
 
     def tickets(self, done: Done) -> None:
         now = int(time.time())
-        done({"tickets": [_shown(ticket, now) for ticket in self._invitations.tickets.all()]})
+        done({"tickets": [_describe_ticket(ticket, now) for ticket in self._invitations.tickets.all()]})
 
     def revoke(self, ticket: str, done: Done) -> None:
         async def revoke() -> dict[str, object]:
             revoked = await self._invitations.revoke(ticket)
-            return {"tickets": [_shown(one, int(time.time())) for one in revoked]}
+            return {"tickets": [_describe_ticket(one, int(time.time())) for one in revoked]}
 
         self._answer(revoke, done)
 
@@ -142,8 +142,8 @@ class ClusterFront:
             plan = plan_removal(self.configuration, self._members(), self._node.nodeid, node, force=force)
             await self._lower_votes("remove", plan, who)
             if plan.is_member:
-                return await self._end_member(plan, who)
-            return await self._take_out("remove", plan, who, f"node {plan.nodeid} ({plan.name}) is removed")
+                return await self._remove_running_member(plan, who)
+            return await self._remove_from_nodelist("remove", plan, who, f"node {plan.nodeid} ({plan.name}) is removed")
 
         self._answer(remove, done)
 
@@ -157,8 +157,8 @@ class ClusterFront:
                 "leave", lambda base: mark_leaving(base.text, plan.nodeid), who=who, what=what
             )
             self._check_accepted(outcome)
-            self._nursery.start_soon(self._end)
-            return self._done(plan, outcome)
+            self._nursery.start_soon(self._leave_ring)
+            return self._removal_reply(plan, outcome)
 
         self._answer(leave, done)
 
@@ -237,7 +237,7 @@ class ClusterFront:
             if not any(link["up"] for link in networks.report(nodeid) if link["number"] in numbers)
         ]
 
-    async def _end(self) -> None:
+    async def _leave_ring(self) -> None:
         """Leave the ring. The other members remove this node from the configuration once it is gone."""
         await trio.sleep(LEAVE_PAUSE_S)
         self._node.leave(trio.current_time(), "this node has left the cluster")
@@ -246,7 +246,7 @@ class ClusterFront:
     def _answer(self, work: Callable[[], Awaitable[dict[str, object]]], done: Done) -> None:
         self._nursery.start_soon(answer, self._node, self._pump, work, done)
 
-    def _done(self, plan: Removal, outcome: Outcome) -> dict[str, object]:
+    def _removal_reply(self, plan: Removal, outcome: Outcome) -> dict[str, object]:
         sealed = self.configuration.seal is not None
         unable = [
             f"{self._name_of(nodeid)} cannot store this version and cannot vote on changes until it does: {reason}"
@@ -256,13 +256,13 @@ class ClusterFront:
         found = {"nodeid": plan.nodeid, "name": plan.name, "version": outcome.version, "sealed": sealed}
         return {**found, "advice": advice}
 
-    async def _take_out(self, kind: Kind, plan: Removal, who: str, what: str) -> dict[str, object]:
+    async def _remove_from_nodelist(self, kind: Kind, plan: Removal, who: str, what: str) -> dict[str, object]:
         def compose(base: Change) -> str:
             return plan.edit(base.text, base.version + 1)
 
         outcome = await self._proposer.propose(kind, compose, who=who, what=what, new_key_without=plan.nodeid)
         self._check_accepted(outcome)
-        return self._done(plan, outcome)
+        return self._removal_reply(plan, outcome)
 
     async def _lower_votes(self, kind: Kind, plan: Removal, who: str) -> None:
         """Reduce a node's votes to one, a single vote per change, so that successive majorities always overlap."""
@@ -273,7 +273,7 @@ class ClusterFront:
             outcome = await self._proposer.propose(kind, compose, who=who, what=what)
             self._check_accepted(outcome)
 
-    async def _end_member(self, plan: Removal, who: str) -> dict[str, object]:
+    async def _remove_running_member(self, plan: Removal, who: str) -> dict[str, object]:
         """Remove a running member, which stops it. Its votes are removed first, or its exit could cost the quorum."""
         label = f"node {plan.nodeid} ({plan.name})"
         outcome = await self._proposer.propose(
@@ -281,7 +281,7 @@ class ClusterFront:
         )
         self._check_accepted(outcome)
         try:
-            return await self._take_out("remove", plan, who, f"{label} is removed")
+            return await self._remove_from_nodelist("remove", plan, who, f"{label} is removed")
         except (OperatorError, ServiceError) as error:
             self._log("warning", f"{label} could not be removed gracefully and is being told to stop: {error}")
         self._node.set_time(trio.current_time())
@@ -290,15 +290,15 @@ class ClusterFront:
         # The acting member completes the removal as soon as the node is gone.
         with trio.move_on_after(KILL_PATIENCE_S):
             while self.configuration.node(plan.nodeid) is not None:
-                news = self._news
+                changed = self._changed
                 with trio.move_on_after(1.0):
-                    await news.wait()
+                    await changed.wait()
         if self.configuration.node(plan.nodeid) is not None:
             raise OperatorError(
                 f"{plan.name} has no votes left and was told to stop, but is still a member; power off the host, and "
                 "it will be removed as soon as it is gone"
             )
-        return self._done(plan, Outcome(True, self._changes.current().version))
+        return self._removal_reply(plan, Outcome(True, self._changes.current().version))
 
     # The view for joins
 
@@ -394,7 +394,7 @@ class ClusterFront:
             self, tickets, lambda: int(time.time()), fingerprint=fingerprint, random_bytes=self._random_bytes
         )
 
-    async def _carry(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
+    async def _propose_join_change(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
         """Propose the configuration change that adds a joining node or aborts its join.
 
         Pass the outcome to `sponsor`, the state machine for this side of the join, and return its next actions.
@@ -422,7 +422,7 @@ class ClusterFront:
 
     async def _complete(self) -> None:
         while True:
-            news = self._news
+            changed = self._changed
             now = trio.current_time()
             self._completing.update(self.configuration, self._members(), self.quorate, now)
             due = self._completing.decide(now)
@@ -430,7 +430,7 @@ class ClusterFront:
                 await self._complete_one(due)
                 continue
             with trio.move_on_at(self._completing.next_deadline()):
-                await news.wait()
+                await changed.wait()
 
     async def _complete_one(self, due: Completion) -> None:
         try:
@@ -500,7 +500,7 @@ class ClusterFront:
         raise ServiceError(Code.FAILED_OPERATION if outcome.quorate else NO_QUORUM, text)
 
 
-def _shown(ticket: IssuedTicket, now: int) -> dict[str, object]:
+def _describe_ticket(ticket: IssuedTicket, now: int) -> dict[str, object]:
     """Return a join ticket's description for clients, leaving out everything that could be used to join."""
     uses = [{"when": use.when, "who": use.who, "what": use.what, "nodeid": use.nodeid or None} for use in ticket.uses]
     return {

@@ -61,11 +61,11 @@ class ConfigurationKeeper:
         self._changed = changed
         self._pump = pump
         self._send, self._receive = trio.open_memory_channel[StoreChange | WriteConfiguration](WAITING_MAX)
-        self._ask, self._asked = trio.open_memory_channel[CheckConfiguration](WAITING_MAX)
-        self._disk = trio.Lock()
+        self._send_check, self._receive_check = trio.open_memory_channel[CheckConfiguration](WAITING_MAX)
+        self._disk_lock = trio.Lock()
         self._pending = 0
         """The number of writes queued for the disk, including the one in progress."""
-        self._late: WriteConfiguration | None = None
+        self._failed_write: WriteConfiguration | None = None
         """The write that has failed and must be retried, if any."""
         self._delay_s = RETRY_S
 
@@ -76,7 +76,7 @@ class ConfigurationKeeper:
             self._changed()
         try:
             if isinstance(effect, CheckConfiguration):
-                self._ask.send_nowait(effect)
+                self._send_check.send_nowait(effect)
             else:
                 self._send.send_nowait(effect)
                 self._pending += 1
@@ -89,22 +89,22 @@ class ConfigurationKeeper:
     @property
     def busy(self) -> bool:
         """Whether anything still waits for the disk."""
-        return self._pending > 0 or self._late is not None
+        return self._pending > 0 or self._failed_write is not None
 
     async def run(self) -> None:
         """Carry out the queued writes and configuration checks, and watch corosync.conf, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch)
-            nursery.start_soon(self._keep)
-            async for effect in self._asked:
+            nursery.start_soon(self._write_queued)
+            async for effect in self._receive_check:
                 nursery.start_soon(self._check, effect)
 
-    async def _keep(self) -> None:
+    async def _write_queued(self) -> None:
         while True:
             effect = None
-            with trio.move_on_after(inf if self._late is None else self._delay_s):
+            with trio.move_on_after(inf if self._failed_write is None else self._delay_s):
                 effect = await self._receive.receive()
-            async with self._disk:
+            async with self._disk_lock:
                 if isinstance(effect, StoreChange):
                     await self._store(effect)
                 else:
@@ -131,7 +131,7 @@ class ConfigurationKeeper:
         This fails while an earlier write of corosync.conf or the key file keeps failing. A newer version would
         otherwise hide the fact that the current version's keys were never written.
         """
-        error = "" if self._late is None else await self._write(None)
+        error = "" if self._failed_write is None else await self._write(None)
         try:
             if not error:
                 await trio.to_thread.run_sync(self._files.store, effect.name, effect.data)
@@ -149,33 +149,33 @@ class ConfigurationKeeper:
 
         Returns an empty string on success. On failure, schedules a retry and returns the error message.
         """
-        late = self._late
-        wanted = effect or late
+        failed = self._failed_write
+        wanted = effect or failed
         assert wanted is not None, "one of them"
-        if late is not None and wanted.key_ring is None:
-            wanted = replace(wanted, key_ring=late.key_ring)
+        if failed is not None and wanted.key_ring is None:
+            wanted = replace(wanted, key_ring=failed.key_ring)
         try:
-            kept = await trio.to_thread.run_sync(self._files.write, wanted.text, wanted.key_ring)
+            backup = await trio.to_thread.run_sync(self._files.write, wanted.text, wanted.key_ring)
         except (MachineError, OSError) as error:
-            if late is None:
+            if failed is None:
                 self._log("err", f"{error}; retrying until the write succeeds")
-            self._delay_s = RETRY_S if late is None else min(2 * self._delay_s, RETRY_MAX_S)
-            self._late = wanted
+            self._delay_s = RETRY_S if failed is None else min(2 * self._delay_s, RETRY_MAX_S)
+            self._failed_write = wanted
             return str(error)
-        self._late = None
-        if late is not None:
+        self._failed_write = None
+        if failed is not None:
             self._log("notice", "the configuration has now been written")
         if self._files.keys.warning:
             self._log("warning", self._files.keys.warning)
-        if kept is not None:
+        if backup is not None:
             self._log(
-                "warning", f"the file was edited by hand and has been replaced; the edited file is saved as {kept}"
+                "warning", f"the file was edited by hand and has been replaced; the edited file is saved as {backup}"
             )
         return ""
 
     async def _watch(self) -> None:
         while True:
-            async with self._disk:
+            async with self._disk_lock:
                 with suppress(MachineError, OSError):
                     self._compare(await trio.to_thread.run_sync(self._files.look, abandon_on_cancel=True))
             await trio.sleep(LOOK_PERIOD_S)

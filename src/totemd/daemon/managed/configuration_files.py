@@ -121,11 +121,11 @@ class ConfigurationFiles:
         self.places = Places(state_dir)
         self._state_dir = state_dir
         self._directory = state_dir / CHANGES_DIRECTORY
-        self._written = b""
-        self._late = ""
+        self._written_digest = b""
+        self._write_error = ""
         """The error that keeps corosync.conf from having the committed text, if any."""
         self._order = WriteOrder()
-        self._seen: tuple[int, ...] | None = None
+        self._last_stat: tuple[int, ...] | None = None
         self._state = FileState(str(self.file), edited=False, problem="")
         self._lock = threading.RLock()
         """Serializes the threads that check and write the file, because they share one temporary file name."""
@@ -140,11 +140,11 @@ class ConfigurationFiles:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise MachineError(f"cannot create {self._directory}: {error.strerror}") from error
-        self._written = read_file(self._state_dir / WRITTEN, FILE_SIZE_MAX) or b""
+        self._written_digest = read_file(self._state_dir / WRITTEN, FILE_SIZE_MAX) or b""
         if self.committed is None:
             self._adopt(configuration)
         else:
-            self._finish(self.committed, configuration)
+            self._recover(self.committed, configuration)
         self.keys.use()
         self.places.open(configuration)
         return self._records()
@@ -182,17 +182,17 @@ class ConfigurationFiles:
 
     def _replace(self, wanted: bytes) -> str | None:
         found, text = read_file(self.file, FILE_SIZE_MAX), wanted.decode()
-        kept = None
-        self._late = ""
+        backup = None
+        self._write_error = ""
         if found != wanted:
-            if found and sha256(found).digest() != self._written and digest(_text(found)) != digest(text):
-                kept = self._place_for_edited(found)
-                replace_file(kept, found, *self._mode_and_owner())
+            if found and sha256(found).digest() != self._written_digest and digest(_text(found)) != digest(text):
+                backup = self._backup_path(found)
+                replace_file(backup, found, *self._mode_and_owner())
             replace_file(self.file, wanted, *self._mode_and_owner())
         self._note_written(wanted)
-        return None if kept is None else str(kept)
+        return None if backup is None else str(backup)
 
-    def _place_for_edited(self, data: bytes) -> Path:
+    def _backup_path(self, data: bytes) -> Path:
         """Return a backup path for a hand-edited file that does not overwrite a different, earlier backup."""
         plain = self.file.with_name(self.file.name + EDITED_SUFFIX)
         places = (plain if number == 1 else plain.with_name(f"{plain.name}.{number}") for number in count(1))
@@ -216,9 +216,9 @@ class ConfigurationFiles:
     def look(self) -> FileState:
         """Return the state of corosync.conf, rereading it only if it has changed. Recreate it if it is missing."""
         with self._lock:
-            return self._look()
+            return self._check_file()
 
-    def _look(self) -> FileState:
+    def _check_file(self) -> FileState:
         committed = self.committed
         assert committed is not None, "opened first"
         try:
@@ -229,9 +229,9 @@ class ConfigurationFiles:
         except OSError as error:
             return FileState(str(self.file), edited=True, problem=f"cannot be read: {error.strerror}")
         seen = (found.st_mtime_ns, found.st_size, found.st_ino, committed.version)
-        if seen != self._seen:
+        if seen != self._last_stat:
             self._state = self._compared(committed)
-            self._seen = seen
+            self._last_stat = seen
         return self._state
 
     def _compared(self, committed: Change) -> FileState:
@@ -240,26 +240,26 @@ class ConfigurationFiles:
             data = read_file(self.file, FILE_SIZE_MAX) or b""
         except MachineError as error:
             return FileState(path, edited=True, problem=str(error))
-        if self._late:
-            return FileState(path, edited=False, problem=f"holds an earlier version: {self._late}")
-        if sha256(data).digest() == self._written:
+        if self._write_error:
+            return FileState(path, edited=False, problem=f"holds an earlier version: {self._write_error}")
+        if sha256(data).digest() == self._written_digest:
             return FileState(path, edited=False, problem="")
         if digest(_text(data)) == digest(committed.text):
-            return FileState(path, edited=False, problem=self._number_put_right(data, committed.version))
+            return FileState(path, edited=False, problem=self._restore_version(data, committed.version))
         problem = f"differs from version {committed.version} of the configuration"
         return FileState(path, edited=True, problem=problem)
 
-    def _number_put_right(self, data: bytes, version: int) -> str:
+    def _restore_version(self, data: bytes, version: int) -> str:
         """Restore config_version in a file that is otherwise equivalent to the committed text, keeping its comments.
 
         Returns a note for the log, or "".
         """
         text = _text(data)
-        counted = with_version(text, version)
-        if counted == text or text.encode() != data:
+        corrected = with_version(text, version)
+        if corrected == text or text.encode() != data:
             return ""
         try:
-            replace_file(self.file, counted.encode(), *self._mode_and_owner())
+            replace_file(self.file, corrected.encode(), *self._mode_and_owner())
         except MachineError as error:
             return f"has a config_version other than the current version {version}: {error}"
         return f"had a config_version other than the current version {version}, and has been reset to it"
@@ -277,20 +277,20 @@ class ConfigurationFiles:
         self.store(COMMITTED, change.encode())
         self.keys.open(change.text)
 
-    def _finish(self, committed: Change, configuration: Configuration) -> None:
+    def _recover(self, committed: Change, configuration: Configuration) -> None:
         """Write whatever was committed but not yet written when the daemon last stopped. Keep a hand-edited file."""
         self.keys.open(committed.text)
         key_ring = self._keys_of(committed, configuration)
         if key_ring is not None:
             self.keys.finish(key_ring)
         found = read_file(self.file, FILE_SIZE_MAX)
-        if not found or found == committed.text.encode() or sha256(found).digest() == self._written:
+        if not found or found == committed.text.encode() or sha256(found).digest() == self._written_digest:
             self.keys.follow(committed.text)
             try:
                 self._replace(committed.text.encode())
             except MachineError as error:
                 # Start anyway: the committed record is authoritative.
-                self._late = str(error)
+                self._write_error = str(error)
 
     def _keys_of(self, change: Change, configuration: Configuration) -> bytes | None:
         """Return the cluster keys that `change` carries for this node, or None if it carries none or they cannot be
@@ -301,7 +301,7 @@ class ConfigurationFiles:
             return None
         assert configuration.cluster_id is not None
         context = box_context(configuration.cluster_id, change)
-        for text in (change.text, self._text_before()):
+        for text in (change.text, self._previous_text()):
             # The change may have removed its own proposer, whose public key is then in the previous text.
             sender = _public_key(text, change.proposer)
             if sender is not None:
@@ -309,7 +309,7 @@ class ConfigurationFiles:
                     return open_box(Identity.parse(data), sender, box, context)
         return None
 
-    def _text_before(self) -> str:
+    def _previous_text(self) -> str:
         data = read_file(self._directory / STATE_FILE, RECORD_SIZE_MAX)
         try:
             previous = None if data is None else Ledger.decode(data).previous
@@ -329,9 +329,9 @@ class ConfigurationFiles:
 
     def _note_written(self, data: bytes) -> None:
         noted = sha256(data).digest()
-        if noted != self._written:
+        if noted != self._written_digest:
             replace_file(self._state_dir / WRITTEN, noted)
-            self._written = noted
+            self._written_digest = noted
 
     def _mode_and_owner(self) -> tuple[int, tuple[int, int] | None]:
         """Return the mode and owner of corosync.conf, for its replacement."""

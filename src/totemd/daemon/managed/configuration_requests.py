@@ -37,17 +37,17 @@ READINGS_MAX: Final = 8
 minutes, and disk IO needs threads too."""
 
 
-class _TooLate(OperatorError):
+class _StaleBase(OperatorError):
     """The change's base version is no longer the current one."""
 
 
-def _made_from(base: int, text: str) -> Compose:
+def _based_on(base: int, text: str) -> Compose:
     """Return a function that supplies `text` as the proposed configuration, or raises an error if the current version
     is no longer `base`."""
 
     def compose(current: Change) -> str:
         if current.version != base:
-            raise _TooLate(
+            raise _StaleBase(
                 f"the change is based on version {base} but the current version is {current.version}; redo it from "
                 "the current version (totemctl cluster config show)"
             )
@@ -96,7 +96,7 @@ class ConfigurationFront:
         self._file_state = file_state
         self._parse = parse
         self._pump = pump
-        self._readings = trio.CapacityLimiter(READINGS_MAX)
+        self._parsers = trio.CapacityLimiter(READINGS_MAX)
 
     async def run(self, nursery: trio.Nursery) -> None:
         """Set the nursery in which slow requests run."""
@@ -130,14 +130,14 @@ class ConfigurationFront:
     def validate(self, text: str, done: Done) -> None:
         async def validate() -> dict[str, object]:
             await self._check(text)
-            later = await self._after_restart(text)
+            deferred_keys = await self._after_restart(text)
             outcome = await self._dry_run(text)
             for _ in range(DRY_RUNS_MAX):
                 if not outcome.again:
                     break
                 await trio.sleep(DRY_RUN_PAUSE_S)
                 outcome = await self._dry_run(text)
-            return self._outcome(outcome, later)
+            return self._outcome(outcome, deferred_keys)
 
         self._answer(validate, done)
 
@@ -145,15 +145,15 @@ class ConfigurationFront:
         self, text: str, base_version: int | None, rollback_after_s: int, who: str, what: str, done: Done
     ) -> None:
         base = self._changes.current().version if base_version is None else base_version
-        compose = _made_from(base, text)
+        compose = _based_on(base, text)
 
         async def propose() -> dict[str, object]:
             await self._check(text)
-            later = await self._after_restart(text)
+            deferred_keys = await self._after_restart(text)
             outcome = await self._proposer.propose(
                 "edit", compose, who=who, what=what or "edited", rollback_after_s=rollback_after_s
             )
-            return self._outcome(outcome, later)
+            return self._outcome(outcome, deferred_keys)
 
         self._answer(propose, done)
 
@@ -164,15 +164,15 @@ class ConfigurationFront:
             raise ServiceError(Code.NOT_EXIST, f"the text of version {entry.version} is no longer kept")
         text = entry.text
         # Pin the base: a change committed meanwhile, such as a removal, would bypass the check and be undone.
-        compose = _made_from(base, text)
+        compose = _based_on(base, text)
 
         async def propose() -> dict[str, object]:
             await self._check(
                 text, f"Version {entry.version} predates the removal: make its changes in the current version instead"
             )
-            later = await self._after_restart(text)
+            deferred_keys = await self._after_restart(text)
             what = f"back to version {entry.version}"
-            return self._outcome(await self._proposer.propose("rollback", compose, who=who, what=what), later)
+            return self._outcome(await self._proposer.propose("rollback", compose, who=who, what=what), deferred_keys)
 
         self._answer(propose, done)
 
@@ -213,19 +213,19 @@ class ConfigurationFront:
     async def _after_restart(self, text: str) -> list[str]:
         """Return the configuration keys that `text` changes and that take effect only after a restart of the daemon."""
         try:
-            meaning = await trio.to_thread.run_sync(self._parse, text, abandon_on_cancel=True, limiter=self._readings)
+            parsed = await trio.to_thread.run_sync(self._parse, text, abandon_on_cancel=True, limiter=self._parsers)
         except (TotemdError, OSError):
             # Every node will report the error when it validates the text.
             return []
-        if meaning is None:
+        if parsed is None:
             return []
-        return [change.key for change in compare(self._node.configuration, meaning).kept]
+        return [change.key for change in compare(self._node.configuration, parsed).kept]
 
     async def _check(self, text: str, remedy: str = "Keep the entries of the removed section") -> None:
         """Raise ServiceError if the text silently drops a node, undoes a removal, or cannot be parsed."""
         # Parse in a thread, so that a slow text does not hold up the ring.
         await trio.to_thread.run_sync(
-            _check, self._changes.current().text, text, remedy, abandon_on_cancel=True, limiter=self._readings
+            _check, self._changes.current().text, text, remedy, abandon_on_cancel=True, limiter=self._parsers
         )
 
     def _version(self, version: int) -> HistoryEntry | Change:

@@ -48,19 +48,19 @@ class Invitations:
         joining node, given the tickets and the TLS certificate's fingerprint.
         """
         self._state_dir = state_dir
-        self._where = where
+        self._listen_address = where
         self._new_sponsor = new_sponsor
-        self._carry = carry
+        self._propose = carry
         self._log = log
         self._unix_now = unix_now
-        self._news = trio.Event()
+        self._changed = trio.Event()
         """An event that is set when tickets are issued or revoked."""
         self._open_at: tuple[str, int] | None = None
         """The address and port of the join listener while it is open."""
         self._storing = trio.Lock()
         self._opening = trio.Lock()
         """A lock for loading the TLS certificate and opening the join port, which both `invite` and `run` do."""
-        self._opened: tuple[ssl.SSLContext, bytes] | None = None
+        self._tls: tuple[ssl.SSLContext, bytes] | None = None
         self.tickets = self._load()
 
     async def invite(self, cluster: str, ttl_s: int, node_name: str | None, votes: int) -> Ticket:
@@ -72,7 +72,7 @@ class Invitations:
                 (await self._listen()).socket.close()
         now = self._unix_now()
         # Prefer the open listener, as in earlier tickets, even if the configured port has changed since.
-        where = self._open_at or self._where()
+        where = self._open_at or self._listen_address()
         ticket = Ticket((where,), fingerprint, os.urandom(SECRET_SIZE), cluster, now + ttl_s, votes)
         try:
             issued = IssuedTicket(secret_digest(ticket.secret), ticket.expires, node_name, votes=votes)
@@ -83,7 +83,7 @@ class Invitations:
                 "--revoke all"
             ) from None
         await self.store()
-        self._tell()
+        self._notify()
         return ticket
 
     async def revoke(self, ident: str) -> list[IssuedTicket]:
@@ -97,13 +97,13 @@ class Invitations:
             raise OperatorError(
                 f'this node did not issue ticket "{ident}"; each node lists its own: totemctl cluster invite --list'
             )
-        self._tell()
+        self._notify()
         await self.store()
         return revoked
 
-    def _tell(self) -> None:
-        self._news.set()
-        self._news = trio.Event()
+    def _notify(self) -> None:
+        self._changed.set()
+        self._changed = trio.Event()
 
     async def store(self) -> None:
         """Write the tickets to disk. Raises MachineError."""
@@ -113,27 +113,27 @@ class Invitations:
 
     async def run(self) -> None:
         """Keep the join port open while any ticket is valid."""
-        told = ""
+        last_error = ""
         while True:
-            news = self._news
+            changed = self._changed
             if not self.tickets.open_until(self._unix_now()):
-                await news.wait()
+                await changed.wait()
                 continue
             try:
                 await self._serve()
-                told = ""
+                last_error = ""
             except (MachineError, OperatorError) as error:
-                if str(error) != told:
+                if str(error) != last_error:
                     # Log each error only once, because a ticket may be valid for a week.
-                    told = str(error)
-                    self._log("err", told)
+                    last_error = str(error)
+                    self._log("err", last_error)
                 await trio.sleep(LISTEN_AGAIN_S)
 
     async def _serve(self) -> None:
         context, fingerprint = await self._certificate()
         async with self._opening:
             listener = await self._listen()
-            self._open_at = self._where()
+            self._open_at = self._listen_address()
         try:
             await self._keep_open(listener, context, fingerprint)
         finally:
@@ -141,27 +141,27 @@ class Invitations:
 
     async def _keep_open(self, listener: trio.SocketListener, context: ssl.SSLContext, fingerprint: bytes) -> None:
         server = JoinServer(
-            context, lambda: self._new_sponsor(self.tickets, fingerprint), self._carry_and_store, self._log
+            context, lambda: self._new_sponsor(self.tickets, fingerprint), self._propose_and_store, self._log
         )
-        address, port = self._where()
+        address, port = self._listen_address()
         self._log("info", f"listening for joining nodes at {address} TCP port {port} while a ticket is valid")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server.serve, listener)
             while (until := self.tickets.open_until(self._unix_now())) or server.busy:
-                news = self._news
+                changed = self._changed
                 with trio.move_on_after(max(1, min(LOOK_S, until - self._unix_now()))):
-                    await news.wait()
+                    await changed.wait()
             nursery.cancel_scope.cancel()
         self._log("info", f"no valid tickets remain: TCP port {port} is closed")
 
-    async def _carry_and_store(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
+    async def _propose_and_store(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
         # The ticket's holder must be on disk before the ticket admits anyone.
         try:
             await self.store()
         except MachineError as error:
             self._log("err", str(error))
             return sponsor.rejected((str(error),))
-        actions = await self._carry(sponsor, kind)
+        actions = await self._propose(sponsor, kind)
         try:
             await self.store()
         except MachineError as error:
@@ -170,12 +170,12 @@ class Invitations:
 
     async def _certificate(self) -> tuple[ssl.SSLContext, bytes]:
         async with self._opening:
-            if self._opened is None:
-                self._opened = await trio.to_thread.run_sync(open_certificate, self._state_dir)
-            return self._opened
+            if self._tls is None:
+                self._tls = await trio.to_thread.run_sync(open_certificate, self._state_dir)
+            return self._tls
 
     async def _listen(self) -> trio.SocketListener:
-        address, port = self._where()
+        address, port = self._listen_address()
         if needs_zone(address):
             raise OperatorError(
                 f"new nodes cannot join over the link-local address {address}; give link 0 routable or "

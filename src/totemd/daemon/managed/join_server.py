@@ -41,7 +41,7 @@ Carry = Callable[[Sponsor, str], Awaitable[list[SponsorAction]]]
 machine that handles the joining node) and the kind of change, and returns the sponsor's next actions."""
 
 
-class _Visitor:
+class _Connection:
     """The state of one connection."""
 
     def __init__(self) -> None:
@@ -55,14 +55,16 @@ class JoinServer:
     def __init__(self, context: ssl.SSLContext, new_sponsor: Callable[[], Sponsor], carry: Carry, log: Log) -> None:
         self._context = context
         self._new_sponsor = new_sponsor
-        self._carry = carry
+        self._propose = carry
         self._log = log
-        self._visitors: dict[_Visitor, None] = {}
+        self._connections: dict[_Connection, None] = {}
 
     @property
     def busy(self) -> bool:
         """Whether any connected peer has presented a valid ticket."""
-        return any(visitor.sponsor is not None and visitor.sponsor.authenticated for visitor in self._visitors)
+        return any(
+            connection.sponsor is not None and connection.sponsor.authenticated for connection in self._connections
+        )
 
     async def serve(self, listener: trio.SocketListener) -> None:
         """Serve until cancelled. Cancellation also closes authenticated connections."""
@@ -78,30 +80,30 @@ class JoinServer:
                 if not self._make_room():
                     await trio.aclose_forcefully(stream)
                     continue
-                visitor = _Visitor()
-                self._visitors[visitor] = None
-                nursery.start_soon(self._receive, visitor, stream)
+                connection = _Connection()
+                self._connections[connection] = None
+                nursery.start_soon(self._receive, connection, stream)
                 await trio.sleep(ACCEPT_PAUSE_S)
 
     def _make_room(self) -> bool:
         """Make room for another connection by dropping an unauthenticated one if needed. Return whether there is
         room."""
-        if len(self._visitors) < CONNECTIONS_MAX:
+        if len(self._connections) < CONNECTIONS_MAX:
             return True
-        for visitor in self._visitors:
-            if visitor.sponsor is None or not visitor.sponsor.authenticated:
-                visitor.scope.cancel()
-                del self._visitors[visitor]
+        for connection in self._connections:
+            if connection.sponsor is None or not connection.sponsor.authenticated:
+                connection.scope.cancel()
+                del self._connections[connection]
                 return True
         return False
 
-    async def _receive(self, visitor: _Visitor, stream: trio.SocketStream) -> None:
+    async def _receive(self, connection: _Connection, stream: trio.SocketStream) -> None:
         source = _peer(stream)
         try:
-            with visitor.scope:
+            with connection.scope:
                 secured = trio.SSLStream(stream, self._context, server_side=True)
                 try:
-                    await self._converse(visitor, secured)
+                    await self._run_join(connection, secured)
                 except BadPacket as error:
                     # Omit the peer's data from the warning, so that the log can collapse a flood of identical lines.
                     self._log("warning", f"disconnected a joining node at {source}: {error.reason}")
@@ -109,28 +111,28 @@ class JoinServer:
                 except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, ssl.SSLError, OSError):
                     pass
         finally:
-            self._visitors.pop(visitor, None)
+            self._connections.pop(connection, None)
             with trio.CancelScope(shield=True):
                 # Skip the TLS close notification: the last message has already ended the exchange.
                 await trio.aclose_forcefully(stream)
-        if visitor.sponsor is not None:
+        if connection.sponsor is not None:
             try:
-                await self._perform(visitor.sponsor, None, visitor.sponsor.disconnected())
+                await self._perform(connection.sponsor, None, connection.sponsor.disconnected())
             finally:
-                visitor.sponsor.forget()
+                connection.sponsor.forget()
 
-    async def _converse(self, visitor: _Visitor, stream: "trio.SSLStream[trio.SocketStream]") -> None:
+    async def _run_join(self, connection: _Connection, stream: "trio.SSLStream[trio.SocketStream]") -> None:
         with trio.fail_after(GREETING_TIMEOUT_S):
             await stream.do_handshake()
             reader = _Reader(stream)
             body = await reader.take(FIRST_MAX)
         message = decode(body)
-        sponsor = visitor.sponsor = self._new_sponsor()
-        going_on = await self._perform(sponsor, stream, sponsor.receive(message))
-        while going_on:
+        sponsor = connection.sponsor = self._new_sponsor()
+        continues = await self._perform(sponsor, stream, sponsor.receive(message))
+        while continues:
             with trio.fail_after(ANSWER_TIMEOUT_S):
                 body = await reader.take(FROM_JOINER_MAX)
-            going_on = await self._perform(sponsor, stream, sponsor.receive(decode(body)))
+            continues = await self._perform(sponsor, stream, sponsor.receive(decode(body)))
 
     async def _perform(
         self, sponsor: Sponsor, stream: "trio.SSLStream[trio.SocketStream] | None", actions: list[SponsorAction]
@@ -147,7 +149,7 @@ class JoinServer:
                     with trio.fail_after(ANSWER_TIMEOUT_S):
                         await stream.send_all(encode(action.message))
             elif isinstance(action, Propose):
-                actions += await self._carry(sponsor, action.kind)
+                actions += await self._propose(sponsor, action.kind)
             elif isinstance(action, Close):
                 if stream is not None:
                     with trio.move_on_after(1.0), suppress(trio.BrokenResourceError):

@@ -30,21 +30,21 @@ class KeyFile:
         self.path = path
         self.warning = ""
         """The reason why a newly configured key file could not be given the key ring, if any."""
-        self._note = state_dir / WRITTEN
-        self._known: set[bytes] = set()
+        self._digest_file = state_dir / WRITTEN
+        self._known_digests: set[bytes] = set()
         """The SHA-256 digests of file contents known to belong to this cluster."""
-        self._next = path
+        self._next_path = path
         """The key file path in the active configuration, which the daemon will use after its next start."""
-        self._own_name = False
+        self._path_overridden = False
 
     def open(self, text: str) -> None:
         """Initialize at startup: load the digest of the keys last written, and note whether the daemon overrides the
         key file named in the configuration `text`. Raises MachineError."""
         # A daemon started with its own key file ignores the path in the configuration.
-        self._own_name = _named(text) != self.path
-        noted = read_file(self._note, FILE_SIZE_MAX)
+        self._path_overridden = _configured_path(text) != self.path
+        noted = read_file(self._digest_file, FILE_SIZE_MAX)
         if noted is not None:
-            self._known.add(noted)
+            self._known_digests.add(noted)
 
     def finish(self, key_ring: bytes) -> None:
         """Write the committed `key_ring` to the key file if a crash kept it from being written.
@@ -52,10 +52,10 @@ class KeyFile:
         Call this before the key file is read. Raises MachineError.
         """
         found = self._read(self.path)
-        if self.path is None or (found is not None and _sending(found) == _sending(key_ring)):
+        if self.path is None or (found is not None and _sending_key_id(found) == _sending_key_id(key_ring)):
             return
         self._check_ours(self.path, found, key_ring)
-        self.write(key_ring if found is None else _succeeded(found, key_ring))
+        self.write(key_ring if found is None else _rotated(found, key_ring))
 
     def use(self) -> None:
         """Record the file's current content as the key ring that this node encrypts with. Raises MachineError."""
@@ -66,7 +66,7 @@ class KeyFile:
             self._note_written(found)
         except MachineError:
             # A full disk must not prevent startup. The digest is stored with the next keys.
-            self._known.add(sha256(found).digest())
+            self._known_digests.add(sha256(found).digest())
 
     def write(self, key_ring: bytes) -> None:
         """Write `key_ring` to the key file. Raise MachineError on failure, or if the existing file does not hold this
@@ -85,7 +85,7 @@ class KeyFile:
 
         Raises MachineError.
         """
-        self._next = self.path if self._own_name else _named(text)
+        self._next_path = self.path if self._path_overridden else _configured_path(text)
         key_ring = self._read(self.path)
         if key_ring is not None:
             self._write_next(key_ring)
@@ -102,7 +102,7 @@ class KeyFile:
             found = self._read(path)
             if found is None:
                 return f"there is no key file {path}; {remedy}"
-            if self.path is not None and _sending(found) != _sending(self._read(self.path) or b""):
+            if self.path is not None and _sending_key_id(found) != _sending_key_id(self._read(self.path) or b""):
                 return f"{path} does not contain this cluster's key; {remedy}"
             KeyRing.parse(found)
         except (MachineError, OperatorError) as error:
@@ -111,21 +111,21 @@ class KeyFile:
 
     def _write_next(self, key_ring: bytes) -> None:
         self.warning = ""
-        if self._next is None or self._next == self.path:
+        if self._next_path is None or self._next_path == self.path:
             return
-        found = self._read(self._next)
+        found = self._read(self._next_path)
         if found == key_ring:
             return
         try:
-            self._check_ours(self._next, found, key_ring)
+            self._check_ours(self._next_path, found, key_ring)
         except MachineError as error:
             # Only warn: this file is not needed until the next start.
             self.warning = str(error)
             return
-        replace_file(Path(os.path.realpath(self._next)), key_ring)
+        replace_file(Path(os.path.realpath(self._next_path)), key_ring)
 
     def _check_ours(self, path: Path, found: bytes | None, key_ring: bytes) -> None:
-        if found is None or sha256(found).digest() in self._known or _idents(found) & _idents(key_ring):
+        if found is None or sha256(found).digest() in self._known_digests or _key_ids(found) & _key_ids(key_ring):
             return
         raise MachineError(
             f"the configured key file {path} does not contain this cluster's keys and was not overwritten: move it "
@@ -134,15 +134,15 @@ class KeyFile:
 
     def _note_written(self, key_ring: bytes) -> None:
         noted = sha256(key_ring).digest()
-        if noted not in self._known:
-            replace_file(self._note, noted)
-            self._known.add(noted)
+        if noted not in self._known_digests:
+            replace_file(self._digest_file, noted)
+            self._known_digests.add(noted)
 
     def _read(self, path: Path | None) -> bytes | None:
         return None if path is None else read_file(path, FILE_SIZE_MAX)
 
 
-def _succeeded(found: bytes, key_ring: bytes) -> bytes:
+def _rotated(found: bytes, key_ring: bytes) -> bytes:
     """Return the key ring `found` on disk, updated to send with the sending key of `key_ring`.
 
     The other keys of `key_ring` are not copied, because a node keeps only the former keys that it has used itself.
@@ -152,20 +152,20 @@ def _succeeded(found: bytes, key_ring: bytes) -> bytes:
     return key_ring
 
 
-def _named(text: str) -> Path | None:
+def _configured_path(text: str) -> Path | None:
     with suppress(ConfigError):
         seal = read_seal(Document(text, "configuration"))
         return None if seal is None else Path(seal.keyfile)
     return None
 
 
-def _idents(data: bytes) -> set[bytes]:
+def _key_ids(data: bytes) -> set[bytes]:
     with suppress(OperatorError):
         return {key.ident for key in KeyRing.parse(data).all()}
     return set()
 
 
-def _sending(data: bytes) -> bytes | None:
+def _sending_key_id(data: bytes) -> bytes | None:
     with suppress(OperatorError):
         return KeyRing.parse(data).sending.ident
     return None

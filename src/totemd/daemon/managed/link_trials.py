@@ -68,7 +68,7 @@ class LinkTrier:
     async def problems(self, trial: Trial, names: Callable[[NodeId], str]) -> list[str]:
         """Test a new link among all members and return the problems found. Raise OperatorError if the test was
         interrupted."""
-        self._say(lambda: self._trials.begin(trial))
+        self._call_node(lambda: self._trials.begin(trial))
         try:
             with trio.move_on_after(BEGIN_S):
                 while self._trials.trial is None:
@@ -80,46 +80,48 @@ class LinkTrier:
                 raise OperatorError(
                     "the link could not be tested: another link test is running, or the membership changed; try again"
                 )
-            return trial_problems(trial, self._trials.heard, _tried(self._node.configuration, trial.number), names)
+            return trial_problems(
+                trial, self._trials.heard, _link_under_test(self._node.configuration, trial.number), names
+            )
         finally:
-            self._say(lambda: self._trials.end(trial))
+            self._call_node(lambda: self._trials.end(trial))
 
     def _is_current(self, trial: Trial) -> bool:
         current = self._trials.trial
         return current is not None and current.ident == trial.ident
 
-    def _say(self, what: Callable[[], None]) -> None:
+    def _call_node(self, what: Callable[[], None]) -> None:
         self._node.set_time(trio.current_time())
         what()
         self._pump()
 
     async def _take_part(self, trial: Trial) -> None:
         configuration = self._node.configuration
-        network = _tried(configuration, trial.number)
+        network = _link_under_test(configuration, trial.number)
         own = trial.addresses[self._node.nodeid]
         try:
             sockets = RingSockets(replace(configuration.transport, local_address=own, port=network.port))
         except MachineError as error:
             unable = Heard(problem=str(error))
-            self._say(lambda: self._trials.tell(trial, unable))
+            self._call_node(lambda: self._trials.tell(trial, unable))
             return
         if not self._is_current(trial):
             sockets.close()
             return
         self._sockets = sockets
-        part = Participant(self._node.nodeid, trial, network, self._cluster_id, self._secrets)
-        patience = trio.current_time() + PATIENCE_S
-        next_at, told = 0.0, False
+        participant = Participant(self._node.nodeid, trial, network, self._cluster_id, self._secrets)
+        deadline = trio.current_time() + PATIENCE_S
+        next_at, reported = 0.0, False
         # The sockets are closed when all members have reported or the membership changes.
         while self._sockets is sockets:
             now = trio.current_time()
             if now >= next_at:
                 next_at = now + PERIOD_S
-                _send(part, sockets, network.port)
-            _receive(part, sockets)
-            if not told and (part.complete or now >= patience):
-                told = True
-                self._say(lambda: self._trials.tell(trial, part.heard))
+                _send(participant, sockets, network.port)
+            _receive(participant, sockets)
+            if not reported and (participant.complete or now >= deadline):
+                reported = True
+                self._call_node(lambda: self._trials.tell(trial, participant.heard))
             await trio.sleep(LOOK_S)
 
     def _close(self) -> None:
@@ -128,7 +130,7 @@ class LinkTrier:
             self._sockets = None
 
 
-def _tried(configuration: Configuration, number: int) -> TriedLink:
+def _link_under_test(configuration: Configuration, number: int) -> TriedLink:
     transport = configuration.transport
     return TriedLink(
         port=link_port(transport.port, number),
@@ -137,16 +139,16 @@ def _tried(configuration: Configuration, number: int) -> TriedLink:
     )
 
 
-def _send(part: Participant, sockets: RingSockets, port: int) -> None:
-    for target, data in part.due():
+def _send(participant: Participant, sockets: RingSockets, port: int) -> None:
+    for target, data in participant.due():
         # Ignore send errors: the path will show up as missing in the result.
         with suppress(OSError):
             sockets.sender.sendto(data, sockets.multicast_target if target is None else (target, port))
 
 
-def _receive(part: Participant, sockets: RingSockets) -> None:
+def _receive(participant: Participant, sockets: RingSockets) -> None:
     for receiver in sockets.receivers:
         datagrams: list[tuple[bytes, str]] = []
         drain(receiver, datagrams, BATCH_MAX, Counter())
         for data, _ in datagrams:
-            part.receive(data)
+            participant.receive(data)

@@ -40,17 +40,17 @@ class Places:
 
     def __init__(self, state_dir: Path) -> None:
         self._file = state_dir / NOTED
-        noted = read_file(self._file, _SIZE_MAX)
-        self._noted: list[str] | None = None if noted is None else noted.decode("utf-8", "replace").split("\n")
+        stored = read_file(self._file, _SIZE_MAX)
+        self._allowed: list[str] | None = None if stored is None else stored.decode("utf-8", "replace").split("\n")
         """The allowed log files outside /var/log, or None before this host's first start as a member."""
         self._state_dir: str | None = None
 
     def open(self, configuration: Configuration) -> None:
         """Initialize at startup. On the first start, record the configured log files as allowed."""
         self._state_dir = configuration.system.state_dir
-        if self._noted is None:
-            self._noted = [path for path in log_files(configuration) if not is_below_log_directory(path)]
-            replace_file(self._file, "\n".join(self._noted).encode())
+        if self._allowed is None:
+            self._allowed = [path for path in log_files(configuration) if not is_below_log_directory(path)]
+            replace_file(self._file, "\n".join(self._allowed).encode())
 
     def objections(self, configuration: Configuration) -> list[str]:
         """Return the reasons why a proposed configuration violates the allowlist."""
@@ -73,4 +73,4 @@ class Places:
         return replace(settings, to_logfile=to_logfile, places=places)
 
     def _may_log_to(self, path: str) -> bool:
-        return self._noted is None or path in self._noted or is_below_log_directory(path)
+        return self._allowed is None or path in self._allowed or is_below_log_directory(path)

@@ -42,7 +42,7 @@ class Managed:
         self._state_dir = state_dir
         self._committed = committed
         self._parse = parse
-        self._keeper: ConfigurationKeeper | None = None
+        self._writer: ConfigurationKeeper | None = None
         self._warnings: list[str] = []
         self._early: list[ConfigurationEffect] = []
         """Configuration writes and checks that the node requested during its construction. `attach` passes them to the
@@ -111,28 +111,28 @@ class Managed:
             self._configuration = node.configuration
             self._end_joining(logger)
             changed()
-            self._tell_of_log_file(logger)
+            self._warn_of_forbidden_log_file(logger)
             self._cluster.notice()
 
-        self._keeper = keeper = ConfigurationKeeper(node, self._files, self._parse, logger, changed=take, pump=pump)
+        self._writer = writer = ConfigurationKeeper(node, self._files, self._parse, logger, changed=take, pump=pump)
         proposer = Proposer(node, node.changes, pump, self.identity)
-        self._front = ConfigurationFront(node, node.changes, proposer, lambda: keeper.state, self._parse, pump)
+        self._front = ConfigurationFront(node, node.changes, proposer, lambda: writer.state, self._parse, pump)
         self._cluster = ClusterFront(node, node.changes, self._state_dir, proposer, pump, os.urandom)
         node.api.replicated = self._front
         node.api.cluster = self._cluster
         if node.sealing is not None:
             CatchingUp(node, self.identity, os.urandom)
         for effect in self._early:
-            keeper.perform(effect)
+            writer.perform(effect)
         self._early.clear()
         self._end_joining(logger)
-        self._tell_of_log_file(logger)
+        self._warn_of_forbidden_log_file(logger)
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:
         """Return the logging settings without any log file that this host's path allowlist forbids."""
         return self._files.places.permitted(settings)
 
-    def _tell_of_log_file(self, logger: Logger) -> None:
+    def _warn_of_forbidden_log_file(self, logger: Logger) -> None:
         settings = self._configuration.logging
         if self.permitted(settings) != settings:
             text = "which is not below /var/log, the only place where the cluster's configuration may set log files"
@@ -150,15 +150,15 @@ class Managed:
 
     def perform(self, effect: ConfigurationEffect) -> None:
         """Queue a disk write or a check of the replicated configuration that the node has requested."""
-        if self._keeper is None:
+        if self._writer is None:
             self._early.append(effect)
         else:
-            self._keeper.perform(effect)
+            self._writer.perform(effect)
 
     @property
     def busy(self) -> bool:
         """Whether any disk writes are pending."""
-        return self._keeper is not None and self._keeper.busy
+        return self._writer is not None and self._writer.busy
 
     @property
     def needs_new_start(self) -> bool:
@@ -168,9 +168,9 @@ class Managed:
 
     async def run(self) -> None:
         """Serve until cancelled."""
-        assert self._keeper is not None, "attached"
+        assert self._writer is not None, "attached"
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._keeper.run)
+            nursery.start_soon(self._writer.run)
             await self._front.run(nursery)
             await self._cluster.run(nursery)
 

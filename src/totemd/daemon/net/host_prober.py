@@ -73,7 +73,7 @@ class Machines:
         that the ring's port is closed.
         """
         above = settings.port + NOBODYS_PORT
-        self._nobodys_port = above if above <= PORT_MAX else settings.port - NOBODYS_PORT
+        self._unused_port = above if above <= PORT_MAX else settings.port - NOBODYS_PORT
         self._answered = answered
         self._nodes: dict[str, NodeId] = {}
         family = socket.AF_INET6 if settings.ipv6 else socket.AF_INET
@@ -99,7 +99,7 @@ class Machines:
         self._nodes = {address: nodeid for nodeid, found in places.items() for address, _ in found}
         for nodeid, found in places.items():
             for address, port in found:
-                self._send(b"", (address, self._nobodys_port))
+                self._send(b"", (address, self._unused_port))
                 if nodeid in packets:
                     self._send(packets[nodeid], (address, port))
 
@@ -134,4 +134,4 @@ class Machines:
             if nodeid is None or kind not in (IP_RECVERR, IPV6_RECVERR) or len(data) < _ERROR.size:
                 continue
             if _ERROR.unpack_from(data)[0] == ECONNREFUSED:
-                self._answered(nodeid, source[1] == self._nobodys_port)
+                self._answered(nodeid, source[1] == self._unused_port)

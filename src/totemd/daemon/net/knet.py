@@ -24,15 +24,15 @@ class RandomBytes:
     DRAWN: Final = 4096
 
     def __init__(self) -> None:
-        self._drawn, self._used = b"", 0
+        self._buffer, self._used = b"", 0
 
     def __call__(self, size: int) -> bytes:
         begin, end = self._used, self._used + size
-        if end > len(self._drawn):
-            self._drawn = os.urandom(max(self.DRAWN, size))
+        if end > len(self._buffer):
+            self._buffer = os.urandom(max(self.DRAWN, size))
             begin, end = 0, size
         self._used = end
-        return self._drawn[begin:end]
+        return self._buffer[begin:end]
 
 
 def read_protection(settings: KnetSettings) -> Protection:

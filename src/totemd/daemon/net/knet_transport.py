@@ -172,11 +172,11 @@ class KnetTransport:
 
     def _drain(self, descriptor: int, into: list[Datagram], limit: int) -> bool:
         number = self._numbers[descriptor]
-        closed: list[tuple[bytes, str]] = []
-        exhausted = drain(self._outlets[number].socket, closed, limit, self.receive_errors)
+        raw: list[tuple[bytes, str]] = []
+        exhausted = drain(self._outlets[number].socket, raw, limit, self.receive_errors)
         links, now = self._links, self._clock()
         assert links is not None
-        opened = (links.open(data, source, number, now) for data, source in closed)
+        opened = (links.open(data, source, number, now) for data, source in raw)
         into += [datagram for datagram in opened if datagram is not None]
         return exhausted
 

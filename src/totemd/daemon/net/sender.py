@@ -22,7 +22,7 @@ class Outlet:
         send."""
         self.socket = sender
         self._lost = lost
-        self._together = can_segment(sender)
+        self._can_segment = can_segment(sender)
         self.link_changed()
 
     def link_changed(self) -> None:
@@ -44,8 +44,8 @@ class Outlet:
             self.send(datagrams[0], target)
             return
         for run in runs(datagrams):
-            together = len(run) > 1 and self._together and len(run[0]) < self._refused_size
-            if not together or not self._send_run(run, target):
+            offload = len(run) > 1 and self._can_segment and len(run[0]) < self._refused_size
+            if not offload or not self._send_run(run, target):
                 for data in run:
                     self.send(data, target)
 
@@ -70,8 +70,8 @@ def send_over(
 ) -> None:
     """Send ring datagrams over each link in `ways`. `outlet_of` returns the sending socket for a link number, or None
     if that link is not open."""
-    for way in ways:
-        outlet = outlet_of(way.number)
+    for link in ways:
+        outlet = outlet_of(link.number)
         if outlet is not None:
-            way.counts.add_data(datagrams)
-            outlet.send_many(datagrams, way.target)
+            link.counts.add_data(datagrams)
+            outlet.send_many(datagrams, link.target)

@@ -60,9 +60,9 @@ class Transport:
         """The descriptors of the sockets that receive tokens and messages; `reopen` changes them. With udpu, everything
         arrives on `data_descriptor` and `token_descriptor` is -1."""
         self._networks: Networks | None = None
-        self._several: Networks | None = None
+        self._multilink: Networks | None = None
         """The object that selects the links to send on, if the ring has several links; otherwise None."""
-        self._further: FurtherLinks | None = None
+        self._extra_links: FurtherLinks | None = None
         self.further_descriptor = -1
         """A file descriptor that is readable when a datagram is waiting on any link but the first."""
         self.gone = b""
@@ -81,7 +81,7 @@ class Transport:
         self._envelope = envelope
         self._clock = clock
         self._networks = networks
-        self._take_networks()
+        self._configure_links()
 
     def configure(self, configuration: Configuration) -> None:
         """Apply the nodelist of a new configuration."""
@@ -91,20 +91,20 @@ class Transport:
             node.nodeid: (node.address, settings.port) for node in configuration.nodes
         }
         self._others = [target for nodeid, target in self._targets.items() if nodeid != configuration.local.nodeid]
-        self._take_networks()
+        self._configure_links()
 
-    def _take_networks(self) -> None:
+    def _configure_links(self) -> None:
         """Open or close the additional links to match the configuration."""
         networks = self._networks
-        self._several = networks if networks is not None and networks.several else None
-        if self._several is not None and self._further is None:
+        self._multilink = networks if networks is not None and networks.several else None
+        if self._multilink is not None and self._extra_links is None:
             from totemd.daemon.net.extra_links import FurtherLinks
 
-            self._further = FurtherLinks(self._lost_on, self._cannot_open)
-            self.further_descriptor = self._further.descriptor
+            self._extra_links = FurtherLinks(self._lost_on, self._cannot_open)
+            self.further_descriptor = self._extra_links.descriptor
             self._epoll.register(self.further_descriptor, select.EPOLLIN)
-        if self._further is not None:
-            self._further.configure(self._configuration)
+        if self._extra_links is not None:
+            self._extra_links.configure(self._configuration)
         if self._sockets.away:
             self._cannot_open(0, f"this host does not have the address {self._settings.local_address} yet")
 
@@ -134,8 +134,8 @@ class Transport:
     def link_changed(self) -> None:
         """Retry segmentation offload and recheck the additional links, after an interface change."""
         self._outlet.link_changed()
-        if self._further is not None:
-            self._further.look(self._configuration)
+        if self._extra_links is not None:
+            self._extra_links.look(self._configuration)
 
     @property
     def has_moved(self) -> bool:
@@ -156,13 +156,13 @@ class Transport:
 
     def close(self) -> None:
         self._sockets.close()
-        if self._further is not None:
-            self._further.close()
+        if self._extra_links is not None:
+            self._extra_links.close()
 
     @property
     def is_bare(self) -> bool:
         """Whether datagrams are plain ring packets on a single link, without encryption."""
-        return self._envelope is None and self._further is None
+        return self._envelope is None and self._extra_links is None
 
     def way_of_token(self, sender: NodeId, target: NodeId) -> TokenWay | None:
         """Return the sockets and addresses for receiving the token from node `sender` and forwarding it to node
@@ -227,14 +227,14 @@ class Transport:
 
     def receive_messages(self, limit: int) -> tuple[list[Datagram], bool]:
         """Return up to about `limit` datagrams from all but the token socket, and whether they were drained."""
-        closed: list[tuple[bytes, str]] = []
-        exhausted = self._drain(closed, limit)
+        raw: list[tuple[bytes, str]] = []
+        exhausted = self._drain(raw, limit)
         envelope = self._envelope
         if envelope is None:
-            return [*closed], exhausted
+            return [*raw], exhausted
         now = self._clock()
         datagrams = []
-        for data, source in closed:
+        for data, source in raw:
             opened = envelope.open(data, source, now)
             if opened is not None:
                 datagrams.append(opened)
@@ -243,16 +243,16 @@ class Transport:
     def _drain(self, into: list[tuple[bytes, str]], limit: int) -> bool:
         """Read up to about `limit` messages into `into`. Return whether the sockets were drained."""
         exhausted = drain(self._data_receiver, into, limit, self.receive_errors)
-        if self._further is not None:
-            others, all_read = self._further.receive(self.receive_errors)
+        if self._extra_links is not None:
+            others, all_read = self._extra_links.receive(self.receive_errors)
             into += others
             exhausted &= all_read
         return exhausted
 
     def broadcast(self, data: bytes, *, more: bool = False) -> None:
         """Send to all other nodes. With `more`, the packet may be buffered until the next `flush` or unicast."""
-        if self._several is not None:
-            self._several.sends(data, None, self._clock())
+        if self._multilink is not None:
+            self._multilink.sends(data, None, self._clock())
         if self._envelope is not None:
             data = self._envelope.wrap(data, None)
         self.unsent.append(data)
@@ -265,10 +265,10 @@ class Transport:
         if not datagrams:
             return
         self.unsent = []
-        if self._several is not None:
-            send_over(self._several.ways_to_all, datagrams, self._outlet_of)
+        if self._multilink is not None:
+            send_over(self._multilink.ways_to_all, datagrams, self._outlet_of)
             return
-        for target in self._everybody():
+        for target in self._broadcast_targets():
             self._outlet.send_many(datagrams, target)
 
     def unicast(self, nodeid: NodeId, data: bytes) -> None:
@@ -276,14 +276,14 @@ class Transport:
         if data == self.gone:
             self.gone = b""
             return
-        if self._several is not None:
-            self._several.sends(data, nodeid, self._clock())
+        if self._multilink is not None:
+            self._multilink.sends(data, nodeid, self._clock())
         if self._envelope is not None:
             data = self._envelope.wrap(data, nodeid)
         if self.unsent:
             self.flush()
-        if self._several is not None:
-            send_over(self._several.ways(nodeid), [data], self._outlet_of)
+        if self._multilink is not None:
+            send_over(self._multilink.ways(nodeid), [data], self._outlet_of)
             return
         target = self._targets.get(nodeid)
         if target is not None:
@@ -294,7 +294,7 @@ class Transport:
         link."""
         if not number:
             return None if self._sockets.away else self._outlet
-        return None if self._further is None else self._further.outlets.get(number)
+        return None if self._extra_links is None else self._extra_links.outlets.get(number)
 
     def send_as_it_is(self, address: str | None, data: bytes, link: int = 0) -> None:
         """Send raw bytes to `address`, or with None to all other nodes, bypassing the send buffer."""
@@ -305,15 +305,15 @@ class Transport:
         elif address is not None:
             self._outlet.send(data, (address, self._settings.port))
         else:
-            for target in self._everybody():
+            for target in self._broadcast_targets():
                 self._outlet.send(data, target)
 
     def _send_over(self, number: int, address: str | None, data: bytes) -> None:
         outlet = self._outlet_of(number)
-        if outlet is None or self._several is None:
+        if outlet is None or self._multilink is None:
             return
         port = next((link.port for link in self._settings.links if link.number == number), 0)
-        targets = [(address, port)] if address is not None else self._several.targets(number)
+        targets = [(address, port)] if address is not None else self._multilink.targets(number)
         for target in targets:
             outlet.send(data, target)
 
@@ -324,19 +324,19 @@ class Transport:
             return []
         if self._envelope is not None:
             data = self._envelope.wrap_will(data)
-        words = [Words(self._sockets.sender, self._everybody(), [data])]
-        if self._several is not None and self._further is not None:
-            words += [
-                Words(outlet.socket, self._several.targets(number), [data])
-                for number, outlet in self._further.outlets.items()
+        parts = [Words(self._sockets.sender, self._broadcast_targets(), [data])]
+        if self._multilink is not None and self._extra_links is not None:
+            parts += [
+                Words(outlet.socket, self._multilink.targets(number), [data])
+                for number, outlet in self._extra_links.outlets.items()
             ]
-        return words
+        return parts
 
     def wrap(self, nodeid: NodeId, data: bytes) -> bytes:
         """Return the datagram that carries a packet to a node, for sending through another socket."""
         return data if self._envelope is None else self._envelope.wrap(data, nodeid)
 
-    def _everybody(self) -> list[tuple[str, int]]:
+    def _broadcast_targets(self) -> list[tuple[str, int]]:
         return [self._sockets.multicast_target] if self._settings.kind is TransportKind.UDP else self._others
 
     def _lost(self, target: tuple[str, int], reason: str, count: int) -> None:
@@ -345,9 +345,9 @@ class Transport:
 
     def _lost_on(self, number: int, address: str, reason: str, count: int) -> None:
         self.send_errors[reason] += count
-        if self._several is not None:
-            self._several.cannot_send(number, address, reason)
+        if self._multilink is not None:
+            self._multilink.cannot_send(number, address, reason)
 
     def _cannot_open(self, number: int, reason: str) -> None:
-        if self._several is not None:
-            self._several.cannot_open(number, reason)
+        if self._multilink is not None:
+            self._multilink.cannot_open(number, reason)

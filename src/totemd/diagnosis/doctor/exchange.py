@@ -7,7 +7,7 @@ reports how many small and full-size probes were received and when the last one 
 nor signed, because they affect only a report.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from struct import Struct
 from typing import Any, Final
 
@@ -82,10 +82,10 @@ class Exchange:
 
         `to_all` marks it as multicast. It is padded to the full packet size if `full` is true.
         """
-        told = [peer for peer in self.peers.values() if peer.here]
+        reachable = [peer for peer in self.peers.values() if peer.here]
         self._turn += HEARD_MAX
-        first = self._turn % len(told) if told else 0
-        chosen = (told[first:] + told[:first])[:HEARD_MAX]
+        first = self._turn % len(reachable) if reachable else 0
+        chosen = (reachable[first:] + reachable[:first])[:HEARD_MAX]
         heard = {peer.nodeid: [*(peer.heard.get(kind, 0) for kind in _KINDS), *peer.last] for peer in chosen}
         body: bytes = msgpack.packb({"id": self.own, "at": now, "all": to_all, "full": full, "heard": heard})
         size = self.full_bytes if full else SMALL_BYTES
@@ -119,18 +119,18 @@ class Exchange:
         kind = (probe["all"], probe["full"])
         peer.heard[kind] = peer.heard.get(kind, 0) + 1
         peer.last = probe["at"], now
-        told = probe["heard"].get(self.own)
-        if told is not None:
-            counts = {kind: count for kind, count in zip(_KINDS, told[:4], strict=True) if count}
+        report = probe["heard"].get(self.own)
+        if report is not None:
+            counts = {kind: count for kind, count in zip(_KINDS, report[:4], strict=True) if count}
             peer.told = counts
-            self._measure(peer, told[4], told[5], probe["at"], now)
+            self._measure(peer, report[4], report[5], probe["at"], now)
 
-    def _measure(self, peer: Peer, sent: float, came: float, answered: float, now: float) -> None:
-        round_trip_s = (now - sent) - (answered - came)
+    def _measure(self, peer: Peer, sent: float, received: float, answered: float, now: float) -> None:
+        round_trip_s = (now - sent) - (answered - received)
         if round_trip_s < 0 or not sent:
             return
         if peer.offset is None or round_trip_s < peer.offset.round_trip_s:
-            peer.offset = Offset(((came - sent) + (answered - now)) / 2, round_trip_s)
+            peer.offset = Offset(((received - sent) + (answered - now)) / 2, round_trip_s)
 
 
 _KINDS: Final = ((True, False), (True, True), (False, False), (False, True))
@@ -149,30 +149,25 @@ def _decode(data: bytes) -> dict[str, Any] | None:
     if not isinstance(fields, dict):
         return None
     heard = fields.get("heard")
-    well = (
+    valid = (
         type(fields.get("id")) is int
         and _is_time(fields.get("at"))
         and type(fields.get("all")) is bool
         and type(fields.get("full")) is bool
         and isinstance(heard, dict)
-        and all(_is_count_of(told) for told in heard.values())
+        and all(_is_peer_report(report) for report in heard.values())
     )
-    return fields if well else None
+    return fields if valid else None
 
 
-def _is_count_of(told: object) -> bool:
+def _is_peer_report(report: object) -> bool:
     return (
-        isinstance(told, list)
-        and len(told) == 6
-        and all(type(count) is int and count >= 0 for count in told[:4])
-        and all(map(_is_time, told[4:]))
+        isinstance(report, list)
+        and len(report) == 6
+        and all(type(count) is int and count >= 0 for count in report[:4])
+        and all(map(_is_time, report[4:]))
     )
 
 
 def _is_time(value: object) -> bool:
     return type(value) is float and 0 <= value < _TIME_MAX
-
-
-def listed(peers: Iterable[Peer], names: Mapping[NodeId, str]) -> str:
-    """Format the peers' names and ids as a comma-separated list."""
-    return ", ".join(f"{names.get(peer.nodeid) or peer.address} ({peer.nodeid})" for peer in peers)

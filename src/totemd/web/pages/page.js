@@ -1,44 +1,44 @@
-// Logs in with the link's secret, and keeps the view of this address on the page.
+// Logs in with the secret from the login link, then loads the view for the current URL and refreshes it.
 "use strict";
 
 const SESSION = "totemd-session";
-const AGAIN_S = 3;
+const RETRY_S = 3;
 const main = document.getElementById("main");
-const trouble = document.getElementById("trouble");
-const leave = document.getElementById("leave");
+const errorBanner = document.getElementById("trouble");
+const logoutButton = document.getElementById("leave");
 const shown = new Map();
 let timer;
 
-function ask(path, options = {}) {
+function request(path, options = {}) {
   const headers = { Authorization: `Bearer ${localStorage.getItem(SESSION) ?? ""}` };
   return fetch(path, { credentials: "omit", headers, ...options });
 }
 
-function tell(text) {
-  if (trouble.textContent !== text) trouble.textContent = text;
-  trouble.hidden = !text;
+function showError(text) {
+  if (errorBanner.textContent !== text) errorBanner.textContent = text;
+  errorBanner.hidden = !text;
 }
 
 async function redeem() {
   const link = /^#login=([\w-]+)$/.exec(location.hash);
   if (!link) return;
-  // It must stay neither in the history nor on the screen.
+  // Remove the secret from the address bar and the browser history.
   history.replaceState(null, "", location.pathname);
-  const answer = await ask("/login", { method: "POST", body: link[1] });
+  const answer = await request("/login", { method: "POST", body: link[1] });
   if (answer.ok) localStorage.setItem(SESSION, (await answer.json()).session);
-  else tell(`${(await answer.text()).trim()} For a new link: totemctl web login`);
+  else showError(`${(await answer.text()).trim()} For a new link: totemctl web login`);
 }
 
 function askForLogin() {
   localStorage.removeItem(SESSION);
   shown.clear();
-  leave.hidden = true;
+  logoutButton.hidden = true;
   document.title = "totemd";
   main.replaceChildren(document.getElementById("login").content.cloneNode(true));
 }
 
-// Only what has changed is replaced, so that the keyboard's place, what is open and what is marked stay.
-function put(text) {
+// Replace only the changed sections, to preserve keyboard focus, open <details> and selected text.
+function render(text) {
   const view = new DOMParser().parseFromString(text, "text/html").body.firstElementChild;
   const sections = [...view.children];
   if (sections.map((one) => one.id).join() !== [...main.children].map((one) => one.id).join()) {
@@ -46,40 +46,40 @@ function put(text) {
     main.replaceChildren(...sections.map((one) => one.cloneNode()));
   }
   for (const section of sections) {
-    const there = document.getElementById(section.id);
+    const current = document.getElementById(section.id);
     const html = section.outerHTML;
-    if (shown.get(section.id) === html || (shown.has(section.id) && isMarked(there))) continue;
+    if (shown.get(section.id) === html || (shown.has(section.id) && hasSelection(current))) continue;
     shown.set(section.id, html);
-    const place = there.contains(document.activeElement) ? document.activeElement.getAttribute("href") : null;
-    for (const open of there.querySelectorAll("details[open]")) {
+    const focusedLink = current.contains(document.activeElement) ? document.activeElement.getAttribute("href") : null;
+    for (const open of current.querySelectorAll("details[open]")) {
       section.querySelector(`#${CSS.escape(open.id)}`)?.setAttribute("open", "");
     }
-    there.replaceWith(section);
-    if (place) section.querySelector(`[href="${CSS.escape(place)}"]`)?.focus();
+    current.replaceWith(section);
+    if (focusedLink) section.querySelector(`[href="${CSS.escape(focusedLink)}"]`)?.focus();
   }
   document.title = view.dataset.title;
   return Number(view.dataset.refresh);
 }
 
-function isMarked(section) {
+function hasSelection(section) {
   const selection = getSelection();
   return !selection.isCollapsed && selection.containsNode(section, true);
 }
 
 async function show() {
   clearTimeout(timer);
-  let after = AGAIN_S;
+  let after = RETRY_S;
   try {
-    const answer = await ask(`/view${location.pathname}${location.search}`);
+    const answer = await request(`/view${location.pathname}${location.search}`);
     if (answer.status === 401) return askForLogin();
     if (!answer.ok) throw new Error(`HTTP status ${answer.status}`);
-    after = put(await answer.text());
-    leave.hidden = false;
-    tell("");
+    after = render(await answer.text());
+    logoutButton.hidden = false;
+    showError("");
   } catch (error) {
-    tell(`This view is out of date: the web UI service does not answer (${error.message}). See: systemctl status totemd-web`);
+    showError(`This view is out of date: the web UI service does not answer (${error.message}). See: systemctl status totemd-web`);
   }
-  // Nobody asks for a page that nobody sees.
+  // Do not poll while the tab is hidden.
   if (after && !document.hidden) timer = setTimeout(show, after * 1000);
 }
 
@@ -101,7 +101,7 @@ document.addEventListener("click", (event) => {
     output.textContent = "Running ...";
     const body = JSON.stringify({ command: chosen.run, nodeid: chosen.node ? Number(chosen.node) : null });
     try {
-      output.textContent = await (await ask("/run", { method: "POST", body })).text();
+      output.textContent = await (await request("/run", { method: "POST", body })).text();
     } catch (error) {
       output.textContent = `The outcome is unknown: ${error.message}`;
     }
@@ -119,13 +119,13 @@ document.addEventListener("click", async (event) => {
     command.textContent = "Copied";
   } catch {
     getSelection().selectAllChildren(command.previousElementSibling);
-    command.textContent = "Marked";
+    command.textContent = "Selected";
   }
   setTimeout(() => (command.textContent = "Copy"), 2000);
 });
 
-leave.addEventListener("click", async () => {
-  await ask("/logout", { method: "POST" });
+logoutButton.addEventListener("click", async () => {
+  await request("/logout", { method: "POST" });
   askForLogin();
 });
 
@@ -133,6 +133,6 @@ for (const link of document.querySelectorAll("nav a")) {
   if (link.pathname === location.pathname) link.setAttribute("aria-current", "page");
 }
 
-// Another link in the same tab loads nothing anew.
+// Opening another login link in this tab changes only the fragment, which does not reload the page.
 addEventListener("hashchange", () => redeem().then(show, show));
 redeem().then(show, show);
