@@ -80,10 +80,10 @@ def test_trailing_nul_bytes_are_ignored(load_conf: Load, conf: Conf) -> None:
     [
         ("lab\u00a0", r'found "lab\xa0"; there is an invisible character in it, U+00A0 (no-break space): remove it'),
         ("lab\u200b", "U+200B (zero width space)"),
-        ("lab # the old one", '"# the old one" is taken as a part of this one'),
+        ("lab # the old one", '"# the old one" is taken as a part of this line'),
         ('"lab"', "quotation marks are taken as a part of the value"),
         ("\u201clab\u201d", "quotation marks"),
-        ("lab;", "no line ends with a semicolon"),
+        ("lab;", "lines must not end with a semicolon"),
     ],
 )
 def test_easily_missed_characters_in_cluster_name_are_warned_of(
@@ -104,7 +104,7 @@ def test_easily_missed_characters_in_cluster_name_are_warned_of(
         ("\u00a0token: 2000", "U+00A0 (no-break space)"),
         ("secauth: on # sealed", "a comment needs a line of its own"),
         ('token: "2000"', "quotation marks"),
-        ("token: 2000;", "no line ends with a semicolon"),
+        ("token: 2000;", "lines must not end with a semicolon"),
         ("interface { # the only one", "a comment needs a line of its own"),
     ],
 )

@@ -379,7 +379,7 @@ WARNINGS = [
     ),
     ("keyfile: /k", "totem.keyfile", "unencrypted", {"totem": "transport: udp\ncluster_name: c\nkeyfile: /k"}),
     ("knet_mtu: 0", "totem.knet_mtu", "knet", {"totem": "transport: udp\ncluster_name: c\nknet_mtu: 0"}),
-    ("token: 9000", "totem.token", "after line 4", {"totem": "transport: udpu\ntoken: 8000\ntoken: 9000"}),
+    ("token: 9000", "totem.token", "already set at line 4", {"totem": "transport: udpu\ntoken: 8000\ntoken: 9000"}),
     ("consensus: 999", "totem.consensus", "three or more", {"totem": "transport: udpu\nconsensus: 999"}),
     ("max_messages: 999", "totem.max_messages", "170", {"totem": "transport: udpu\nmax_messages: 999"}),
     ("bindnetaddr: 10.9.0.0", "totem.interface.0.bindnetaddr", "ring0_addr", {"interface": "bindnetaddr: 10.9.0.0"}),

@@ -21,7 +21,7 @@ def _node(address: str, nodeid: int | None = None, name: str | None = None, more
 LOOPBACK = "".join(_node(f"127.0.0.{n}", n, f"n{n}") for n in (1, 2, 3))
 
 BAD_LISTS = [
-    ("nodelist", "there is no node", ""),
+    ("nodelist", "no nodes are listed", ""),
     ("nodelist.node.1.nodeid", "2 is also the id of the node at line 9", _node("10.0.0.1", 2) + _node("10.0.0.2", 2)),
     ("nodelist.node.1.ring0_addr", "also the address", _node("10.0.0.1", 1) + _node("alpha", 2)),
     ("nodelist.node.0.nodeid", "(0..4294967295)", _node("10.0.0.1", -1)),

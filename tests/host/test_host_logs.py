@@ -169,7 +169,10 @@ def test_a_symlink_is_followed_unless_another_user_owns_it(
     before = (tmp_path / "precious").read_text()
     os.lchown(log_file, 64123, 64123)
     assert written(log_file, each_level, to_stderr=True) == before.splitlines()
-    assert f"cannot open the log file {log_file}: it is a link created by another user" in capfd.readouterr().err
+    assert (
+        f"cannot open the log file {log_file}: the path is a symbolic link created by another user"
+        in capfd.readouterr().err
+    )
 
 
 def test_new_settings_take_effect_at_once(tmp_path: Path) -> None:

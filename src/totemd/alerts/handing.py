@@ -48,7 +48,7 @@ async def run_here(alert: Mapping[str, Any], only: str | None, directory: Path) 
         if not found:
             raise OperatorError(f"no alert handler {only} in {directory}")
         if found[0].problem:
-            raise OperatorError(f"{only} is not run: {found[0].problem}")
+            raise OperatorError(f"alert handler {only} is not run: {found[0].problem}")
     ready = [program for program in found if not program.problem]
     return await run_all(ready, json.dumps(alert).encode() + b"\n")
 

@@ -36,10 +36,10 @@ In this time it learns which problems already exist, whose alerts other nodes ha
 
 STEADY_S: Final = 30.0
 STEADY_MAX_S: Final = 3600.0
-"""The limit for the time that a problem must stay away before its alert is resolved.
+"""The maximum hold-down time: how long a problem must be gone before its alert is resolved.
 
-That time starts at `STEADY_S` and doubles whenever the problem recurs within `REMEMBERED_S`, so that a flapping problem
-causes a single alert.
+The hold-down time starts at `STEADY_S` and doubles whenever the problem recurs within `REMEMBERED_S`, so that a
+flapping problem causes a single alert.
 """
 
 REMEMBERED_S: Final = 3600.0
@@ -57,7 +57,7 @@ LOOK_MIN_S: Final = 0.5
 IDENT_NODES_MAX: Final = 10
 
 LATEST_MAX: Final = 100
-"""The maximum number of alerts remembered for resending in case their sender disappears."""
+"""The maximum number of recent alerts kept, so that this node can resend them if the sending node fails."""
 
 Key: TypeAlias = tuple[str, NodeId]
 """The identity of a problem: its kind and the id of the affected node (0 for the whole cluster).
@@ -195,8 +195,8 @@ class Judge:
     def _incidents(self, events: Sequence[HistoryEvent], now: float) -> list[_Problem]:
         """Return the transient incidents, such as a stall or a brief absence, that have not been reported yet.
 
-        An incident is left out if it is part of a node's absence that already has an alert. The exception is a file
-        that the mount could not commit and saved locally, which always gets its own alert.
+        Incidents on a node whose absence already has an alert are skipped, except for failed writes to the replicated
+        file system.
         """
         found = []
         absent = {
@@ -226,8 +226,8 @@ class Judge:
     def _new(self, found: Iterable[_Problem], now: float) -> list[_Problem]:
         """Return the unreported problems to combine into one alert, or an empty list if none has lasted long enough.
 
-        Problems that are due within SETTLE_S are included early. A node that left cleanly still waits for its longer
-        delay.
+        Problems whose alert would be due within SETTLE_S are included, so that related problems share an alert. A clean
+        shutdown has a longer delay (LEFT_S).
         """
         alerted = self._alerted_keys()
         new = [_Problem(each.what, each.keys - alerted) for each in found if not each.keys <= alerted]

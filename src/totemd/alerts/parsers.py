@@ -40,8 +40,9 @@ Exit status: 0 all handlers succeeded, 1 one failed, none exists, or error, 64 u
     run = actions.add(
         "run",
         "alerts.command:run",
-        "run the handlers for a request on standard input",
-        "Run the handlers for a client of totemd-alerts-run.socket.",
+        "run the handlers for an alert read from standard input",
+        "Read an alert from standard input, run the handlers, and print their results as JSON.\n"
+        "totemd-alerts-run.socket starts this command for each alert.",
     )
     _add_directory(run)
 

@@ -210,7 +210,7 @@ _TOTEM = (
     _integer(
         "totem",
         "silence",
-        "token; in a managed cluster without token 1000 ms, in a guest 5000 ms",
+        "token; in a managed cluster without token 1000 ms, in a virtual machine 5000 ms",
         _EFFECTIVE,
         span=(0, 60000),
     ),
@@ -246,7 +246,7 @@ _NODELIST = (
     _integer("nodelist.node", "quorum_votes", "1", _EFFECTIVE),
     _text("nodelist.node", "uuid", "none", _EFFECTIVE, by_commands=True),
     _text("nodelist.node", "public_key", "none", _EFFECTIVE, by_commands=True),
-    _integer("nodelist.node", "joining_votes", "none: the node counts as it stands", _EFFECTIVE),
+    _integer("nodelist.node", "joining_votes", "none: quorum_votes applies at once", _EFFECTIVE),
     _text("nodelist.node", "leaving", "no", _EFFECTIVE, _YES_NO),
 )
 
@@ -353,4 +353,4 @@ IGNORED_SECTIONS = {
     "service": "corosync 1 used it to start programs; start pacemaker with its own unit and remove this",
     "logging.logging_daemon": "totemd does not read it; use logging.logger_subsys",
 }
-"""The sections that totemd ignores, each with the explanation for the single warning that covers all its keys."""
+"""The sections of corosync.conf that totemd ignores, each with the text of the warning to show."""

@@ -1,6 +1,6 @@
-"""A parsed file whose values are checked against the schema, as tables of typed values with their line numbers.
+"""corosync.conf after parsing and schema validation: typed values with their line numbers, by section.
 
-Rules that involve several values (node addresses, timeouts, quorum) are in the modules named after them.
+Rules that involve several values are checked in `nodes`, `timing` and `quorum`.
 """
 
 import re
@@ -99,7 +99,7 @@ class Document:
 
     @property
     def all_tables(self) -> list[Table]:
-        """Every table whose values become cmap keys."""
+        """All sections of the file whose settings are published in the cmap."""
         return [*self.tables.values(), *self.nodes, *self.removed]
 
     def warn(self, warning: ConfigWarning) -> None:
@@ -144,7 +144,7 @@ class Document:
                         self.file,
                         setting.line,
                         f"{table.path}.{setting.key}",
-                        f"given again, after line {before}; the last value is used",
+                        f"duplicate key, already set at line {before}; the last value is used",
                     )
                 )
             entry = self._checked(section, setting, table.path)
@@ -179,7 +179,7 @@ class Document:
         if section.path == "removed.node":
             if len(self.removed) == REMOVED_NODES_MAX:
                 raise Table(self.file, "removed", section.line).error(
-                    "", f"more than {REMOVED_NODES_MAX} removed nodes"
+                    "", f"more than {REMOVED_NODES_MAX} removed nodes are listed, which is the limit"
                 )
             self.removed.append(Table(self.file, f"removed.node.{len(self.removed)}", section.line))
             return self.removed[-1]
@@ -222,7 +222,9 @@ class Document:
         directive = SCHEMA.find(section.path, setting.key)
         if directive is None:
             if section.path == "uidgid":
-                raise ConfigError("only uid and gid are allowed here", file=self.file, line=setting.line, key=key)
+                raise ConfigError(
+                    "only uid and gid are allowed in section uidgid", file=self.file, line=setting.line, key=key
+                )
             known = SCHEMA.is_free(section.path) or self._is_ignored(section.path)
             if not known and section.path not in self._unknown_sections:
                 # Finding a suggestion scans the whole schema, so skip it once warnings are no longer kept.
@@ -237,7 +239,7 @@ class Document:
             raise ConfigError(text, file=self.file, line=setting.line, key=key) from None
         if directive.choices:
             if entry.value != directive.canonical(setting.value):
-                text = f'found "{setting.value}", which counts as {entry.value!s}, here as in corosync; write that'
+                text = f'found "{setting.value}", which counts as {entry.value!s}, as in corosync; use that value'
                 self.warn(ConfigWarning(self.file, setting.line, key, text))
         elif directive.type is CmapType.STRING and (comment := remark(setting.value)):
             self.warn(ConfigWarning(self.file, setting.line, key, f'found "{printable(setting.value)}"{comment}'))

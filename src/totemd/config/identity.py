@@ -80,13 +80,13 @@ def read_removed(document: Document, nodes: Sequence[NodeEntry], override: str |
     for node, table in zip(nodes, document.nodes, strict=True):
         if node.nodeid in ids:
             line = ids[node.nodeid].line_of("nodeid")
-            text = f"{node.nodeid} is also the id of the removed node at line {line}; such an id is never used again"
+            text = f"{node.nodeid} is also the id of the removed node at line {line}; removed ids cannot be reused"
             raise table.error("nodeid", f"{text}: choose another")
         if node.uuid is not None:
             kind, other = uuids.setdefault(node.uuid, ("node", table))
             if other is not table:
                 text = f"{node.uuid} is also the uuid of the {kind} at line {other.line_of('uuid')}"
-                raise table.error("uuid", f"{text}; each host gets its own when it joins")
+                raise table.error("uuid", f"{text}; each host gets its own uuid when it joins")
     if not any(override in (str(node.nodeid), node.name) for node in nodes):
         _check_not_removed(document, removed, override)
     _warn_of_missing_uuids(document, nodes)
@@ -107,7 +107,7 @@ def _check_not_removed(document: Document, removed: Sequence[RemovedNode], overr
 def _read_tombstone(table: Table) -> RemovedNode:
     nodeid = table.number("nodeid")
     if nodeid is None:
-        raise table.error("nodeid", "missing; say which node was removed")
+        raise table.error("nodeid", "missing; each entry in section removed needs the removed node's id")
     return RemovedNode(
         nodeid=nodeid,
         name=table.text("name") or None,
@@ -121,7 +121,11 @@ def _warn_of_missing_uuids(document: Document, nodes: Sequence[NodeEntry]) -> No
         return
     for node, table in zip(nodes, document.nodes, strict=True):
         if node.uuid is None:
-            document.warn(table.warning("uuid", f"missing: anyone with the cluster key can act as node {node.nodeid}"))
+            document.warn(
+                table.warning(
+                    "uuid", f"missing: without a uuid, anyone with the cluster key can act as node {node.nodeid}"
+                )
+            )
 
 
 def is_low_order(public_key: bytes) -> bool:

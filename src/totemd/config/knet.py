@@ -61,12 +61,16 @@ def _link(document: Document, number: int, token_ms: int, *, ipv6: bool) -> Link
         raise section.error("knet_transport", text)
     port = section.number("mcastport")
     if port == 0:
-        raise section.error("mcastport", f"found 0; give a port from 1 to 65535, or leave it out for {DEFAULT_PORT}")
+        raise section.error(
+            "mcastport", f"invalid port 0; give a port from 1 to 65535, or leave it out for {DEFAULT_PORT}"
+        )
     pongs = section.number("knet_pong_count") or _PONG_COUNT
     priority = section.number("knet_link_priority")
     mtu, least = totem.number("knet_mtu") or 0, 1280 if ipv6 else 576
     if mtu and not least <= mtu <= 65535:
-        raise totem.error("knet_mtu", f"found {mtu}; allowed are {least} to 65535 bytes, or 0 for automatic discovery")
+        raise totem.error(
+            "knet_mtu", f"invalid MTU {mtu}: expected {least} to 65535 bytes, or 0 for automatic discovery"
+        )
     return LinkSettings(
         number=number,
         port=DEFAULT_PORT + number if port is None else port,

@@ -133,7 +133,7 @@ def _read_totem(
     netmtu = raw.get("netmtu", 0) or default_netmtu
     maximum = max(NETMTU_MAX, default_netmtu)
     if not NETMTU_MIN <= netmtu <= maximum:
-        text = f"found {netmtu}; allowed are {NETMTU_MIN} to {maximum} bytes, 0 for {default_netmtu}"
+        text = f"invalid MTU {netmtu}: expected {NETMTU_MIN} to {maximum} bytes, 0 for {default_netmtu}"
         raise section.error("netmtu", text)
     times = timing.derive(raw, node_count)
     for key, text in timing.problems(times, raw):
@@ -150,7 +150,9 @@ def _read_totem(
     else:
         silence_s, source = silence / 1000, TimeoutSource.SILENCE
         if 0 < silence_s < SILENCE_MIN_S:
-            text = f"found {silence} ms; at least {SILENCE_MIN_S * 1000:.0f} ms are allowed, or 0"
+            text = (
+                f"found {silence} ms; at least {SILENCE_MIN_S * 1000:.0f} ms are required for the failure timeout, or 0"
+            )
             raise section.error("silence", text)
     parameters = timing.parameters(
         times, netmtu=netmtu, cancel_hold=cancel, direct_token=direct, silence_s=silence_s, silence_source=source

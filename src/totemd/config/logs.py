@@ -24,7 +24,7 @@ def read_logging(document: Document) -> LoggingSettings:
     default = _destinations(logging, LogPlaces(to_stderr=True, to_syslog=True, to_logfile=False, logfile=None))
     if default.to_logfile and not default.logfile:
         document.warn(
-            logging.warning("logfile", "missing, so there is no log file, though to_logfile is set; give a path")
+            logging.warning("logfile", "missing although to_logfile is set, so no log file is written; give a path")
         )
     subsystems, places = [], []
     for path, table in document.tables.items():

@@ -74,7 +74,9 @@ class NodeEntry:
     public_key: bytes | None = None
     """The node's 32-byte X25519 public key."""
     votes_later: bool = False
-    """Whether the node is still joining, and gets its votes only after it has been a member."""
+    """Whether the node is still joining the cluster. It has no votes until it has entered the ring for the first
+    time.
+    """
     links: tuple[tuple[int, str], ...] = ()
     """The node's link numbers in ascending order, each with its numeric address on that link."""
     zones: tuple[tuple[int, str], ...] = ()
@@ -143,8 +145,9 @@ class TotemParameters:
     cancel_token_hold_on_retransmit: bool = False
     direct_token: bool = True
     silence_s: float = 0.0
-    """The failure timeout: how long a node may be silent before the others continue without it. With 0, there is no
-    failure detector or quorum lease, and the token and consensus timeouts apply as in corosync."""
+    """The failure timeout: how long a node may be unreachable before the others continue without it. With 0,
+    totemd's own failure detection is off, and only the token and consensus timeouts apply, as in corosync.
+    """
     silence_source: TimeoutSource = TimeoutSource.SILENCE
 
 

@@ -43,7 +43,7 @@ def read_nodes(document: Document, resolve: Resolve) -> tuple[NodeEntry, ...]:
     """Return the nodes in file order. Raise ConfigError if the nodelist is unusable."""
     if not document.nodes:
         where = document.tables.get("nodelist", Table(document.file, "nodelist"))
-        raise where.error("", "there is no node; list all nodes: nodelist { node { ring0_addr: ... nodeid: ... } ... }")
+        raise where.error("", "no nodes are listed; add them: nodelist { node { ring0_addr: ... nodeid: ... } ... }")
     ip_version = ip_version_of(document)
     read = _read_knet_node if document.is_knet else _read_node
     nodes = tuple(read(document, position, ip_version, resolve) for position in range(len(document.nodes)))
@@ -89,7 +89,7 @@ def _read_knet_node(document: Document, position: int, ip_version: IpVersion, re
     nodeid = table.number("nodeid")
     if not nodeid or nodeid > NODEID_MAX:
         found = f"found {nodeid}" if nodeid else "missing"
-        raise table.error("nodeid", f"{found}; transport knet needs one for each node, from 1 to {NODEID_MAX}")
+        raise table.error("nodeid", f"{found}; transport knet needs a nodeid for each node, from 1 to {NODEID_MAX}")
     return _entry(table, position, nodeid, written, links)
 
 
@@ -100,7 +100,7 @@ def _addresses(
     numbers = sorted(number for key in table.values if (number := link_number(key)) is not None and table.text(key))
     written = tuple(table.text(f"ring{number}_addr") or "" for number in numbers)
     if numbers and numbers[-1] >= LINKS_MAX:
-        text = f"a cluster has up to {LINKS_MAX} networks, 0 to {LINKS_MAX - 1}"
+        text = f"invalid link number: a cluster has up to {LINKS_MAX} links, 0 to {LINKS_MAX - 1}"
         raise table.error(f"ring{numbers[-1]}_addr", text)
     links = tuple(
         (number, _resolved(table, f"ring{number}_addr", text, ip_version, resolve))
@@ -208,7 +208,7 @@ def _check_same_links(document: Document, nodes: Sequence[NodeEntry]) -> None:
             differing = min(set(found) ^ set(numbers))
             has, lacks = (node, first) if differing in found else (first, node)
             key = f"ring{differing}_addr"
-            text = f"node {has.name or has.nodeid} has it, and node {lacks.name or lacks.nodeid} does not"
+            text = f"node {has.name or has.nodeid} has {key}, but node {lacks.name or lacks.nodeid} does not"
             raise table.error(key if key in table.values else "", f"{text}; all nodes need the same links")
         if len(found) > 1 and not node.name:
             raise table.error("name", "missing; with more than one link every node needs a name")

@@ -57,7 +57,7 @@ def parse(text: str, file: str) -> Section:
     if "\r" in text.strip(_BLANKS) and "\n" not in text:
         remedy = f"save it with Unix line ends, or convert it: tr '\\r' '\\n' < {file} > new.conf"
         raise ConfigError(
-            f"its lines end in CR (classic Mac OS), so the whole file is one line; {remedy}", file=file, line=1
+            f"the file's lines end in CR (classic Mac OS), so it reads as one line; {remedy}", file=file, line=1
         )
     root = Section("", 0, [], [])
     open_sections = [root]
@@ -89,10 +89,10 @@ def remark(value: str) -> str:
         return f"; there is an invisible character in it, U+{ord(hidden):04X} ({name}): remove it"
     found = _TRAILING_COMMENT.search(value)
     if found:
-        return f'; a comment needs a line of its own: "{found.group(1)}" is taken as a part of this one'
+        return f'; a comment needs a line of its own: "{found.group(1)}" is taken as a part of this line'
     if _QUOTED.fullmatch(value):
         return "; quotation marks are taken as a part of the value: remove them"
-    return "; no line ends with a semicolon: remove it" if value.endswith(";") else ""
+    return "; lines must not end with a semicolon: remove it" if value.endswith(";") else ""
 
 
 def _swallowed_brace(text: str, begin: int) -> str:
@@ -149,7 +149,7 @@ def _parse_line(line: str, number: int, open_sections: list[Section]) -> None:
         open_sections.pop()
     else:
         wide = "".join(f"; for {found} write {_WIDE[found]}" for found in sorted(set(line) & set(_WIDE)))
-        raise _SyntaxError(f'found "{line}"; a line is a section start "name {{", a setting "key: value" or "}}"{wide}')
+        raise _SyntaxError(f'found "{line}"; expected a section start "name {{", a setting "key: value" or "}}"{wide}')
 
 
 def _open_section(line: str, number: int, parent: Section) -> Section:

@@ -76,11 +76,12 @@ def _device_problem(document: Document, nodes: Sequence[NodeEntry]) -> ConfigErr
     if expected is not None and votes is None:
         return device.error("votes", "missing; with quorum.expected_votes given, the device's votes must be given too")
     if votes is None and any(node.quorum_votes != 1 for node in nodes):
-        return device.error("votes", "missing; it is derived only when every node has one vote")
+        return device.error("votes", "missing; the quorum device's votes must be set unless every node has one vote")
     if votes and expected is not None and expected - votes < 2:
         left = expected - votes
         return device.error(
-            "votes", f"{votes} of {expected} expected votes leave {left} to the nodes; at least 2 are required"
+            "votes",
+            f"the device's {votes} of {expected} expected votes leave {left} to the nodes; at least 2 are required",
         )
     return None
 
@@ -104,7 +105,7 @@ def _tie_breaker(document: Document, nodes: Sequence[NodeEntry]) -> tuple[TieBre
             document.refuse_start(quorum.error("auto_tie_breaker_node", text))
             return TieBreaker.NONE, ()
     if not words:
-        text = "found nothing; allowed are lowest, highest or a list of node ids"
+        text = "empty value; allowed are lowest, highest or a list of node ids"
         document.refuse_start(quorum.error("auto_tie_breaker_node", text))
         return TieBreaker.NONE, ()
     chosen = tuple(int(word) for word in words)
@@ -135,7 +136,7 @@ def _two_node(document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBr
     if not quorum.flag("two_node"):
         return False
     if tie_breaker is not TieBreaker.NONE:
-        text = "ignored: auto_tie_breaker is set, and only one of the two can be; remove one"
+        text = "ignored: auto_tie_breaker is set, which excludes two_node; remove one"
     elif (count := sum(not node.votes_later for node in nodes)) > 2:
         text = f"ignored: the nodelist has {count} nodes, and with more than two each half could be quorate"
         if quorum.number("wait_for_all") is None and not _is_managed(nodes):
@@ -159,7 +160,7 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
     if not quorum.flag("last_man_standing"):
         return False
     if any(node.quorum_votes > 1 for node in nodes):
-        text = "ignored: it needs one vote per node, but the nodelist has nodes with more"
+        text = "ignored: last_man_standing needs one vote per node, but the nodelist has nodes with more"
         document.warn(quorum.warning("last_man_standing", text))
         return False
     return True
@@ -203,11 +204,13 @@ def _votes(document: Document, nodes: Sequence[NodeEntry]) -> tuple[str | None, 
 
 def _check_expected(document: Document, quorum: Table, expected: int, listed: int, device_votes: int) -> None:
     if expected == 0:
-        raise document.table("nodelist").error("", "no node has a vote; give quorum_votes of 1 or more to some")
+        raise document.table("nodelist").error(
+            "", "no node has a vote; set quorum_votes to 1 or more on at least one node"
+        )
     if expected > 2**32 - 1:
         raise document.table("nodelist").error("", f"the votes add up to {expected}; at most {2**32 - 1} are allowed")
     if expected > listed + device_votes:
-        text = f"{expected} expected votes, but the nodelist has {listed}; leave it out to count the nodelist's"
+        text = f"{expected} expected votes, but the nodelist has {listed}; remove this key to use that sum"
         document.warn(quorum.warning("expected_votes", text))
     if expected > PEER_EXPECTED_VOTES_MAX:
         text = f"{expected} expected votes: corosync 3.1 stores the quorum in 8 bits and fails with values above"

@@ -200,7 +200,7 @@ def _node_errors(old: Configuration, new: Configuration, members: Collection[Nod
     for before, after in renumbered:
         who, there = (f"node {describe(before)}", "there") if before != old.local else ("this node", "here")
         text = (
-            f"{who} is {before.nodeid} and would become {after.nodeid}, which cannot change while it runs; stop the "
+            f"{who} is {before.nodeid} and would become {after.nodeid}, but a running node keeps its id; stop the "
             f"daemon {there}, reload the others (totemctl reload), and start it again"
         )
         errors.append(_error(new, f"nodelist.node.{after.position}.nodeid", text))

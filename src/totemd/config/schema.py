@@ -48,9 +48,8 @@ class Directive:
     transports: tuple[str, ...] = ("udp", "udpu", "knet")
     status: Status = Status.OBEYED
     harmless: tuple[str, ...] = ()
-    """Values that cause no warning or error although totemd ignores or refuses the directive.
-
-    They only ask for what totemd does anyway.
+    """For an unsupported directive, the values that are accepted silently because they match what totemd does
+    anyway.
     """
     note: str = ""
     """The text that tells the operator why totemd ignores or refuses the directive, and what to do."""

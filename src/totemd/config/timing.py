@@ -65,10 +65,11 @@ def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
 def failure_timeout(
     values: Mapping[str, int], raw: Mapping[str, int], default: TimeoutSource
 ) -> tuple[float, TimeoutSource]:
-    """Return the failure timeout in seconds, and its source, for a file that does not set totem.silence.
+    """Return the default time in seconds after which an unreachable node counts as failed, and where that value comes
+    from.
 
-    The timeout is the effective token timeout, so that a file means the same as it does to corosync. Only a managed
-    cluster has its own `default`, which an explicit `token` overrides.
+    It applies if totem.silence is unset, and equals the token timeout, as in corosync. A managed cluster uses `default`
+    instead, unless it sets `token`.
     """
     if default in MANAGED_FAILURE_TIMEOUT_S and not _given(raw, "token"):
         return MANAGED_FAILURE_TIMEOUT_S[default], default
@@ -98,7 +99,7 @@ def problems(values: Mapping[str, int], raw: Mapping[str, int]) -> Iterator[tupl
 
 def _too_small(key: str, value: int, minimum: int, raw: Mapping[str, int]) -> str:
     if raw.get(key):
-        return f"{value} ms is too short; at least {minimum} ms are allowed"
+        return f"{value} ms is too short; at least {minimum} ms are required"
     return f"{value} ms, derived from token, is too short (at least {minimum} ms); raise token"
 
 

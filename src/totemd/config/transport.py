@@ -58,7 +58,7 @@ def read_transport(
         _check_udpu(document, interface)
     port = interface.number("mcastport")
     if port == 0:
-        raise interface.error("mcastport", "found 0; give a port from 1 to 65535, or leave it out for 5405")
+        raise interface.error("mcastport", "invalid port 0; give a port from 1 to 65535, or leave it out for 5405")
     ttl = interface.number("ttl")
     _check_bind_address(document, interface, local)
     return TransportSettings(
@@ -91,7 +91,9 @@ def _links(interface: Table, port: int, local: NodeEntry) -> tuple[LinkSettings,
     last = local.links[-1][0]
     if link_port(port, last) > PORT_MAX:
         most = PORT_MAX - PORTS_PER_LINK * last
-        raise interface.error("mcastport", f"found {port}, which leaves none for link {last}; give up to {most}")
+        raise interface.error(
+            "mcastport", f"port {port} is too high to leave a port for link {last}; use at most {most}"
+        )
     return tuple(_link(port, number) for number, _ in local.links)
 
 
@@ -108,7 +110,7 @@ def _link(port: int, number: int) -> LinkSettings:
 def _read_knet(document: Document, local: NodeEntry, times: Mapping[str, int]) -> TransportSettings:
     totem = document.table("totem")
     if "cluster_id" in totem.values:
-        text = "a cluster that totemctl manages has transport udp or udpu; write one of them"
+        text = "a managed cluster (one with cluster_id) cannot use knet; set transport to udp or udpu"
         raise totem.error("transport", text)
     knet = read_knet(document, local, times)
     return TransportSettings(

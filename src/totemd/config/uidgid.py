@@ -39,7 +39,7 @@ def read_access(
             if text is not None:
                 numbers[_number(table, key, text, resolve)] = None
         if len(uids) + len(gids) > ENTRIES_MAX:
-            raise table.error("", f"more than {ENTRIES_MAX} users and groups; use a group")
+            raise table.error("", f"more than {ENTRIES_MAX} users and groups in uidgid sections; use a group instead")
     # totemd's own service users always get read-only access, and need not be listed.
     own = {user: _existing(user, resolve_user) for user in (PAGE_USER, ALERTS_USER)}
     services = [uid for uid in own.values() if uid is not None]
@@ -89,7 +89,7 @@ def _number(table: Table, key: str, text: str, resolve: ResolveId) -> int:
     if text.isascii() and text.isdecimal() and len(text) <= 10:
         number = int(text)
         if number >= 2**32 - 1:
-            raise table.error(key, f"found {text}; {kind} numbers are below {2**32 - 1}")
+            raise table.error(key, f"found {text}; a {kind} id must be below {2**32 - 1}")
         return number
     try:
         return resolve(text)

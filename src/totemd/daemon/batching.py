@@ -9,7 +9,9 @@ from math import inf
 from typing import Final
 
 BATCH_S: Final = 0.05
-"""Maximum delay before messages are read. The token is always handled at once, with all messages before it."""
+"""The longest that received ring messages wait in the socket while reads are batched. The token is always handled at
+once, with all messages before it.
+"""
 
 LOOK_S: Final = 0.01
 SHORT_SHARE: Final = 0.25

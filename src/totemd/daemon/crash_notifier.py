@@ -32,7 +32,7 @@ daemon has started and no crash notice is needed."""
 
 
 def wait(channel: socket) -> bytes:
-    """Wait until the daemon closes the channel, and return the last will received."""
+    """Block until the daemon exits, and return the last crash notice that it stored here for the other nodes."""
     will = b""
     while message := channel.recv(MESSAGE_MAX):
         will = message

@@ -26,7 +26,7 @@ EVENTS_MAX: Final = 256
 """Maximum events per epoll call. If more are ready, the kernel returns them in round-robin order."""
 
 CLIENTS_TURN_S: Final = 0.0003
-"""Time budget for serving clients before the ring gets its turn. At least one client is always served."""
+"""Time budget for serving clients before returning to ring traffic. At least one client is always served."""
 
 
 TOGETHER_S: Final = 0.0002
@@ -36,8 +36,7 @@ After an isolated datagram an extra read does not pay; the next iteration picks 
 """
 
 ROW_MIN: Final = 2
-"""The number of consecutive fast-path messages from one sender after which the loop waits in the C fast path, expecting
-more."""
+"""How many similar messages must arrive in a row from one sender before the event loop switches to the C fast path."""
 
 
 class Driver:
@@ -80,15 +79,17 @@ class Driver:
         """Whether the node's next timer deadline must be recomputed. Any code that may have changed the deadline sets
         this."""
         self._deadline = 0.0
-        """The node's next deadline, cached. Tokens only postpone it, so it is recomputed when it expires."""
+        """The cached time of the node's next timer. A token can only postpone it, so it is recomputed when it
+        expires.
+        """
         self._served_last = -1
-        """The descriptor of the last client served. If time ran out, the next turn starts after it."""
+        """The file descriptor of the client that was served last, from which round-robin serving resumes."""
         self._read_at = 0.0
         """The time at which messages were last read."""
         self._streak = 0
         """The number of consecutive fast-path messages from the same node on the data socket."""
         self._streak_sender: Sender = ""
-        """The sender of the most recent fast-path messages, which `_streak` counts."""
+        """The node that sent the current series of consecutive fast-path messages."""
         take = library()
         self._fast_path: ShortWay | None = None
         if take is not None and isinstance(transport, Transport) and not busy_poll_s:
@@ -101,7 +102,9 @@ class Driver:
         """The descriptor of trio's epoll if it is registered in `epoll`, else -1."""
 
     def serve(self, timeout: float) -> None:
-        """Handle events until trio needs its turn, or for at most `timeout` seconds."""
+        """Handle packets, timers and client requests until a trio task is runnable, or for at most `timeout`
+        seconds.
+        """
         clock, poll, transport, stalls = self._clock, self._epoll.poll, self._transport, self._stalls
         node, qb, clients = self._node, self._qb, self._clients
         core = node.ring.core

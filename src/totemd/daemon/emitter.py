@@ -34,7 +34,7 @@ class Emitter:
         self._perform = perform
         self._give_up = give_up
         self.node: Node | None = None
-        """The node whose effects are carried out. It must be assigned before the node starts."""
+        """The node whose IO requests (effects) this object executes. It must be assigned before the node starts."""
 
     def emit(self, effect: NodeEffect) -> bool:
         """Carry out an action (effect) of the node now, or queue it if earlier ones are waiting for a disk write.

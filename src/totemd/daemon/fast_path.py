@@ -33,8 +33,9 @@ TAKEN_MAX: Final = 40
 """Maximum datagrams that the C code handles before it returns to update the node's state. The next event may have to
 wait for that update, and a small batch takes nearly as long as a large one."""
 SPREAD: Final = 16
-"""The range by which nodes lower TAKEN_MAX, depending on their node id, so that they do not all pause to update their
-state after the same message."""
+"""Jitter for the C code's batch size: each node uses TAKEN_MAX minus its node id modulo this value, so that the
+nodes do not all return to Python after the same message.
+"""
 CLIENTS_MAX: Final = 16
 """Maximum number of local clients that the C code writes to."""
 
@@ -96,10 +97,10 @@ class ShortWay:
         """Datagrams that the last `wait` read but did not handle. They must be passed to the node."""
 
     def wait(self, timeout: float, clock: Callable[[], float]) -> Ready | None:
-        """Wait up to `timeout` seconds, handle fast-path messages, and return the remaining epoll events.
+        """Wait up to `timeout` seconds in the C fast path, and return the epoll events that it did not handle.
 
-        Returns None, having done nothing, if the fast path is not usable now. Clients may have unannounced events
-        afterwards.
+        Returns None, having done nothing, if the fast path is not usable now. Afterwards, some clients may still have
+        to be woken for messages that were written to them.
         """
         self.taken = 0
         known = self._node.alike.next_known()
@@ -137,7 +138,7 @@ class ShortWay:
                 self._node.alike.were_taken(known, datagrams[:before_token], at)
             self._transport.gone = sent
             if not self._node.pass_plain_token(received, token[3], at) or self._transport.gone:
-                raise AssertionError("a token was passed on that is not the node's")
+                raise AssertionError("the C fast path forwarded a token that the node would not have sent")
         if before_token < len(datagrams):
             self._node.alike.were_taken(known, datagrams[before_token:], clock())
         if datagrams:

@@ -1,4 +1,7 @@
-"""The daemon's side of the crash notifier, which sends a last will if the daemon dies without leaving the ring."""
+"""Control of the crash notifier, a helper process that tells the other nodes at once if the daemon dies.
+
+The packet that it sends is called the last will.
+"""
 
 import os
 import signal
@@ -35,8 +38,9 @@ priority."""
 
 @record
 class Words:
-    """One part of a last will: datagrams that the crash notifier sends to `targets`, using the address and socket
-    options of `sender`."""
+    """The crash notice for one link: the datagrams to send to `targets` if the daemon dies, using the address and
+    socket options of `sender`.
+    """
 
     sender: socket.socket
     targets: Sequence[tuple[str, int]]

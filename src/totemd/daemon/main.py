@@ -128,7 +128,7 @@ class Daemon:
         self._will: LastWill | None = None
         self._stored_changes: Mapping[str, bytes] = {}
         self._recently_logged: set[str] = set()
-        """Recently logged lines about recurring failures, which are not logged again until `_suppress_until`."""
+        """Recently logged lines about recurring failures, remembered in order to suppress duplicates."""
         self._suppress_until = 0.0
         with ExitStack() as opened:
             # Take the socket directory and the ring's port first, so that a second daemon never touches the state.
@@ -249,7 +249,9 @@ class Daemon:
 
         assert self._node.sealing is not None
         self._node.log(
-            "notice", "SEAL", "starting a new session as requested; the other nodes admit it within a second"
+            "notice",
+            "SEAL",
+            "starting a new session with fresh encryption keys, as requested; other nodes accept it within a second",
         )
         self._node.sealing.renew(new_session())
 
@@ -365,7 +367,7 @@ class Daemon:
         elif isinstance(effect, ConfigureLogs):
             self._configure_logs(effect.settings)
         elif isinstance(effect, CheckConfiguration | StoreChange | WriteConfiguration):
-            assert self._managed is not None, "only there"
+            assert self._managed is not None, "only managed nodes emit these effects"
             self._managed.perform(effect)
         else:
             self._end(effect)
@@ -375,7 +377,7 @@ class Daemon:
         try:
             self._host_prober = Machines(self._configuration.transport, self._on_host_reply)
         except OSError as error:
-            text = f"cannot probe other hosts: {error.strerror}; unreachable ones are waited for"
+            text = f"cannot probe other hosts: {error.strerror}; detecting a failed host will take longer"
             self._logger.log("warning", "TOTEM", text)
             return
         self._opened.callback(self._host_prober.close)

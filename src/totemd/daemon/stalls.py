@@ -45,7 +45,7 @@ class Stalls:
         self.on_stall(length_s, what)
 
     def look(self, now: float) -> None:
-        """Run the periodic `on_look` callback. Call this when `look_at` has passed."""
+        """Take the periodic sample of host load through the `on_look` callback, and schedule the next one."""
         self.look_at = now + LOOK_S
         self.on_look()
 

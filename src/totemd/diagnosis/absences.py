@@ -93,7 +93,7 @@ The recorded values are defined in protocol/, chapter "History".
 """
 
 _OWN_EVENT_KINDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
-"""A map from the cause of a node's absence to the kind of history event that the node itself records in that case."""
+"""For each cause of absence, the event to look for in the absent node's own history once it has rejoined."""
 
 _OTHER_KEY: Final = "neighbour"
 _BROKEN_LINK_KINDS: Final = ("deaf", "unheard")

@@ -1,4 +1,6 @@
-"""Sentences about quarantine and the quorum lease, shared by `status`, `top`, `doctor` and `why`."""
+"""Messages about nodes excluded for bad links (quarantine) and about a lapsed quorum lease, shared by `status`,
+`top`, `doctor` and `why`.
+"""
 
 from collections.abc import Iterator
 from math import ceil
@@ -31,7 +33,7 @@ def exclusion_text(status: Status) -> str:
 
 
 def lease_text(status: Status) -> str:
-    """Return why the quorum lease denies quorum to a ring that has enough votes, or "" if it does not."""
+    """Return why this node has no quorum although enough votes are present (their leases are not valid), or ""."""
     return "" if status.lease is None else status.lease.blocks_quorum
 
 

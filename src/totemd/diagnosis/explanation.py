@@ -28,9 +28,9 @@ quorate partition.
 
 STALL_S: Final = 1.0
 SHORT_STALL_S: Final = 0.5
-"""The shortest stall of a daemon that is reported, provided that it coincided with a token loss.
+"""The minimum length of a daemon stall that is blamed for a token loss at the same time.
 
-A shorter stall cannot have caused the loss. A stall of STALL_S or more is reported even without a token loss.
+A stall of STALL_S or more is reported even without a token loss.
 """
 
 LOST_TOKEN_S: Final = 5.0
@@ -52,7 +52,7 @@ _LINK: Final = "link down"
 """The warning kind for a node that is unreachable on one of several links."""
 
 _CHANGE_KINDS: Final = ("membership", "quorum_gained", "quorum_lost", "configuration", "link_up", "disk_works")
-"""Event kinds that can be reported as the last change of a healthy cluster."""
+"""The kinds of history event that `totemctl why` may show as the most recent change when nothing is wrong."""
 
 
 @record
@@ -70,7 +70,7 @@ class Explanation:
     nodes: tuple[NodeId, ...] = ()
     """The affected nodes; empty if the whole ring is affected."""
     evidence: tuple[HistoryEvent, ...] = ()
-    """The supporting events, oldest first."""
+    """The history events on which the diagnosis is based, oldest first."""
 
 
 def explain(

@@ -22,9 +22,9 @@ def mishaps(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ..
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Return an explanation for each node whose mount failed to commit a file and saved its content locally instead.
+    """Report recent failed writes to the replicated file system, whose data was saved to a local file instead.
 
-    Only a node's latest such file is reported, and only if the other nodes learned of it within the last RECENT_S.
+    Only each node's latest case is reported, and only if the other nodes learned of it within the last RECENT_S.
     """
     latest = {event.node: event for event in events if event.kind == "file_rescued"}
     remedy = "compare the saved content with the shared file, and copy it back if it is still wanted"

@@ -22,10 +22,10 @@ Found = TypeVar("Found")
 
 
 def once_at_home(find: Callable[[], tuple[str, Found]], tell: Callable[[str], None]) -> Found:
-    """Wait until this host has the node's address, and return the result that `find` gave with that address.
+    """Block, without a timeout, until the node's address is configured on this host.
 
-    `find` is called repeatedly and returns a pair: the numeric address and a result. There is no timeout. `tell`
-    receives progress messages.
+    `find` is polled for a pair: the numeric address, and the value to return once that address exists. `tell` logs
+    progress messages.
     """
     awaited = ""
     ready_at = time.monotonic() + BOOT_S

@@ -214,7 +214,7 @@ def _interface_addresses() -> Iterator[tuple[int, bytes, int]]:
                     return
                 if kind == NLMSG_ERROR:
                     (code,) = _ERROR.unpack_from(body)
-                    raise OSError(-code, "the kernel does not list addresses")
+                    raise OSError(-code, "the kernel rejected the netlink request for addresses")
                 if kind == RTM_NEWADDR:
                     _, prefix, _, _, index = _MESSAGE.unpack_from(body)
                     address = _own_address(body[_MESSAGE.size :])
@@ -227,7 +227,7 @@ def _messages(answer: bytes) -> Iterator[tuple[int, bytes]]:
     while len(answer) >= _HEADER.size:
         length, kind, *_ = _HEADER.unpack_from(answer)
         if not _HEADER.size <= length <= len(answer):
-            raise OSError(errno.EBADMSG, "the kernel's reply is truncated")
+            raise OSError(errno.EBADMSG, "the kernel's netlink reply is truncated")
         yield kind, answer[_HEADER.size : length]
         answer = answer[_aligned(length) :]
 

@@ -183,7 +183,7 @@ def _open_file(path: str, flags: int) -> int:
         if error.errno != errno.ELOOP:
             raise
     if os.lstat(path).st_uid not in (0, os.geteuid()):
-        raise OSError(errno.ELOOP, "it is a link created by another user")
+        raise OSError(errno.ELOOP, "the path is a symbolic link created by another user")
     return os.open(path, flags, 0o666)
 
 

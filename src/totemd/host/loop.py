@@ -27,14 +27,16 @@ class Sleeper(Protocol):
     trio_wanted: bool
     """Whether a trio task has become runnable, so that `serve` must return control to trio."""
     trio_descriptor: int
-    """The descriptor of trio's epoll, if it is registered in the sleeper's epoll."""
+    """The file descriptor of trio's epoll if it is nested in this object's epoll, else -1."""
 
     def serve(self, timeout: float) -> None:
-        """Handle events until trio needs its turn, or for at most `timeout` seconds."""
+        """Handle IO events until trio has work to do, or for at most `timeout` seconds."""
 
 
 class Loop(trio.abc.Instrument):
-    """The instrument that serves the ring and its clients while `run` runs. Use at most one per trio run."""
+    """A trio instrument that runs the daemon's own epoll loop whenever trio would sleep. Use at most one per
+    `trio.run`.
+    """
 
     def __init__(self, driver: Sleeper, epoll: select.epoll) -> None:
         """Create an instrument that lets `driver` wait for events while trio is idle. `epoll` is the epoll that it

@@ -131,5 +131,5 @@ def disk_problem(directory: Path) -> str | None:
     if found.f_bavail * found.f_frsize < ROOM_BYTES:
         return f"no space is left for {directory}"
     if found.f_files and not found.f_favail:
-        return f"no more files fit on the disk of {directory}"
+        return f"no inodes are left on the disk of {directory}"
     return None

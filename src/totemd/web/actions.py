@@ -24,9 +24,9 @@ class Action:
     what: str
     risk: str
     entry: str
-    """The command as written in the allowlist of commands that the web UI may run.
+    """The command template that the Run button submits, such as "totemctl kill NODE".
 
-    It is empty if the command is not on that list, so that the user must type it in a terminal.
+    It is empty if the web UI may not run the command, so that the user must type it in a terminal.
     """
     nodeid: int | None = None
 

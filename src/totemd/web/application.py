@@ -127,7 +127,7 @@ class Application:
     async def _metrics(self, request: Request) -> Response:
         expected = self._token()
         if not expected or not compare_digest(sha256(_bearer_token(request).encode()).hexdigest(), expected):
-            text = "A token is required: create one with totemctl web token.\n"
+            text = "A bearer token is required: create one with totemctl web token.\n"
             return PlainTextResponse(text, 401, {"WWW-Authenticate": "Bearer"})
         try:
             seen = await self._source.seen()

@@ -64,7 +64,7 @@ def token(arguments: Namespace) -> int:
     elif given is None:
         print(reply["token"])
     else:
-        print("This token is now valid on this node.")
+        print("This token is now valid for /metrics on this node.")
     return 0
 
 

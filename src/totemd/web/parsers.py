@@ -41,7 +41,10 @@ example:
         common=own,
     )
     token.add_argument(
-        "token", metavar="TOKEN", nargs="?", help="use this token, from another node, instead of a new one"
+        "token",
+        metavar="TOKEN",
+        nargs="?",
+        help="install this /metrics token from another node instead of generating one",
     )
     _add_serve(commands)
 
@@ -60,8 +63,12 @@ examples:
   totemctl web serve
   totemctl web serve --listen 0.0.0.0 --name hake.example.org""",
     )
-    serve.add_argument("--listen", metavar="ADDRESS", default="127.0.0.1", help="default: 127.0.0.1")
-    serve.add_argument("--port", metavar="P", type=number(0, "port", 65535), default=PORT, help=f"default: {PORT}")
+    serve.add_argument(
+        "--listen", metavar="ADDRESS", default="127.0.0.1", help="IP address to listen on (default: 127.0.0.1)"
+    )
+    serve.add_argument(
+        "--port", metavar="P", type=number(0, "port", 65535), default=PORT, help=f"TCP port (default: {PORT})"
+    )
     serve.add_argument(
         "--name",
         metavar="NAME",
@@ -69,6 +76,10 @@ examples:
         default=[],
         help="an additional name by which browsers reach this host; may be repeated",
     )
-    serve.add_argument("--certificate", metavar="FILE", type=Path, help="certificate and its key, in PEM")
-    serve.add_argument("--state-dir", metavar="DIR", default=STATE, type=Path, help=f"default: {STATE}")
-    serve.add_argument("--run-dir", metavar="DIR", default=RUN, type=Path, help=f"default: {RUN}")
+    serve.add_argument("--certificate", metavar="FILE", type=Path, help="PEM file with the TLS certificate and its key")
+    serve.add_argument(
+        "--state-dir", metavar="DIR", default=STATE, type=Path, help=f"state directory (default: {STATE})"
+    )
+    serve.add_argument(
+        "--run-dir", metavar="DIR", default=RUN, type=Path, help=f"directory for the login socket (default: {RUN})"
+    )

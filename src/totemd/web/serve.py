@@ -28,7 +28,7 @@ CONNECTIONS_MAX: Final = 128
 IDLE_S: Final = 5
 
 SILENT_S: Final = 120
-"""How long a browser may stay silent while its request is being answered."""
+"""The HTTP server's read timeout, which also runs while a browser waits for a response."""
 
 TOKEN_FILE: Final = "metrics_token.sha256"
 TOKEN_LENGTH_MIN: Final = 32
@@ -143,7 +143,7 @@ async def _run(
             _log(f"{user} has changed the token for metrics")
             return {"token": tokens.change(request.get("token"))}
         if request.get("do") != "login":
-            raise CommandError("unknown request: restart totemd-web so that it runs the same version")
+            raise CommandError("unknown request: restart totemd-web so that it runs the same version as totemctl")
         link = f"{endpoint.link}#login={logins.link(user, trio.current_time(), agent)}"
         return {"link": link, "seconds": int(LINK_S), "fingerprint": endpoint.fingerprint, "port": endpoint.port}
 

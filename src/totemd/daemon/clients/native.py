@@ -22,7 +22,7 @@ from totemd.limits import CLIENTS_MAX, FILES_BUFFER_BYTES
 from totemd.node import Node
 
 READ_SIZE: Final = 64 * 1024
-"""Bytes read from one client before the ring gets its next turn."""
+"""Maximum bytes read from one client before the event loop returns to ring traffic."""
 
 FILES_READ_SIZE: Final = 128 * 1024
 """Bytes read at once from the connection of the file store process, enough for one part of a large file."""
@@ -31,7 +31,7 @@ FAREWELL_S: Final = 2.0
 """How long a client that is being disconnected may take to read its remaining output."""
 
 HELLO_TIMEOUT_S: Final = 10.0
-"""Timeout for a client's hello, so that silent peers cannot use up all connections."""
+"""Timeout for a new client's handshake (`hello`), so that idle peers cannot use up all connections."""
 
 DESCRIPTORS_RESERVED: Final = 64
 """File descriptors reserved for the ring, the disk and the log."""
@@ -125,7 +125,7 @@ class Clients:
                     nursery.start_soon(self._serve_one, sock)
 
     def flush(self) -> None:
-        """Write the sessions' pending output to their clients."""
+        """Write pending replies and events to the clients' sockets."""
         front = self._node.api
         if front.resumable:
             for session in front.resumable:
@@ -142,7 +142,7 @@ class Clients:
 
     @property
     def busy(self) -> bool:
-        """Whether any client has buffered requests that are still to be handled by `go_on`."""
+        """Whether any client has requests that were read from its socket but not handled yet."""
         return bool(self._unfinished)
 
     def ready(self, descriptor: int, _events: int) -> None:
@@ -182,7 +182,9 @@ class Clients:
         self._pump()
 
     def _watch(self, connection: Connection, *, on: bool) -> None:
-        """Resume or pause reading from a connection. Before the hello, the connection's own task reads it."""
+        """Add a client's socket to the epoll or remove it, to resume or pause reading. Do nothing before the
+        handshake, which a separate task reads.
+        """
         if not connection.session.greeted or connection.watched is on:
             return
         connection.watched = on
@@ -245,7 +247,9 @@ class Clients:
         self._node.log("warning", "IPC", f"{who} was disconnected: {session.closing}")
 
     async def _read_hello(self, connection: Connection) -> None:
-        """Read the client's hello, hand the connection to the main loop, and wait until reading ends."""
+        """Read the client's handshake (`hello`), then wait until the connection ends. The main event loop reads all
+        later requests.
+        """
         session = connection.session
         connection.reading.deadline = trio.current_time() + HELLO_TIMEOUT_S
         while not session.greeted:

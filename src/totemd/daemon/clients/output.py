@@ -10,7 +10,7 @@ from typing import Final
 from totemd.wire.groups import Buffer
 
 WRITE_SIZE: Final = 256 * 1024
-"""Maximum bytes written before the ring gets its next turn. This is more than a socket usually has room for."""
+"""Maximum bytes written to one client before the event loop moves on. This exceeds the usual socket buffer."""
 
 
 class Output:

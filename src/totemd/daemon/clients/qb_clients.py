@@ -39,7 +39,7 @@ STRANGERS_MAX: Final = 200
 UNINVITED_MAX: Final = 50
 """Maximum handshakes by unauthorized users, so that they cannot lock others out by staying silent."""
 TURN_S: Final = 0.001
-"""Time budget for serving clients before the ring gets its turn. At least one client is always served."""
+"""Time budget for serving clients before yielding to ring traffic. At least one client is always served."""
 DESCRIPTORS_EACH: Final = 7
 """File descriptors per connection: its stream socket and six files."""
 DESCRIPTORS_OTHERS: Final = CLIENTS_MAX + STRANGERS_MAX + OPEN_MAX
@@ -54,10 +54,10 @@ class QbClients:
     resulting output."""
 
     def __init__(self, node: Node, sockets: QbSockets | None, pump: Callable[[], None], epoll: select.epoll) -> None:
-        """Create the server. It is disabled if `sockets` is None.
+        """Create the libqb server. It is disabled if `sockets` is None.
 
-        `epoll` becomes readable when a client has data; the caller then calls `door.ready`. `pump` must call
-        `door.flush`.
+        Client sockets are registered in `epoll`; the caller passes their events to the dispatcher (`door.ready`).
+        `pump` sends all pending output, and must call `door.flush`.
         """
         self._node = node
         self._sockets = sockets
@@ -248,7 +248,7 @@ class QbClients:
 
 
 class Turn:
-    """A task's time slice, after which it must yield to the ring."""
+    """A task's time slice, after which it must yield so that the event loop can handle ring traffic."""
 
     def __init__(self) -> None:
         self._end = trio.current_time() + TURN_S
@@ -280,7 +280,7 @@ async def receive_request(stream: socket.socket) -> tuple[bytes, Credentials]:
         data += more
         credentials = credentials or sender
     if credentials is None:
-        raise BadRing("the client's credentials are not known")
+        raise BadRing("the client's handshake carries no credentials (SCM_CREDENTIALS)")
     return data, credentials
 
 
@@ -301,7 +301,7 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
         text = f"corosync's client libraries are also served on socket files in {where}, because {FILES_WANTED} exists"
         node.log("info", "IPC", f"{text}; in a systemd unit that needs PrivateTmp=no and ReadWritePaths=/run")
         for problem in sockets.make_files(DIRECTORIES):
-            node.log("warning", "IPC", f"clients that look for sockets there cannot connect: {problem}")
+            node.log("warning", "IPC", f"libqb clients that use socket files cannot connect: {problem}")
     removed = sweep(frozenset(QB_SERVICES))
     if removed:
         node.log("info", "IPC", f"removed the shared memory of {removed} connections to daemons that are gone")

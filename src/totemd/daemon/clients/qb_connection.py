@@ -29,10 +29,10 @@ NOTICES_MAX: Final = 4096
 HASTY_S: Final = 0.0005
 HASTY_REQUESTS: Final = 4
 HASTY_TIMES: Final = 4
-"""The threshold for detecting a "hasty" client, one that keeps sending without waiting for the results.
+"""The threshold for detecting a client that sends bursts of requests without waiting for the results.
 
-A client is hasty if, this many times in a row, it sends at most HASTY_REQUESTS requests within HASTY_S of its previous
-ones while it has unread events.
+A burst is detected if, this many times in a row, the client sends at most HASTY_REQUESTS requests within HASTY_S of its
+previous ones while it has unread events.
 """
 
 _WAKEUP_BYTE: Final = bytes(1)
@@ -80,7 +80,9 @@ class QbConnection(ABC):
         themselves are handled later, by `serve`."""
 
     def listen(self, *, at_once: bool) -> None:
-        """Set whether the client's requests wake the daemon at once or are left to accumulate, and clear `is_hasty`."""
+        """Set whether each request of this client wakes the daemon or requests are batched, and reset burst
+        detection.
+        """
         self.is_hasty = False
 
     @abstractmethod
@@ -235,9 +237,9 @@ class MemoryChannel:
         return memory.events_data.descriptor, *place, memory.events_semaphore.address, self._stream.fileno()
 
     def went_on(self, at: int, undone: int, behind: int) -> None:
-        """Record that the C fast path has written events to the client's ring buffer up to offset `at`.
+        """Advance the write position of the client's ring buffer to offset `at`, after C code has written events there.
 
-        `undone` is an UNDONE_* code that says which steps remain to be done for the last `behind` events.
+        If the C code could not wake the client for the last `behind` events (see the UNDONE_* codes), schedule that.
         """
         self._events.went_on(at, behind if undone == UNDONE_ANNOUNCEMENT else 0)
         if undone == UNDONE_ANNOUNCEMENT:
@@ -316,7 +318,7 @@ class MemoryConnection(QbConnection):
         if not count:
             self.session.cut("")
         elif self.announced > UNSERVED_MAX:
-            self.session.cut(f"{self.announced} announced requests are pending")
+            self.session.cut(f"{self.announced} announced requests are pending; the limit is {UNSERVED_MAX}")
         else:
             self._detect_burst(count, now)
 

@@ -22,11 +22,11 @@ from totemd.ipc.native.ports import Credentials
 CONTROL_SIZE: Final = 24
 
 FOREIGN_PER_TURN: Final = 16
-"""Maximum datagrams from other users dropped per turn, because they may never stop coming."""
+"""Maximum datagrams from the wrong user that are discarded in one read, so that a flood cannot block the daemon."""
 
 
 class Datagrams:
-    """The two sockets and the control file of one connection. Implements `Channel`."""
+    """The two datagram sockets and the flow-control file of one libqb client. Implements `Channel`."""
 
     def __init__(self, service: str, credentials: Credentials, descriptor: int, message_max: int) -> None:
         """Create the sockets and control file. Raise MachineError if space or permissions are lacking."""
@@ -47,7 +47,9 @@ class Datagrams:
             directory.give_away()
         except OSError as error:
             self.close()
-            raise MachineError(f"cannot create a connection's sockets: {error.strerror or error}") from None
+            raise MachineError(
+                f"cannot create the datagram sockets for a libqb client: {error.strerror or error}"
+            ) from None
         self._unconnected = {self.requests: f"{self.base}-response", self._events: f"{self.base}-event"}
 
     def _bind(self, name: str) -> socket.socket:

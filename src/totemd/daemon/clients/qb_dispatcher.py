@@ -62,7 +62,7 @@ class QbDoor:
 
     @property
     def busy(self) -> bool:
-        """Whether any client has pending requests that `go_on` can handle now."""
+        """Whether any client has pending requests that can be handled now."""
         return len(self._unfinished) > 0
 
     @property
@@ -99,9 +99,10 @@ class QbDoor:
         self._pump()
 
     def flush(self) -> None:
-        """Announce events and flow control state, resume unblocked clients and close failed connections.
+        """Notify clients of new events and flow control changes, resume unblocked clients, and close failed
+        connections.
 
-        Call this after each input to the node, but never from within a service's push.
+        Call this after each input to the node, but never while a service is delivering an event.
         """
         if self.unannounced:
             self.announce()

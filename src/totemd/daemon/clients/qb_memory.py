@@ -50,8 +50,11 @@ first word."""
 _WAKE_OP: Final = 5
 _ADD: Final = 1 << 28
 _LESS_THAN: Final = 2 << 24
-"""The FUTEX_OP bits for "add to the word" and for the comparison "less than". Together they add to a semaphore and wake
-extra waiters only if its count was negative, which it never is."""
+"""The FUTEX_OP_ADD and FUTEX_OP_CMP_LT bits from linux/futex.h.
+
+FUTEX_WAKE_OP requires a condition for its second wake-up. "Less than 0" never holds for a semaphore, so that wake-up is
+disabled.
+"""
 _STEP_MAX: Final = 2047
 """The largest operand that fits into FUTEX_OP."""
 _CACHED_STEP_MAX: Final = 16

@@ -84,10 +84,10 @@ def _listen_at(path: Path) -> socket.socket:
         listener.setblocking(False)
         with suppress(FileNotFoundError):
             if not stat.S_ISSOCK(os.lstat(path).st_mode):
-                raise OSError(errno.EEXIST, "another file is in the way")
+                raise OSError(errno.EEXIST, "the path exists and is not a socket")
             # EAGAIN means that the listener's backlog is full.
             if listener.connect_ex(str(path)) in (0, errno.EAGAIN):
-                raise OSError(errno.EADDRINUSE, "another daemon serves it")
+                raise OSError(errno.EADDRINUSE, "another daemon is listening on this socket")
             path.unlink()
         listener.bind(str(path))
         # Anyone may connect; authorization uses the peer credentials that the kernel reports.

@@ -40,7 +40,9 @@ class FileBuffers:
         """Open a client's file of at least `size_bytes`, and unlink it."""
         name = self._name(path)
         if size_bytes > SIZE_MAX:
-            raise ServiceError(Code.INVALID_PARAM, f"a buffer has at most {SIZE_MAX} bytes, not {size_bytes}")
+            raise ServiceError(
+                Code.INVALID_PARAM, f"zero-copy buffer too large: {size_bytes} bytes, at most {SIZE_MAX} are allowed"
+            )
         try:
             directory = os.open(self._directory, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
         except OSError as error:
@@ -57,7 +59,9 @@ class FileBuffers:
     def _name(self, path: bytes) -> bytes:
         directory, _, name = path.rpartition(b"/")
         if directory != os.fsencode(self._directory) or not name.startswith(PREFIX) or b"\0" in name:
-            raise ServiceError(Code.INVALID_PARAM, f"a buffer is a file {self._directory}/{PREFIX.decode()}*")
+            raise ServiceError(
+                Code.INVALID_PARAM, f"invalid zero-copy buffer path: expected {self._directory}/{PREFIX.decode()}*"
+            )
         return name
 
     def _open_in(self, directory: int, name: bytes, size_bytes: int, owner: Credentials) -> "FileBuffer":
@@ -72,7 +76,7 @@ class FileBuffers:
             with suppress(OSError):
                 os.unlink(name, dir_fd=directory)
             if len(self._open) >= OPEN_MAX:
-                raise ServiceError(Code.NO_RESOURCES, f"{OPEN_MAX} buffers are open, which is the limit")
+                raise ServiceError(Code.NO_RESOURCES, f"too many open zero-copy buffers: the limit is {OPEN_MAX}")
         except ServiceError:
             os.close(descriptor)
             raise
@@ -116,9 +120,11 @@ class FileBuffer:
 
 def _check(status: os.stat_result, size_bytes: int, owner: Credentials) -> None:
     if not stat.S_ISREG(status.st_mode) or status.st_nlink != 1 or status.st_uid != owner.uid:
-        raise ServiceError(Code.ACCESS, f"the buffer is not a file owned by user {owner.uid}")
+        raise ServiceError(Code.ACCESS, f"the zero-copy buffer is not a file owned by user {owner.uid}")
     if status.st_size < size_bytes:
-        raise ServiceError(Code.INVALID_PARAM, f"the buffer has {status.st_size} bytes, not {size_bytes}")
+        raise ServiceError(
+            Code.INVALID_PARAM, f"zero-copy buffer file too short: {status.st_size} bytes, expected {size_bytes}"
+        )
 
 
 def _service_error(error: OSError) -> ServiceError:
@@ -127,4 +133,4 @@ def _service_error(error: OSError) -> ServiceError:
         code = Code.ACCESS
     elif isinstance(error, FileNotFoundError | IsADirectoryError) or error.errno in _NOT_A_FILE:
         code = Code.INVALID_PARAM
-    return ServiceError(code, f"the buffer cannot be used: {error.strerror}")
+    return ServiceError(code, f"the zero-copy buffer cannot be used: {error.strerror}")

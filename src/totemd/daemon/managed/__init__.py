@@ -1,1 +1,3 @@
-"""The IO of a managed node: configuration and key files, invitations, joins and link trials."""
+"""IO for a cluster that replicates its own configuration: configuration and key files, joins, and tests of new
+links.
+"""

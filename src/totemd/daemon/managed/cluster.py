@@ -41,7 +41,7 @@ from totemd.services.link_trials import IDENT_SIZE
 from totemd.services.quorum import MODEL_MEMBERSHIP
 
 KILL_PATIENCE_S: Final = 15.0
-"""How long to wait for a forcibly removed member to disappear."""
+"""How long a forced removal waits for the killed node to drop out of the ring and the nodelist."""
 
 LEAVE_PAUSE_S: Final = 0.2
 """Delay between committing this node's departure and stopping, so that the requester gets its reply first."""
@@ -314,9 +314,9 @@ class ClusterFront:
 
     @property
     def quorate(self) -> bool:
-        """Whether this node's partition may change the configuration.
+        """Whether this node's partition has the quorum to change the configuration.
 
-        While a ring is forming, this is the previous ring's value; changes wait for the new ring.
+        While a new ring is forming, the previous ring's value is returned; changes wait for the new ring.
         """
         if not self._node.sync_in_progress:
             self._may_change = not self._changes.obstacle()
@@ -336,10 +336,10 @@ class ClusterFront:
         return self._node.sealing.seal.keys.for_newcomer().to_bytes()
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
-        """Return instructions for the joining node at `address` to test its connectivity to the online members.
+        """Prepare the connectivity test that a joining node at `address` must run against the online members.
 
-        The second result lists the proofs that the joining node must collect from the members' replies on the first
-        link.
+        Returns the test's parameters, and the secret values from the members' replies on the first link, which the
+        joining node must present to prove that it reached them.
         """
         further = tuple(self._order_for(link.number, link.port) for link in self.configuration.transport.links[1:])
         order = self._order_for(0, self.configuration.transport.port, further)
@@ -383,8 +383,7 @@ class ClusterFront:
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
 
     def _proves(self, nodeid: NodeId) -> bool:
-        """Return whether a member includes a proof in its replies to a joining node's connectivity probes. This node
-        always does; other members announce it as a feature."""
+        """Return whether a member's version supports verifiable replies to a joining node's connectivity probes."""
         assert self._node.sealing is not None, "else nobody is probed"
         shown = self._node.sealing.seal.shown_by(nodeid)
         return nodeid == self._node.nodeid or (shown is not None and bool(shown.features & PROVES_ANSWERS))
@@ -446,10 +445,12 @@ class ClusterFront:
         except OperatorError as error:
             # If the node is no longer listed, another member has already made the change.
             if self.configuration.node(due.nodeid) is not None:
-                self._log("warning", f"{due.what}, but that cannot be recorded: {error}")
+                self._log("warning", f"{due.what}, but the configuration cannot be updated: {error}")
             return
         if not outcome.accepted:
-            self._log("warning", f"{due.what}, but that was not recorded: {explained(outcome, self._name_of)}")
+            self._log(
+                "warning", f"{due.what}, but the configuration change failed: {explained(outcome, self._name_of)}"
+            )
 
     # Helpers
 
@@ -491,7 +492,7 @@ class ClusterFront:
                 await trio.sleep(0.05)
         if not self.quorate:
             why = self._changes.obstacle() or "there is no quorum"
-            raise ServiceError(NO_QUORUM, f"nothing can be changed now: {why}")
+            raise ServiceError(NO_QUORUM, f"the cluster configuration cannot be changed now: {why}")
 
     def _check_accepted(self, outcome: Outcome) -> None:
         if outcome.accepted:

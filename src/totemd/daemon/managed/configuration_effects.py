@@ -1,7 +1,7 @@
-"""IO for the replicated configuration: performing its effects and monitoring corosync.conf.
+"""Disk writes and validation for the replicated configuration, and detection of manual edits to corosync.conf.
 
-One task writes records and files in the order of the effects. It uses threads, so a slow disk delays only the replies
-to those effects and never the token. Texts are parsed separately, because that may involve name lookups.
+One task performs the writes in the order requested. It uses threads, so a slow disk never delays the token. Proposed
+configurations are parsed in separate tasks, because that may involve name lookups.
 """
 
 from collections.abc import Callable
@@ -53,7 +53,7 @@ class ConfigurationKeeper:
         pump: Callable[[], None],
     ) -> None:
         self.state = FileState(str(files.file), edited=False, problem="")
-        """The state of corosync.conf at its last check."""
+        """The result of the last check of whether corosync.conf matches the committed configuration."""
         self._node = node
         self._files = files
         self._parse = parse
@@ -88,7 +88,7 @@ class ConfigurationKeeper:
 
     @property
     def busy(self) -> bool:
-        """Whether anything still waits for the disk."""
+        """Whether any configuration write is still pending."""
         return self._pending > 0 or self._failed_write is not None
 
     async def run(self) -> None:
@@ -151,7 +151,7 @@ class ConfigurationKeeper:
         """
         failed = self._failed_write
         wanted = effect or failed
-        assert wanted is not None, "one of them"
+        assert wanted is not None, "a retry needs a failed write"
         if failed is not None and wanted.key_ring is None:
             wanted = replace(wanted, key_ring=failed.key_ring)
         try:
@@ -169,7 +169,8 @@ class ConfigurationKeeper:
             self._log("warning", self._files.keys.warning)
         if backup is not None:
             self._log(
-                "warning", f"the file was edited by hand and has been replaced; the edited file is saved as {backup}"
+                "warning",
+                f"corosync.conf was edited by hand and has been replaced; the edited file is saved as {backup}",
             )
         return ""
 

@@ -63,7 +63,7 @@ EDITED_SUFFIX: Final = ".edited"
 """Suffix for the backup of a hand-edited file that a committed version replaces."""
 
 ADOPTED: Final = "as corosync.conf was"
-"""The description of the first version in the history."""
+"""The description shown in the configuration history for the first version, which is imported from corosync.conf."""
 
 _RECORD_NAME: Final = re.compile(r"[a-z0-9_][a-z0-9._-]{0,63}")
 
@@ -123,7 +123,7 @@ class ConfigurationFiles:
         self._directory = state_dir / CHANGES_DIRECTORY
         self._written_digest = b""
         self._write_error = ""
-        """The error that keeps corosync.conf from having the committed text, if any."""
+        """The error that prevented the update of corosync.conf at startup, or ""."""
         self._order = WriteOrder()
         self._last_stat: tuple[int, ...] | None = None
         self._state = FileState(str(self.file), edited=False, problem="")
@@ -131,10 +131,10 @@ class ConfigurationFiles:
         """Serializes the threads that check and write the file, because they share one temporary file name."""
 
     def open(self, configuration: Configuration) -> dict[str, bytes]:
-        """Prepare the files at startup and return all records by name. Raises MachineError or OperatorError.
+        """Prepare the configuration files at startup, and return the contents of STATE_DIR/changes by file name.
 
-        Creates the record directory, then either adopts corosync.conf as the first version or completes interrupted
-        writes.
+        On the first start, import corosync.conf as the first version. Otherwise complete any interrupted writes. Raises
+        MachineError or OperatorError.
         """
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -152,7 +152,7 @@ class ConfigurationFiles:
     def store(self, name: str, data: bytes) -> None:
         """Durably write the file `name` in STATE_DIR/changes, or delete it if `data` is empty. Raises MachineError."""
         if not _RECORD_NAME.fullmatch(name):
-            raise MachineError(f"invalid record name {name!r}")
+            raise MachineError(f"invalid record name {name!r}: not allowed as a file name in {self._directory}")
         objection = self._order.objection(name)
         if objection:
             raise MachineError(f"cannot write {self._directory / name}: {objection}")
@@ -214,7 +214,9 @@ class ConfigurationFiles:
         return tuple(objection for objection in objections if objection)
 
     def look(self) -> FileState:
-        """Return the state of corosync.conf, rereading it only if it has changed. Recreate it if it is missing."""
+        """Check whether corosync.conf matches the committed configuration, rereading it only if it has changed.
+        Recreate the file if it is missing.
+        """
         with self._lock:
             return self._check_file()
 
@@ -343,7 +345,7 @@ class ConfigurationFiles:
 
 
 def _is_free(place: Path, data: bytes) -> bool:
-    """Return whether `data` can be written to `place` without losing anything."""
+    """Return whether the backup path `place` is unused or already contains `data`."""
     try:
         return read_file(place, FILE_SIZE_MAX) in (None, data)
     except MachineError:

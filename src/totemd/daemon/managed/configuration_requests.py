@@ -38,7 +38,7 @@ minutes, and disk IO needs threads too."""
 
 
 class _StaleBase(OperatorError):
-    """The change's base version is no longer the current one."""
+    """A proposed configuration is based on a version that has been superseded."""
 
 
 def _based_on(base: int, text: str) -> Compose:
@@ -161,7 +161,9 @@ class ConfigurationFront:
         base = self._changes.current().version
         entry = self._version(self._version_before() if version is None else version)
         if entry.text is None:
-            raise ServiceError(Code.NOT_EXIST, f"the text of version {entry.version} is no longer kept")
+            raise ServiceError(
+                Code.NOT_EXIST, f"cannot roll back: the text of version {entry.version} is no longer kept"
+            )
         text = entry.text
         # Pin the base: a change committed meanwhile, such as a removal, would bypass the check and be undone.
         compose = _based_on(base, text)
@@ -222,7 +224,9 @@ class ConfigurationFront:
         return [change.key for change in compare(self._node.configuration, parsed).kept]
 
     async def _check(self, text: str, remedy: str = "Keep the entries of the removed section") -> None:
-        """Raise ServiceError if the text silently drops a node, undoes a removal, or cannot be parsed."""
+        """Raise ServiceError if a proposed configuration cannot be parsed, omits a node without `totemctl cluster
+        remove`, or would let a removed node rejoin.
+        """
         # Parse in a thread, so that a slow text does not hold up the ring.
         await trio.to_thread.run_sync(
             _check, self._changes.current().text, text, remedy, abandon_on_cancel=True, limiter=self._parsers
@@ -235,13 +239,13 @@ class ConfigurationFront:
         for entry in reversed(self._changes.history()):
             if entry.version == version and entry.outcome in VERSIONS_OF:
                 return entry
-        raise ServiceError(Code.NOT_EXIST, f"there is no version {version} in the history")
+        raise ServiceError(Code.NOT_EXIST, f"there is no version {version} in the history of the configuration")
 
     def _version_before(self) -> int:
         current = self._changes.current().version
         versions = [e.version for e in self._changes.history() if e.outcome in VERSIONS_OF and e.version < current]
         if not versions:
-            raise ServiceError(Code.NOT_EXIST, "there is no previous version")
+            raise ServiceError(Code.NOT_EXIST, "there is no previous version of the configuration to roll back to")
         return max(versions)
 
     def _outcome(self, outcome: Outcome, after_restart: Sequence[str] = ()) -> dict[str, object]:

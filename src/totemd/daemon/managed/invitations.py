@@ -79,7 +79,7 @@ class Invitations:
             self.tickets.add(issued, now)
         except TooManyTickets:
             raise OperatorError(
-                "there are too many unused tickets; wait until some expire, or revoke them: totemctl cluster invite "
+                "there are too many unused join tickets; let some expire, or revoke them: totemctl cluster invite "
                 "--revoke all"
             ) from None
         await self.store()
@@ -152,7 +152,7 @@ class Invitations:
                 with trio.move_on_after(max(1, min(LOOK_S, until - self._unix_now()))):
                     await changed.wait()
             nursery.cancel_scope.cancel()
-        self._log("info", f"no valid tickets remain: TCP port {port} is closed")
+        self._log("info", f"no valid join tickets remain: TCP port {port} is closed")
 
     async def _propose_and_store(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
         # The ticket's holder must be on disk before the ticket admits anyone.
@@ -196,5 +196,5 @@ class Invitations:
             data = read_file(file, FILE_SIZE_MAX)
             return Tickets() if data is None else Tickets.parse(data)
         except (MachineError, ValueError) as error:
-            self._log("err", f"{file} cannot be used, so all tickets are invalid: {error}")
+            self._log("err", f"the join ticket file {file} cannot be used, so all tickets are invalid: {error}")
             return Tickets()

@@ -42,7 +42,7 @@ machine that handles the joining node) and the kind of change, and returns the s
 
 
 class _Connection:
-    """The state of one connection."""
+    """One connection from a joining node: its cancel scope, and the state machine that handles the join."""
 
     def __init__(self) -> None:
         self.scope = trio.CancelScope()
@@ -50,7 +50,7 @@ class _Connection:
 
 
 class JoinServer:
-    """A join server, which listens on one address while `serve` runs."""
+    """The TLS server to which new nodes connect to join the cluster. It listens while `serve` runs."""
 
     def __init__(self, context: ssl.SSLContext, new_sponsor: Callable[[], Sponsor], carry: Carry, log: Log) -> None:
         self._context = context
@@ -171,7 +171,7 @@ class _Reader:
         await self._fill(LENGTH_SIZE)
         size = int.from_bytes(self._buffer[:LENGTH_SIZE], "big")
         if size > size_max:
-            raise BadPacket("bad join message", f"{size} bytes, more than {size_max}")
+            raise BadPacket("bad join message", f"{size} bytes, more than the limit of {size_max}")
         await self._fill(LENGTH_SIZE + size)
         body = bytes(self._buffer[LENGTH_SIZE : LENGTH_SIZE + size])
         del self._buffer[: LENGTH_SIZE + size]

@@ -29,7 +29,7 @@ class KeyFile:
     def __init__(self, path: Path | None, state_dir: Path) -> None:
         self.path = path
         self.warning = ""
-        """The reason why a newly configured key file could not be given the key ring, if any."""
+        """The reason why the cluster's keys could not be copied to a newly configured key file, or ""."""
         self._digest_file = state_dir / WRITTEN
         self._known_digests: set[bytes] = set()
         """The SHA-256 digests of file contents known to belong to this cluster."""
@@ -58,7 +58,9 @@ class KeyFile:
         self.write(key_ring if found is None else _rotated(found, key_ring))
 
     def use(self) -> None:
-        """Record the file's current content as the key ring that this node encrypts with. Raises MachineError."""
+        """Remember the key file's digest, so that a key rotation recognizes the file as safe to overwrite. Raises
+        MachineError.
+        """
         found = self._read(self.path)
         if found is None:
             return
@@ -81,9 +83,8 @@ class KeyFile:
         self._write_next(key_ring)
 
     def follow(self, text: str) -> None:
-        """Copy the key ring to the file that the active configuration `text` names, for the next start.
-
-        Raises MachineError.
+        """If the configuration `text` changes totem.keyfile, copy the keys to the new path, which the daemon uses
+        after its next start. Raises MachineError.
         """
         self._next_path = self.path if self._path_overridden else _configured_path(text)
         key_ring = self._read(self.path)
@@ -143,9 +144,9 @@ class KeyFile:
 
 
 def _rotated(found: bytes, key_ring: bytes) -> bytes:
-    """Return the key ring `found` on disk, updated to send with the sending key of `key_ring`.
+    """Return the key file content `found`, with its active key replaced by the active key of `key_ring`.
 
-    The other keys of `key_ring` are not copied, because a node keeps only the former keys that it has used itself.
+    Older keys in `key_ring` are not copied, because a node keeps only the former keys that it has used itself.
     """
     with suppress(OperatorError):
         return KeyRing.parse(found).sending_with(KeyRing.parse(key_ring).sending).to_bytes()

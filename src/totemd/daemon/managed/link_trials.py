@@ -36,7 +36,7 @@ BATCH_MAX: Final = 1000
 
 
 class LinkTrier:
-    """The link tester of one managed node on an encrypted ring."""
+    """This node's part in the connectivity test that runs before a link is added to an encrypted cluster."""
 
     def __init__(
         self,

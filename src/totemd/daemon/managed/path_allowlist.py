@@ -36,7 +36,9 @@ def log_files(configuration: Configuration) -> list[str]:
 
 
 class Places:
-    """One managed node's path allowlist. Raises MachineError if the state directory cannot be read or written."""
+    """The paths to which the replicated configuration may make this host write. Raises MachineError if the state
+    directory cannot be read or written.
+    """
 
     def __init__(self, state_dir: Path) -> None:
         self._file = state_dir / NOTED

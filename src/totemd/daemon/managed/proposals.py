@@ -107,7 +107,7 @@ class Proposer:
         if sealing is None or configuration.cluster_id is None:
             return change
         if self._identity is None:
-            raise OperatorError("this node has no identity, so it cannot send a new key to the others")
+            raise OperatorError("this node has no identity (key pair), so it cannot distribute a new cluster key")
         # Leave out former keys: every listed node has the current key, but not all have had the earlier ones.
         keys = sealing.seal.keys.for_newcomer().sending_with(new_key(os.urandom))
         recipients: Mapping[NodeId, bytes] = {
@@ -131,4 +131,4 @@ class Proposer:
 def explained(outcome: Outcome, names: Callable[[NodeId], str]) -> str:
     """Return the human-readable reason why a change was not made."""
     reasons = [f"{names(nodeid)}: {reason}" for nodeid, reason in sorted(outcome.reasons.items())]
-    return "; ".join([*([outcome.why] if outcome.why else []), *reasons]) or "it was not accepted"
+    return "; ".join([*([outcome.why] if outcome.why else []), *reasons]) or "the change was not accepted"

@@ -29,7 +29,9 @@ from totemd.node.catching_up import CatchingUp
 from totemd.services.changes.ledger import HISTORY_FILE, STATE_FILE, decode_entries, encode_entries, load
 
 DAMAGED_SUFFIX: Final = ".damaged~"
-"""The suffix for an unreadable record that is kept for inspection. No valid record name can end with it."""
+"""The suffix with which a corrupt configuration history file is renamed, to keep it for inspection. Such files are
+never loaded.
+"""
 
 
 class Managed:
@@ -91,14 +93,18 @@ class Managed:
         return records
 
     def open_box(self, change: Change) -> bytes | None:
-        """Return the key ring that a change carries for this node. Raise BadPacket if it cannot be decrypted."""
+        """Decrypt and return the new cluster keys that a configuration change carries for this node, or None if
+        there are none. Raises BadPacket.
+        """
         configuration = self._configuration
         box = change.boxes.get(configuration.local.nodeid)
         if box is None:
             return None
         sender = configuration.node(change.proposer)
         if self.identity is None or sender is None or sender.public_key is None or configuration.cluster_id is None:
-            raise BadPacket("bad box", f"node {change.proposer} or this one has no key")
+            raise BadPacket(
+                "bad box", f"cannot decrypt the new cluster key: node {change.proposer} or this node has no key pair"
+            )
         return open_box(self.identity, sender.public_key, box, box_context(configuration.cluster_id, change))
 
     def attach(self, node: Node, logger: Logger, changed: Callable[[], None], pump: Callable[[], None]) -> None:
@@ -175,7 +181,9 @@ class Managed:
             await self._cluster.run(nursery)
 
     def text_in_force(self) -> str:
-        """Return the committed text for a reload. Raise OperatorError if the file was edited by hand."""
+        """Return the committed configuration text, for a reload. Raise OperatorError if corosync.conf was edited by
+        hand.
+        """
         found = self._files.look()
         if found.edited:
             raise OperatorError(

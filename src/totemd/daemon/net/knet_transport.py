@@ -139,7 +139,9 @@ class KnetTransport:
                     self._links.interface_carries(number, interface.mtu_bytes, self._clock())
 
     def reopen(self) -> None:
-        """Rebind the links that have moved. Other sockets stay valid while their addresses are missing."""
+        """Rebind the links whose address, port or interface has changed. A temporarily missing address needs no
+        rebind.
+        """
         self.link_changed()
 
     def close(self) -> None:
@@ -217,13 +219,14 @@ class KnetTransport:
             outlet.send(data, (address, self._links.port_of(number)))
 
     def wrap(self, nodeid: NodeId, data: bytes) -> bytes:
-        """Return the datagram that carries a short packet to a node, for sending through another socket."""
+        """Encode a short packet for `nodeid` as one knet datagram, without sending it."""
         assert self._links is not None
         return self._links.wrap(data, nodeid, self._clock())[0]
 
     def last_words(self, data: bytes) -> list[Words]:
-        """Return the datagrams, sockets and targets with which the crash notifier sends the last will `data` to all
-        other nodes over all links."""
+        """Prepare the crash notice `data` for each link: the datagrams, socket and targets with which a helper
+        process informs the other nodes if this daemon dies.
+        """
         if not data:
             return []
         assert self._links is not None

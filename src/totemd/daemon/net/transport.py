@@ -72,11 +72,10 @@ class Transport:
         self.configure(configuration)
 
     def use_envelope(self, envelope: OneLink, clock: Callable[[], float], networks: "Networks | None" = None) -> None:
-        """Decrypt and encrypt all datagrams with `envelope`. Call this before any traffic.
+        """Install the encryption layer (`envelope`) for all datagrams. Call this before any traffic.
 
-        Packets are wrapped as the last step before sending, so that datagrams leave in counter order. Without an
-        envelope, datagrams are plain ring packets. `clock` is the clock for the node's inputs. `networks` selects the
-        links to send on.
+        Encryption is the last step before sending, so that datagrams leave in the order of their nonces. `clock`
+        returns the node's current time. `networks` selects the links to send on.
         """
         self._envelope = envelope
         self._clock = clock
@@ -161,7 +160,7 @@ class Transport:
 
     @property
     def is_bare(self) -> bool:
-        """Whether datagrams are plain ring packets on a single link, without encryption."""
+        """Whether the ring is unencrypted and has a single link, as the C fast path requires."""
         return self._envelope is None and self._extra_links is None
 
     def way_of_token(self, sender: NodeId, target: NodeId) -> TokenWay | None:
@@ -318,8 +317,9 @@ class Transport:
             outlet.send(data, target)
 
     def last_words(self, data: bytes) -> list[Words]:
-        """Return the datagrams, sockets and targets with which the crash notifier sends the last will `data` to all
-        other nodes."""
+        """Prepare the crash notice `data` for each link: the datagrams, socket and targets with which a helper
+        process informs the other nodes if this daemon dies.
+        """
         if not data:
             return []
         if self._envelope is not None:
@@ -333,7 +333,7 @@ class Transport:
         return parts
 
     def wrap(self, nodeid: NodeId, data: bytes) -> bytes:
-        """Return the datagram that carries a packet to a node, for sending through another socket."""
+        """Return a packet for `nodeid` as it goes on the wire (encrypted, if the ring is), without sending it."""
         return data if self._envelope is None else self._envelope.wrap(data, nodeid)
 
     def _broadcast_targets(self) -> list[tuple[str, int]]:

@@ -19,7 +19,9 @@ from totemd.record import record
 MAGIC: Final = b"TOTEMDOC"
 SMALL_BYTES: Final = 512
 HEARD_MAX: Final = 8
-"""The maximum number of peers whose receive counts fit into one small probe. Further peers are covered in turn."""
+"""The maximum number of peers on which one probe packet reports statistics. With more peers, the probes rotate
+through them.
+"""
 _LENGTH: Final = Struct(">H")
 _HEAD_BYTES: Final = len(MAGIC) + _LENGTH.size
 _TIME_MAX: Final = 1e12

@@ -17,9 +17,9 @@ from totemd.diagnosis.doctor.exchange import Exchange
 
 PERIOD_S: Final = 0.2
 BRIEF_S: Final = 60.0
-"""The longest probing duration for which the doctor stops early once its results are complete.
+"""Network tests of up to this duration end early, as soon as all probes have been answered.
 
-A user who asks for a longer duration wants to see how the network behaves over time.
+Longer tests run to the end, because the user wants to see how the network behaves over time.
 """
 LINGER_S: Final = 4 * PERIOD_S
 """How long to keep sending probes after the local results are complete, so that other nodes can complete theirs."""
