@@ -16,15 +16,15 @@ _NOTICED_S: Final = 60.0
 
 def mishaps(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
     """Return the recent incidents: nodes that failed and have rejoined, and hosts that stalled."""
-    back = [found for found in returns(events, now - RECENT_S) if not _in_order(found)]
-    told = [event for found in back for event in found.evidence]
-    return (*back, *(stall for stall in machine_stalls(events, now) if stall.evidence[0] not in told))
+    back = [found for found in returns(events, now - RECENT_S) if not _left_cleanly(found)]
+    reported = [event for found in back for event in found.evidence]
+    return (*back, *(stall for stall in machine_stalls(events, now) if stall.evidence[0] not in reported))
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Return an explanation for each node whose mount failed to commit a file and saved its content locally instead.
+    """Report recent failed writes to the replicated file system, whose data was saved to a local file instead.
 
-    Only a node's latest such file is reported, and only if the other nodes learned of it within the last RECENT_S.
+    Only each node's latest case is reported, and only if the other nodes learned of it within the last RECENT_S.
     """
     latest = {event.node: event for event in events if event.kind == "file_rescued"}
     remedy = "compare the saved content with the shared file, and copy it back if it is still wanted"
@@ -66,7 +66,7 @@ def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanatio
                 yield found
 
 
-def _in_order(back: Explanation) -> bool:
+def _left_cleanly(back: Explanation) -> bool:
     """Return whether the absence that `back` explains began with a clean shutdown of the node."""
     ways = [event.details.get("left") for event in back.evidence if event.kind == "membership"]
     return any(isinstance(left, dict) and back.nodes[0] in left.get("left", ()) for left in ways)

@@ -10,7 +10,7 @@ from typing import Final
 from totemd.wire.groups import Buffer
 
 WRITE_SIZE: Final = 256 * 1024
-"""Maximum bytes written before the ring gets its next turn. This is more than a socket usually has room for."""
+"""Maximum bytes written to one client before the event loop moves on. This exceeds the usual socket buffer."""
 
 
 class Output:
@@ -68,13 +68,13 @@ class Output:
         chunk if the socket may be full."""
         if self._full or self._begun_bytes:
             return memoryview(self._chunks[0])[self._begun_bytes :]
-        together, size = [], 0
+        batch, size = [], 0
         for chunk in self._chunks:
-            together.append(chunk)
+            batch.append(chunk)
             size += len(chunk)
             if size >= WRITE_SIZE:
                 break
-        return b"".join(together)
+        return b"".join(batch)
 
     def _remove(self, count: int) -> None:
         count += self._begun_bytes

@@ -29,7 +29,9 @@ from totemd.node.catching_up import CatchingUp
 from totemd.services.changes.ledger import HISTORY_FILE, STATE_FILE, decode_entries, encode_entries, load
 
 DAMAGED_SUFFIX: Final = ".damaged~"
-"""The suffix for an unreadable record that is kept for inspection. No valid record name can end with it."""
+"""The suffix with which a corrupt configuration history file is renamed, to keep it for inspection. Such files are
+never loaded.
+"""
 
 
 class Managed:
@@ -42,7 +44,7 @@ class Managed:
         self._state_dir = state_dir
         self._committed = committed
         self._parse = parse
-        self._keeper: ConfigurationKeeper | None = None
+        self._writer: ConfigurationKeeper | None = None
         self._warnings: list[str] = []
         self._early: list[ConfigurationEffect] = []
         """Configuration writes and checks that the node requested during its construction. `attach` passes them to the
@@ -91,14 +93,18 @@ class Managed:
         return records
 
     def open_box(self, change: Change) -> bytes | None:
-        """Return the key ring that a change carries for this node. Raise BadPacket if it cannot be decrypted."""
+        """Decrypt and return the new cluster keys that a configuration change carries for this node, or None if
+        there are none. Raises BadPacket.
+        """
         configuration = self._configuration
         box = change.boxes.get(configuration.local.nodeid)
         if box is None:
             return None
         sender = configuration.node(change.proposer)
         if self.identity is None or sender is None or sender.public_key is None or configuration.cluster_id is None:
-            raise BadPacket("bad box", f"node {change.proposer} or this one has no key")
+            raise BadPacket(
+                "bad box", f"cannot decrypt the new cluster key: node {change.proposer} or this node has no key pair"
+            )
         return open_box(self.identity, sender.public_key, box, box_context(configuration.cluster_id, change))
 
     def attach(self, node: Node, logger: Logger, changed: Callable[[], None], pump: Callable[[], None]) -> None:
@@ -111,28 +117,28 @@ class Managed:
             self._configuration = node.configuration
             self._end_joining(logger)
             changed()
-            self._tell_of_log_file(logger)
+            self._warn_of_forbidden_log_file(logger)
             self._cluster.notice()
 
-        self._keeper = keeper = ConfigurationKeeper(node, self._files, self._parse, logger, changed=take, pump=pump)
+        self._writer = writer = ConfigurationKeeper(node, self._files, self._parse, logger, changed=take, pump=pump)
         proposer = Proposer(node, node.changes, pump, self.identity)
-        self._front = ConfigurationFront(node, node.changes, proposer, lambda: keeper.state, self._parse, pump)
+        self._front = ConfigurationFront(node, node.changes, proposer, lambda: writer.state, self._parse, pump)
         self._cluster = ClusterFront(node, node.changes, self._state_dir, proposer, pump, os.urandom)
         node.api.replicated = self._front
         node.api.cluster = self._cluster
         if node.sealing is not None:
             CatchingUp(node, self.identity, os.urandom)
         for effect in self._early:
-            keeper.perform(effect)
+            writer.perform(effect)
         self._early.clear()
         self._end_joining(logger)
-        self._tell_of_log_file(logger)
+        self._warn_of_forbidden_log_file(logger)
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:
         """Return the logging settings without any log file that this host's path allowlist forbids."""
         return self._files.places.permitted(settings)
 
-    def _tell_of_log_file(self, logger: Logger) -> None:
+    def _warn_of_forbidden_log_file(self, logger: Logger) -> None:
         settings = self._configuration.logging
         if self.permitted(settings) != settings:
             text = "which is not below /var/log, the only place where the cluster's configuration may set log files"
@@ -150,15 +156,15 @@ class Managed:
 
     def perform(self, effect: ConfigurationEffect) -> None:
         """Queue a disk write or a check of the replicated configuration that the node has requested."""
-        if self._keeper is None:
+        if self._writer is None:
             self._early.append(effect)
         else:
-            self._keeper.perform(effect)
+            self._writer.perform(effect)
 
     @property
     def busy(self) -> bool:
         """Whether any disk writes are pending."""
-        return self._keeper is not None and self._keeper.busy
+        return self._writer is not None and self._writer.busy
 
     @property
     def needs_new_start(self) -> bool:
@@ -168,14 +174,16 @@ class Managed:
 
     async def run(self) -> None:
         """Serve until cancelled."""
-        assert self._keeper is not None, "attached"
+        assert self._writer is not None, "attached"
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._keeper.run)
+            nursery.start_soon(self._writer.run)
             await self._front.run(nursery)
             await self._cluster.run(nursery)
 
     def text_in_force(self) -> str:
-        """Return the committed text for a reload. Raise OperatorError if the file was edited by hand."""
+        """Return the committed configuration text, for a reload. Raise OperatorError if corosync.conf was edited by
+        hand.
+        """
         found = self._files.look()
         if found.edited:
             raise OperatorError(

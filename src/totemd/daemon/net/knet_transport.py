@@ -139,7 +139,9 @@ class KnetTransport:
                     self._links.interface_carries(number, interface.mtu_bytes, self._clock())
 
     def reopen(self) -> None:
-        """Rebind the links that have moved. Other sockets stay valid while their addresses are missing."""
+        """Rebind the links whose address, port or interface has changed. A temporarily missing address needs no
+        rebind.
+        """
         self.link_changed()
 
     def close(self) -> None:
@@ -172,11 +174,11 @@ class KnetTransport:
 
     def _drain(self, descriptor: int, into: list[Datagram], limit: int) -> bool:
         number = self._numbers[descriptor]
-        closed: list[tuple[bytes, str]] = []
-        exhausted = drain(self._outlets[number].socket, closed, limit, self.receive_errors)
+        raw: list[tuple[bytes, str]] = []
+        exhausted = drain(self._outlets[number].socket, raw, limit, self.receive_errors)
         links, now = self._links, self._clock()
         assert links is not None
-        opened = (links.open(data, source, number, now) for data, source in closed)
+        opened = (links.open(data, source, number, now) for data, source in raw)
         into += [datagram for datagram in opened if datagram is not None]
         return exhausted
 
@@ -217,13 +219,14 @@ class KnetTransport:
             outlet.send(data, (address, self._links.port_of(number)))
 
     def wrap(self, nodeid: NodeId, data: bytes) -> bytes:
-        """Return the datagram that carries a short packet to a node, for sending through another socket."""
+        """Encode a short packet for `nodeid` as one knet datagram, without sending it."""
         assert self._links is not None
         return self._links.wrap(data, nodeid, self._clock())[0]
 
     def last_words(self, data: bytes) -> list[Words]:
-        """Return the datagrams, sockets and targets with which the crash notifier sends the last will `data` to all
-        other nodes over all links."""
+        """Prepare the crash notice `data` for each link: the datagrams, socket and targets with which a helper
+        process informs the other nodes if this daemon dies.
+        """
         if not data:
             return []
         assert self._links is not None
