@@ -82,6 +82,22 @@ def test_removing_a_node_gives_a_valid_schedule(seed: int, nodes: int, data: st.
     assert decode_schedule(encode_schedule(smaller)) == smaller
 
 
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("accuse 1 3", ["accuse 1 2"]),
+        ("accuse 1 2", []),
+        ("list 3 1,2,3 7", ["list 2 1,2 7"]),
+        ("list 3 2 7", ["list 2 2 7"]),
+        ("renumber 1 3 4", ["renumber 1 2 3"]),
+        ("renumber 1 3 0", ["renumber 1 2 0"]),
+        ("renumber 1 2 4", []),
+    ],
+)
+def test_removing_a_node_renumbers_the_nodes_in_arguments(before: str, after: list[str]) -> None:
+    assert without_node(schedule(f"0.5 {before}"), 2) == schedule(*(f"0.5 {line}" for line in after), nodes=2)
+
+
 def test_presets_have_names() -> None:
     assert preset("none") == Faults()
     with pytest.raises(OperatorError, match="there are none, loss"):

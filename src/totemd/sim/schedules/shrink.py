@@ -106,7 +106,7 @@ def without_node(schedule: Schedule, nodeid: int) -> Schedule:
     """Return the schedule without this node. Higher node ids move down by one."""
 
     def moved(word: str) -> str:
-        return str(int(word) - (int(word) > nodeid))
+        return str(int(float(word)) - (float(word) > nodeid))
 
     actions = []
     for action in schedule.actions:
@@ -120,9 +120,14 @@ def without_node(schedule: Schedule, nodeid: int) -> Schedule:
         elif action.verb == "cut":
             pairs = _pairs_without(action.arguments[1], nodeid, moved)
             arguments = pairs and (action.arguments[0], *pairs)
-        elif action.verb in ("vote", "revote", "unlist", "kill"):
+        elif action.verb in ("vote", "revote", "unlist", "kill", "accuse"):
             target, *number = action.arguments
-            arguments = (moved(target), *number) if int(target) != nodeid else None
+            arguments = (moved(target), *number) if float(target) != nodeid else None
+        elif action.verb == "list":
+            listed = [word for word in action.arguments[0].split(",") if int(word) != nodeid] or [str(action.node)]
+            arguments = ",".join(map(moved, listed)), action.arguments[1]
+        elif action.verb == "renumber":
+            arguments = None if nodeid in map(float, action.arguments) else tuple(map(moved, action.arguments))
         if arguments is not None:
             actions.append(replace(action, node=action.node - (action.node > nodeid), arguments=arguments))
     stops = (
