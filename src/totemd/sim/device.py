@@ -4,16 +4,14 @@ The arbiter votes for one ring at a time. It switches to another ring only when 
 vote. How a real arbiter learns that, by its own timeouts or by fencing, is not tested here.
 """
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from typing import Final
 
 from totemd.errors import ServiceError
-from totemd.ids import NO_RING, RingId
+from totemd.ids import NO_RING, NodeId, RingId
 from totemd.sim.schedules.schedule import Schedule
+from totemd.sim.simulation import Daemon, Simulation, running
 from totemd.wire.votequorum import NODE_QDEVICE_CAST_VOTE
-
-if TYPE_CHECKING:
-    from totemd.sim.life import Life
-    from totemd.sim.world import World
 
 NAME: Final = b"simulated"
 POLL_S: Final = 0.02
@@ -42,21 +40,22 @@ def configured_votes(schedule: Schedule) -> int:
 class Arbiter:
     """The simulated quorum device's server, which decides which ring gets the device's vote."""
 
-    def __init__(self, world: "World") -> None:
-        self._world = world
+    def __init__(self, sim: Simulation, lives: Mapping[NodeId, Daemon]) -> None:
+        self._sim = sim
+        self._lives = lives
         self._ring = NO_RING
         self._size = 0
 
-    def start(self, life: "Life") -> None:
+    def start(self, life: Daemon) -> None:
         """Start the quorum device's client on the host of a daemon that has just started."""
-        self._world.at(self._world.now + POLL_S * life.host.random.random(), self._poll, life)
+        self._sim.at(self._sim.now + POLL_S * life.host.random.random(), self._poll, life)
 
-    def _poll(self, life: "Life") -> None:
-        world, host = self._world, life.host
+    def _poll(self, life: Daemon) -> None:
+        sim, host = self._sim, life.host
         if not life.alive:
             return
-        world.at(world.now + POLL_S, self._poll, life)
-        if host.busy_until > world.now or life.node.votequorum is None:
+        sim.at(sim.now + POLL_S, self._poll, life)
+        if host.busy_until > sim.now or life.node.votequorum is None:
             return
         device = life.node.votequorum.device
         try:
@@ -72,13 +71,13 @@ class Arbiter:
             # Retry at the next poll, as a real client does.
             return
 
-    def _votes_for(self, life: "Life", ring: RingId) -> bool:
+    def _votes_for(self, life: Daemon, ring: RingId) -> bool:
         """Decide whether the quorum device gives its vote to `ring`, on behalf of the daemon `life`."""
         assert life.node.votequorum is not None
         if ring == self._ring:
             return True
         members = life.node.votequorum.electorate.members
-        elsewhere = [other for other in self._world.living if other.nodeid not in members]
+        elsewhere = [other for other in running(self._lives) if other.nodeid not in members]
         if any(_counts_vote(other) for other in elsewhere):
             if len(members) > self._size:
                 # Withdraw the vote from the smaller ring.
@@ -88,6 +87,6 @@ class Arbiter:
         return True
 
 
-def _counts_vote(life: "Life") -> bool:
+def _counts_vote(life: Daemon) -> bool:
     votequorum = life.node.votequorum
     return votequorum is not None and bool(votequorum.electorate.own.flags & NODE_QDEVICE_CAST_VOTE)

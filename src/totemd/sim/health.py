@@ -1,20 +1,20 @@
 """Ground truth for the quorum checkers: which nodes were healthy when, and whose claims of quorum were excused.
 
-Everything here is read from the world (hosts, networks, impairments), never from a node's failure detector.
+Everything here is read from the simulated hosts, networks and faults, never from a node's failure detector.
 """
 
+from collections.abc import Mapping
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.ids import NodeId
 from totemd.sim.history import Exemption, Health
-from totemd.sim.links import INTERFACE_MTU
-from totemd.sim.network import LATE_MAX_S
+from totemd.sim.impairments import Impairments
+from totemd.sim.links import INTERFACE_MTU, Links
+from totemd.sim.network import LATE_MAX_S, Network
 from totemd.sim.schedules.schedule import Action
 from totemd.sim.schedules.timeouts import timeouts_of
-
-if TYPE_CHECKING:
-    from totemd.sim.world import World
+from totemd.sim.simulation import Daemon, Simulation
 
 GRACE_TIMEOUTS: Final = 15
 """The grace period after a fault begins, in failure timeouts. After it, a healthy majority must
@@ -35,9 +35,20 @@ _NO_ONSET: Final = frozenset({"start", "heal", "mend", "cure", "stay", "watch", 
 class HealthLog:
     """A record of which simulated nodes were healthy when. It is updated after every fault and at regular intervals."""
 
-    def __init__(self, world: "World") -> None:
-        self._world = world
-        self._timeouts = timeouts_of(world.schedule)
+    def __init__(
+        self,
+        sim: Simulation,
+        lives: Mapping[NodeId, Daemon],
+        networks: tuple[Network, ...],
+        impairments: Impairments,
+        links: Links | None,
+    ) -> None:
+        self._sim = sim
+        self._lives = lives
+        self._networks = networks
+        self._impairments = impairments
+        self._links = links
+        self._timeouts = timeouts_of(sim.schedule)
         self.changes: list[Health] = []
         self.refusals: list[tuple[float, NodeId]] = []
         """The time and node of each multicast that a daemon has rejected."""
@@ -62,7 +73,7 @@ class HealthLog:
 
     def fault(self, action: Action) -> None:
         """Record the effect of a scheduled fault or repair on the health of the nodes."""
-        now, wait_s = self._world.now, 0.0
+        now, wait_s = self._sim.now, 0.0
         if action.verb == "announce":
             wait_s = float(action.arguments[0])
             self._announced_until = max(self._announced_until, now + wait_s)
@@ -83,7 +94,7 @@ class HealthLog:
 
     def stalled(self, nodeid: NodeId, *, clock_stops_s: float = 0.0) -> None:
         """Record that a daemon has stalled, possibly together with its clock."""
-        now = self._world.now
+        now = self._sim.now
         self._stalled_since.setdefault(nodeid, now)
         if clock_stops_s:
             resumes_at = self._clock_resumes_at[nodeid] = (
@@ -98,19 +109,19 @@ class HealthLog:
     def ran(self, nodeid: NodeId) -> None:
         """Record that a daemon has finished an event loop iteration, which ends any stall that it was in."""
         if nodeid in self._stalled_since:
-            self._exemptions.append(Exemption(nodeid, self._stalled_since.pop(nodeid), self._world.now))
+            self._exemptions.append(Exemption(nodeid, self._stalled_since.pop(nodeid), self._sim.now))
 
     def busy(self, nodeid: NodeId, until: float) -> None:
         """Excuse a slowed daemon's quorum claim during an event loop iteration that lasts `until`, if that is long.
 
         Like a stalled daemon, it cannot tell meanwhile that its quorum lease has expired.
         """
-        if until - self._world.now > LONG_TURN_S:
-            self._exemptions.append(Exemption(nodeid, self._world.now, until))
+        if until - self._sim.now > LONG_TURN_S:
+            self._exemptions.append(Exemption(nodeid, self._sim.now, until))
 
     def stopping(self, nodeid: NodeId) -> None:
         """Record that a daemon has disconnected its clients, which ends its claim of quorum without a notification."""
-        self._stopping_since.setdefault(nodeid, self._world.now)
+        self._stopping_since.setdefault(nodeid, self._sim.now)
 
     def ended(self, nodeid: NodeId) -> None:
         """Record that a daemon has ended.
@@ -120,7 +131,7 @@ class HealthLog:
         self._onset(0.0)
         self.sample()
         if nodeid in self._stopping_since:
-            self._exemptions.append(Exemption(nodeid, self._stopping_since.pop(nodeid), self._world.now))
+            self._exemptions.append(Exemption(nodeid, self._stopping_since.pop(nodeid), self._sim.now))
 
     def calm(self) -> None:
         """Record that the faults have ended, so that no node's clock drifts any longer."""
@@ -129,7 +140,7 @@ class HealthLog:
 
     def close(self) -> None:
         """Stop recording which nodes are healthy, because the simulation has settled or is over."""
-        self.changes.append(Health(self._world.now, frozenset(), inf))
+        self.changes.append(Health(self._sim.now, frozenset(), inf))
         self._closed = True
 
     @property
@@ -145,10 +156,10 @@ class HealthLog:
     def _end_drift(self, nodeid: NodeId) -> None:
         if nodeid in self._drifting:
             since, fast = self._drifting.pop(nodeid)
-            self._exemptions.append(Exemption(nodeid, since, self._leases_end(self._world.now), as_grantor=fast))
+            self._exemptions.append(Exemption(nodeid, since, self._leases_end(self._sim.now), as_grantor=fast))
 
     def _onset(self, wait_s: float) -> None:
-        begin = max(self._world.now + wait_s, self._announced_until)
+        begin = max(self._sim.now + wait_s, self._announced_until)
         self._progress_from = max(self._progress_from, begin + GRACE_TIMEOUTS * self._timeouts.failure_s)
 
     # Sampling
@@ -159,30 +170,30 @@ class HealthLog:
         return 2 * self._timeouts.failure_s + LATE_MAX_S
 
     def _suspend(self, nodeid: NodeId, seconds: float) -> None:
-        until = max(self._world.now, self._announced_until) + seconds
+        until = max(self._sim.now, self._announced_until) + seconds
         self._healthy_from[nodeid] = max(self._healthy_from.get(nodeid, 0.0), until)
 
     def sample(self) -> None:
         """Record the set of healthy nodes if it has changed."""
         if self._closed:
             return
-        world = self._world
-        for nodeid in self._badly_connected().union(filter(self._is_faulty, world.lives)):
+        sim = self._sim
+        for nodeid in self._badly_connected().union(filter(self._is_faulty, self._lives)):
             self._suspend(nodeid, self._recovery_s)
-        healthy = frozenset(nodeid for nodeid, since in self._healthy_from.items() if since <= world.now)
+        healthy = frozenset(nodeid for nodeid, since in self._healthy_from.items() if since <= sim.now)
         last = self.changes[-1] if self.changes else Health(0.0, frozenset(), 0.0)
-        time = world.now
+        time = sim.now
         if last.nodes - healthy:
             # The fault began at some time since the last sample.
             time = self._sampled_at
             self._onset(0.0)
         if (healthy, self._progress_from) != (last.nodes, last.progress_from):
             self.changes.append(Health(time, healthy, self._progress_from))
-        self._sampled_at = world.now
+        self._sampled_at = sim.now
 
     def _is_faulty(self, nodeid: NodeId) -> bool:
-        world = self._world
-        life, host = world.lives[nodeid], world.hosts[nodeid]
+        sim = self._sim
+        life, host = self._lives[nodeid], sim.hosts[nodeid]
         return (
             not life.alive
             or life.leaving
@@ -190,9 +201,9 @@ class HealthLog:
             or life.dies_in is not None
             or nodeid in self._stalled_since
             or nodeid in self._drifting
-            or nodeid in world.impairments.nodes
-            or host.is_degraded(world.now)
-            or (world.links is not None and world.links.is_unplugged(nodeid))
+            or nodeid in self._impairments.nodes
+            or host.is_degraded(sim.now)
+            or (self._links is not None and self._links.is_unplugged(nodeid))
         )
 
     def _badly_connected(self) -> set[NodeId]:
@@ -200,17 +211,17 @@ class HealthLog:
 
         These are all nodes that cannot reach a majority, and both ends of any cut between the remaining nodes.
         """
-        world = self._world
-        networks, votes = world.networks, world.schedule.votes
+        sim = self._sim
+        networks, votes = self._networks, sim.schedule.votes
         if any(each.path.loss or each.path.late or each.mtu_bytes < INTERFACE_MTU for each in networks):
-            return set(world.lives)
+            return set(self._lives)
         cuts = frozenset().union(*(network.blocked for network in networks))
         if not cuts:
             return set()
         total_cuts = cuts.intersection(*(network.blocked for network in networks))
 
         def reachable_votes(one: NodeId) -> int:
-            return sum(votes[other - 1] for other in world.hosts if not {(one, other), (other, one)} & total_cuts)
+            return sum(votes[other - 1] for other in sim.hosts if not {(one, other), (other, one)} & total_cuts)
 
-        outside = {nodeid for nodeid in world.hosts if 2 * reachable_votes(nodeid) <= sum(votes)}
-        return outside.union(*(pair for pair in cuts if outside.isdisjoint(pair))) & world.lives.keys()
+        outside = {nodeid for nodeid in sim.hosts if 2 * reachable_votes(nodeid) <= sum(votes)}
+        return outside.union(*(pair for pair in cuts if outside.isdisjoint(pair))) & self._lives.keys()

@@ -1,28 +1,23 @@
 """A simulated daemon on knet: the counterpart of `daemon/net/knet_transport.py`."""
 
-from typing import TYPE_CHECKING
-
 from totemd.ids import NodeId
 from totemd.node.effects import LookForKey, NodeEffect, SendNow
 from totemd.node.links.envelope import Datagram
 from totemd.sim.host import Host
-from totemd.sim.life import RELOAD_S, Life
+from totemd.sim.life import RELOAD_S, Environment, Life
 from totemd.sim.links import INTERFACE_MTU, Links
+from totemd.sim.simulation import Simulation
 from totemd.totem.effects import Broadcast, Unicast
-
-if TYPE_CHECKING:
-    from totemd.sim.world import World
 
 
 class KnetLife(Life):
     """One incarnation of a daemon whose ring runs on knet."""
 
-    def __init__(self, world: "World", host: Host, number: int, networks: Links) -> None:
+    def __init__(self, sim: Simulation, env: Environment, host: Host, number: int, networks: Links) -> None:
         self._networks = networks
         self._unsent: list[bytes] = []
         """Multicasts that are held back to be sent in a batch."""
-        self.began_at = world.now
-        super().__init__(world, host, number, knet=networks.maker(number))
+        super().__init__(sim, env, host, number, knet=networks.maker(number, env.files.configuration))
         assert self.node.knet is not None
         self.links = self.node.knet
         self._has_interface = True
@@ -30,7 +25,7 @@ class KnetLife(Life):
 
     def look_at_interfaces(self) -> None:
         """Tell the node which interfaces are up, and their MTU."""
-        now, networks = self.host.clock(self.world.now), range(len(self._networks.networks))
+        now, networks = self.host.clock(self.sim.now), range(len(self._networks.networks))
         there = [number for number in networks if self._networks.has_interface(self.nodeid, number)]
         for number in there:
             self.links.interface_carries(number, INTERFACE_MTU, now)
@@ -40,7 +35,7 @@ class KnetLife(Life):
 
     def _open(self, data: bytes, source: str, into: list[Datagram]) -> None:
         number = self._networks.place_of(source)[1]
-        opened = self.links.open(data, source, number, self.host.clock(self.world.now))
+        opened = self.links.open(data, source, number, self.host.clock(self.sim.now))
         if opened is not None:
             self._networks.given(self, *opened)
             into.append(opened)
@@ -66,17 +61,17 @@ class KnetLife(Life):
             assert effect.address is not None
             self._transmit(effect.link, effect.address, effect.data)
         elif isinstance(effect, LookForKey):
-            self.world.at(self.world.now + RELOAD_S, self._look_for_key)
+            self.sim.at(self.sim.now + RELOAD_S, self._look_for_key)
         else:
             super()._perform(effect)
 
     def _look_for_key(self) -> None:
-        if self.host.busy_until > self.world.now:
-            self.world.at(self.host.free_at(self.world.now), self._look_for_key)
+        if self.host.busy_until > self.sim.now:
+            self.sim.at(self.host.free_at(self.sim.now), self._look_for_key)
             return
-        settings = self.world.configuration(self.nodeid).transport.knet
+        settings = self.env.files.configuration(self.nodeid).transport.knet
         assert settings is not None
-        self.call(lambda: self.node.key_found(settings, self.host.clock(self.world.now)))
+        self.call(lambda: self.node.key_found(settings, self.host.clock(self.sim.now)))
 
     def _wake(self) -> None:
         self._flush()
@@ -84,7 +79,7 @@ class KnetLife(Life):
 
     def _wrap(self, data: bytes, nodeid: NodeId | None) -> list[bytes]:
         self._networks.said(self.nodeid, nodeid or 0, data)
-        return self.links.wrap(data, nodeid, self.host.clock(self.world.now))
+        return self.links.wrap(data, nodeid, self.host.clock(self.sim.now))
 
     def _flush(self) -> None:
         """Send the multicasts that were held back."""
@@ -94,7 +89,7 @@ class KnetLife(Life):
                 self._send(peer.nodeid, datagrams)
 
     def _send(self, nodeid: NodeId, datagrams: list[bytes]) -> None:
-        if not self.world.loses_farewell(self.host, nodeid):
+        if not self.env.transport.loses_farewell(self.host, nodeid):
             for link in self.links.knet.ways(nodeid):
                 link.counts.add_data(datagrams)
                 for data in datagrams:

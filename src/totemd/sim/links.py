@@ -5,27 +5,23 @@ they were sent. A link that has worked for a while is used.
 """
 
 from collections import Counter
-from collections.abc import Callable
-from dataclasses import replace
+from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from math import inf
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import Configuration, LinkMode
 from totemd.ids import NodeId
 from totemd.knet import Knet
-from totemd.knet.cipher import KEY_SIZE_MIN, Protection
+from totemd.knet.cipher import Protection
 from totemd.knet.link import Link
 from totemd.limits import IP_UDP_HEADERS
 from totemd.node.links.knet_links import KnetMaker
 from totemd.sim.history import LinksChanged
 from totemd.sim.network import Network
+from totemd.sim.simulation import Daemon, Simulation, running
 from totemd.wire.packets import PacketType
-
-if TYPE_CHECKING:
-    from totemd.sim.knet_life import KnetLife
-    from totemd.sim.world import World
 
 PROTECTIONS: Final = (
     {"secauth": "off", "crypto_cipher": "none", "crypto_hash": "none"},
@@ -54,14 +50,25 @@ def link_address(nodeid: NodeId, number: int) -> str:
 class Links:
     """The knet links of one simulation: their networks and faults, and the checks of how the nodes use them."""
 
-    def __init__(self, world: "World", first: Network, *, alone: bool) -> None:
+    def __init__(
+        self,
+        sim: Simulation,
+        lives: Mapping[NodeId, Daemon],
+        first: Network,
+        arrivals: Callable[[Network, NodeId, NodeId, bytes], tuple[float, ...]],
+        *,
+        strict: bool,
+    ) -> None:
         """Create one network per link, with `first` as link 0.
 
-        `alone` means that the schedule's only faults are link faults and node crashes, which permits stricter checks.
+        `arrivals` gives the arrival times of a packet. `strict` enables the checks that hold only if the schedule has
+        no faults other than link faults and node crashes.
         """
-        schedule = world.schedule
-        self._world = world
-        self._alone = alone
+        schedule = sim.schedule
+        self._sim = sim
+        self._lives = lives
+        self._arrivals = arrivals
+        self._strict = strict
         self.networks = (
             first,
             *(
@@ -70,7 +77,7 @@ class Links:
             ),
         )
         self._places = {
-            link_address(nodeid, number): (nodeid, number) for nodeid in world.hosts for number in range(schedule.links)
+            link_address(nodeid, number): (nodeid, number) for nodeid in sim.hosts for number in range(schedule.links)
         }
         self._away: set[tuple[NodeId, int]] = set()
         """The interfaces that are down, as (node, link number)."""
@@ -82,22 +89,14 @@ class Links:
         self._given: Counter[tuple[int, NodeId, bytes]] = Counter()
         """How often each packet was passed to the ring, by (receiving incarnation, sender, digest)."""
 
-    def with_key(self, configuration: Configuration) -> Configuration:
-        """Return the configuration with the contents of its key file filled in."""
-        transport = configuration.transport
-        assert transport.knet is not None
-        name = f"{self._world.schedule.seed} knet key {transport.knet.keyfile}"
-        key = b"" if transport.knet.hash == "none" else Random(name).randbytes(KEY_SIZE_MIN)
-        return replace(configuration, transport=replace(transport, knet=replace(transport.knet, key=key)))
-
-    def maker(self, life: int) -> KnetMaker:
+    def maker(self, life: int, configuration: Callable[[NodeId], Configuration]) -> KnetMaker:
         """Return a function that creates the `Knet` object for daemon incarnation `life`, as the real daemon does."""
 
         def make(nodeid: NodeId, changed: Callable[[Link], None]) -> Knet:
-            settings = self._world.configuration(nodeid).transport.knet
+            settings = configuration(nodeid).transport.knet
             assert settings is not None
             protection = Protection(settings.cipher, settings.hash, settings.key)
-            random = Random(f"{self._world.schedule.seed} knet of life {life}")
+            random = Random(f"{self._sim.schedule.seed} knet of life {life}")
             return Knet(nodeid, protection, random.randbytes, changed)
 
         return make
@@ -108,33 +107,33 @@ class Links:
         """Return the node and the link number of an address."""
         return self._places[address]
 
-    def transmit(self, life: "KnetLife", number: int, address: str, data: bytes) -> str | None:
+    def transmit(self, life: Daemon, number: int, address: str, data: bytes) -> str | None:
         """Send a datagram on a link. Return the operating system's error text if the send fails."""
-        world, host = self._world, life.host
+        sim, host = self._sim, life.host
         size = len(data) + IP_UDP_HEADERS[False]
         if not self.has_interface(life.nodeid, number):
             return "Network is unreachable"
         if size > INTERFACE_MTU:
             return "Message too long"
-        if address not in self._places or host.chokes(world.now):
+        if address not in self._places or host.chokes(sim.now):
             return None
-        world.packets += 1
+        sim.packets += 1
         network, target = self.networks[number], self._places[address][0]
-        for arrival in world.arrivals(network, life.nodeid, target, data, unicast=True):
+        for arrival in self._arrivals(network, life.nodeid, target, data):
             if size <= network.mtu_bytes:
-                world.at(arrival, self._arrive, life.nodeid, target, number, data, world.now)
+                sim.at(arrival, self._arrive, life.nodeid, target, number, data, sim.now)
         return None
 
     def _arrive(self, source: NodeId, target: NodeId, number: int, data: bytes, sent: float) -> None:
-        life = self._world.lives.get(target)
-        if life is not None and (target, number) not in self._away and not self._world.is_too_late(sent):
+        life = self._lives.get(target)
+        if life is not None and (target, number) not in self._away and not self._sim.is_too_late(sent):
             life.arrive(data, link_address(source, number), unicast=False)
 
     # Link faults
 
     def has_interface(self, nodeid: NodeId, number: int) -> bool:
         """Return whether the node's interface on a link is up."""
-        return self._world.hosts[nodeid].link_up and (nodeid, number) not in self._away
+        return self._sim.hosts[nodeid].link_up and (nodeid, number) not in self._away
 
     def is_unplugged(self, nodeid: NodeId) -> bool:
         """Return whether any interface of the node is unplugged."""
@@ -162,12 +161,12 @@ class Links:
 
     def changed(self) -> None:
         """Update the set of working links after a fault or a repair."""
-        world = self._world
+        sim = self._sim
         cuts = {
             (speaker, listener, number)
             for number, network in enumerate(self.networks)
-            for speaker in world.hosts
-            for listener in world.hosts
+            for speaker in sim.hosts
+            for listener in sim.hosts
             if speaker != listener
             and (
                 (speaker, listener) in network.blocked
@@ -178,18 +177,18 @@ class Links:
         }
         if cuts == self._cuts:
             return
-        if self._alone:
+        if self._strict:
             self.check_used()
         self._cuts = cuts
         self._works_since = {
-            (one, other, number): self._works_since.get((one, other, number), world.now)
+            (one, other, number): self._works_since.get((one, other, number), sim.now)
             for number in range(len(self.networks))
-            for one in world.hosts
-            for other in world.hosts
+            for one in sim.hosts
+            for other in sim.hosts
             if one < other and not {(one, other, number), (other, one, number)} & cuts
         }
-        if self._alone:
-            world.note(LinksChanged(world.now, len(self.networks), tuple(sorted(cuts))))
+        if self._strict:
+            sim.note(LinksChanged(sim.now, len(self.networks), tuple(sorted(cuts))))
 
     # Invariants
 
@@ -197,45 +196,45 @@ class Links:
         """Record that a node has sent a ring packet. A `target` of 0 means all nodes."""
         self._sent[sender, target, _digest(packet)] += 1
 
-    def given(self, life: "KnetLife", packet: bytes, sender: NodeId) -> None:
+    def given(self, life: Daemon, packet: bytes, sender: NodeId) -> None:
         """Report a violation if knet passes a packet to the ring that was never sent, or more often
         than it was sent."""
         digest = _digest(packet)
         sent = self._sent[sender, 0, digest] + self._sent[sender, life.nodeid, digest]
         if self._given[life.number, sender, digest] < sent:
             self._given[life.number, sender, digest] += 1
-        elif not sent and not life.links.knet.is_protected:
+        elif not sent and not _knet(life).is_protected:
             # A node without crypto takes an HMAC for trailing bytes of the packet, which are never read.
             return
         elif not sent or self._are_connected(life.nodeid, sender):
             what = f"a packet {sent + 1} times that was sent {sent} times" if sent else "what nobody has sent"
             text = f"the ring of node {life.nodeid} is given {what} by node {sender}"
-            self._world.violated("only what was sent", "KNET-4", text)
+            self._sim.violated("only what was sent", "KNET-4", text)
 
     def _are_connected(self, one: NodeId, other: NodeId) -> bool:
         """Return whether a link between two nodes has worked for a while, and neither node has stalled.
 
         Otherwise one node may assume that the other has restarted, and with it its sequence numbers.
         """
-        return self._alone and any(self._is_known(one, other, number) for number in range(len(self.networks)))
+        return self._strict and any(self._is_known(one, other, number) for number in range(len(self.networks)))
 
     def _is_known(self, one: NodeId, other: NodeId, number: int) -> bool:
         """Return whether link `number` between two running nodes has worked for over USED_S, so that both must know it
         is up."""
-        lives = self._world.knet_life(one), self._world.knet_life(other)
+        lives = self._lives.get(one), self._lives.get(other)
         begins = [self._works_since.get((min(one, other), max(one, other), number), inf)]
-        begins += [inf if life is None else life.began_at for life in lives]
-        return self._world.now - max(begins) > USED_S
+        begins += [inf if life is None or not life.alive else life.began_at for life in lives]
+        return self._sim.now - max(begins) > USED_S
 
     def check_used(self, *, lossless: bool = False) -> None:
         """Check that links that have worked for a while are up at both ends, and that the best one is used.
 
         Unless the network is `lossless`, a link may be passed over because a ping was just lost.
         """
-        for life in filter(None, map(self._world.knet_life, self._world.hosts)):
+        for life in running(self._lives):
             settings = life.node.configuration.transport.knet
             assert settings is not None
-            for peer in life.links.knet.others():
+            for peer in _knet(life).others():
                 known = [link for link in peer.links.values() if self._is_known(life.nodeid, peer.nodeid, link.number)]
                 for link in known:
                     if not link.up:
@@ -245,9 +244,14 @@ class Links:
                 if best is not None and settings.mode is LinkMode.PASSIVE and min(map(_rank, peer.ways)) > _rank(best):
                     self._unused(life, best, "is not used")
 
-    def _unused(self, life: "KnetLife", link: Link, what: str) -> None:
+    def _unused(self, life: Daemon, link: Link, what: str) -> None:
         text = f"link {link.number} of node {life.nodeid} to node {link.nodeid} has worked for {USED_S:.0f} s"
-        self._world.violated("links are used again", "KNET-20", f"{text}, and {what}")
+        self._sim.violated("links are used again", "KNET-20", f"{text}, and {what}")
+
+
+def _knet(life: Daemon) -> Knet:
+    assert life.node.knet is not None
+    return life.node.knet.knet
 
 
 def _rank(link: Link) -> tuple[int, int]:

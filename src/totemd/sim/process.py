@@ -3,7 +3,7 @@
 from hashlib import blake2b
 from random import Random
 from struct import Struct
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.ports import Synchronized as RingSynchronized
@@ -11,11 +11,9 @@ from totemd.services.cpg import CpgDelivered, CpgMembershipChanged, EndpointStat
 from totemd.services.cpg.run import CpgRun
 from totemd.services.quorum import MODEL_NOTIFICATION, QuorumNotification
 from totemd.sim.history import Accepted, Configured, Delivered, GroupChanged, QuorumChanged, Synchronized
+from totemd.sim.simulation import Daemon
 from totemd.totem.api import RingMembership
 from totemd.wire.cpg import MCAST_OVERHEAD, CpgReason
-
-if TYPE_CHECKING:
-    from totemd.sim.life import Life
 
 GROUP: Final = b"simulation"
 RETRY_S: Final = 0.05
@@ -39,7 +37,7 @@ class Process:
     Its pid is the number of its daemon's incarnation. Each message begins with its id, so the shortest has seven bytes.
     """
 
-    def __init__(self, life: "Life") -> None:
+    def __init__(self, life: Daemon) -> None:
         self._life = life
         self.wants_in = True
         self.accepted = 0
@@ -76,8 +74,8 @@ class Process:
         life = self._life
         if not life.alive or self._retrying or self.joined == self.wants_in:
             return
-        if life.host.busy_until > life.world.now:
-            life.world.at(life.host.free_at(life.world.now), self._pursue)
+        if life.host.busy_until > life.sim.now:
+            life.sim.at(life.host.free_at(life.sim.now), self._pursue)
             return
         try:
             if self.wants_in:
@@ -87,7 +85,7 @@ class Process:
         except ServiceError as error:
             if error.code in (Code.TRY_AGAIN, Code.BUSY):
                 self._retrying = True
-                life.world.at(life.world.now + RETRY_S, self._retry)
+                life.sim.at(life.sim.now + RETRY_S, self._retry)
 
     def _retry(self) -> None:
         self._retrying = False
@@ -131,7 +129,7 @@ class Process:
         life, number = self._life, self.accepted
         self.accepted += 1
         message = (life.number, number)
-        life.note(Accepted(life.world.now, life.nodeid, life.number, message, safe, _digest(data)))
+        life.note(Accepted(life.sim.now, life.nodeid, life.number, message, safe, _digest(data)))
 
     def push_run(self, run: CpgRun) -> None:
         """Record each message of a delivered batch in the history."""
@@ -143,7 +141,7 @@ class Process:
         life = self._life
         if not life.alive or life.node.stopping:
             return
-        now, nodeid, number = life.world.now, life.nodeid, life.number
+        now, nodeid, number = life.sim.now, life.nodeid, life.number
         if isinstance(event, CpgDelivered):
             sender, count, safe = _HEAD.unpack_from(event.data)
             self.own_heard += sender == number
@@ -154,12 +152,12 @@ class Process:
             joined = tuple((c.nodeid, c.pid, _WORDS.get(c.reason, "undefined")) for c in event.joined)
             left = tuple((c.nodeid, c.pid, _WORDS.get(c.reason, "undefined")) for c in event.left)
             life.note(GroupChanged(now, nodeid, number, members, joined, left))
-            life.world.at(now, self._pursue)
+            life.sim.at(now, self._pursue)
         elif isinstance(event, RingMembership):
             life.note(Configured(now, nodeid, number, event.kind, event.ring, event.members, event.joined, event.left))
         elif isinstance(event, RingSynchronized):
             life.note(Synchronized(now, nodeid, number, event.ring))
-            life.world.at(now, self._pursue)
+            life.sim.at(now, self._pursue)
         elif isinstance(event, QuorumNotification):
             life.note(QuorumChanged(now, nodeid, number, event.quorate, event.ring, event.members))
 

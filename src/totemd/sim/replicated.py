@@ -5,8 +5,9 @@ crash, the file being written may or may not survive, and queued writes are lost
 """
 
 from collections import deque
+from collections.abc import Callable, Sequence
 from hashlib import sha256
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import Configuration
 from totemd.errors import ConfigError, OperatorError
@@ -18,12 +19,10 @@ from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfigurat
 from totemd.services.changes.api import Outcome
 from totemd.services.changes.ledger import COMMITTED_FILE, WriteOrder
 from totemd.services.changes.listed import lists_node
+from totemd.sim.config_files import ConfigFiles
 from totemd.sim.history import ChangeAnswered, VersionInForce
 from totemd.sim.host import Host
-
-if TYPE_CHECKING:
-    from totemd.sim.life import Life
-    from totemd.sim.world import World
+from totemd.sim.simulation import Daemon, Simulation
 
 CHECK_S: Final = 0.002
 CHANGE_S: Final = 30.0
@@ -49,8 +48,9 @@ def stored_on(host: Host, first_text: str) -> dict[str, bytes]:
 class Replicated:
     """The simulated storage of one daemon's replicated configuration, and the clients that propose changes to it."""
 
-    def __init__(self, life: "Life") -> None:
-        self._life = life
+    def __init__(self, life: Daemon, files: ConfigFiles) -> None:
+        self.life = life
+        self._files = files
         self._disk: deque[StoreChange] = deque()
         self._order = WriteOrder()
         self._asked = 0
@@ -63,65 +63,63 @@ class Replicated:
 
     def notice(self) -> None:
         """Record the daemon's active configuration version in the history, if it has changed."""
-        changes = self._life.node.changes
+        changes = self.life.node.changes
         assert changes is not None
         active, current = changes.active(), changes.current()
-        if active.ident != self._shown and not self._life.node.stopping:
+        if active.ident != self._shown and not self.life.node.stopping:
             # A stopping node's client receives no more messages, so the change's position among them is unknown.
             self._shown = active.ident
-            life = self._life
+            life = self.life
             committed = (current.version, current.ident, current.base_version)
-            life.note(
-                VersionInForce(life.world.now, life.nodeid, life.number, active.version, active.ident, *committed)
-            )
+            life.note(VersionInForce(life.sim.now, life.nodeid, life.number, active.version, active.ident, *committed))
 
     def perform(self, effect: ConfigurationEffect) -> None:
         """Simulate the validation or disk write of a configuration that the node has requested, and
         report back after a delay."""
-        world, host = self._life.world, self._life.host
+        sim, host = self.life.sim, self.life.host
         if isinstance(effect, CheckConfiguration):
-            world.at(world.now + CHECK_S * (1 + host.random.random()), self._checked, effect)
+            sim.at(sim.now + CHECK_S * (1 + host.random.random()), self._checked, effect)
         elif isinstance(effect, StoreChange):
             self._disk.append(effect)
             if len(self._disk) == 1:
-                world.at(world.now + host.disk_answers_after(), self._stored, effect)
+                sim.at(sim.now + host.disk_answers_after(), self._stored, effect)
 
     def _checked(self, effect: CheckConfiguration) -> None:
-        life, world = self._life, self._life.world
-        if life.host.busy_until > world.now:
-            world.at(life.host.free_at(world.now), self._checked, effect)
+        life, sim = self.life, self.life.sim
+        if life.host.busy_until > sim.now:
+            sim.at(life.host.free_at(sim.now), self._checked, effect)
             return
         meaning: Configuration | str
-        if world.now < life.host.dislikes_until:
+        if sim.now < life.host.dislikes_until:
             meaning = "this host does not like it now"
         else:
             try:
-                meaning = world.load(effect.text, life.nodeid)
+                meaning = self._files.load(effect.text, life.nodeid)
             except ConfigError as error:
                 meaning = str(error)
-        life.call(lambda: life.node.configuration_checked(effect.ident, meaning, life.host.clock(world.now)))
+        life.call(lambda: life.node.configuration_checked(effect.ident, meaning, life.host.clock(sim.now)))
 
     def _stored(self, effect: StoreChange) -> None:
-        life, world = self._life, self._life.world
+        life, sim = self.life, self.life.sim
         if not life.alive:
             return
-        if life.host.busy_until > world.now:
-            world.at(life.host.free_at(world.now), self._stored, effect)
+        if life.host.busy_until > sim.now:
+            sim.at(life.host.free_at(sim.now), self._stored, effect)
             return
         self._disk.popleft()
-        full = "no space left" if world.now < life.host.full_until else ""
+        full = "no space left" if sim.now < life.host.full_until else ""
         error = full or self._order.objection(effect.name)
         self._order.written(effect.name, stored=not error)
         if not error:
             life.host.changes[effect.name] = effect.data
         if self._disk:
-            world.at(world.now + life.host.disk_answers_after(), self._stored, self._disk[0])
-        life.call(lambda: life.node.change_stored(effect.ident, error or None, life.host.clock(world.now)))
+            sim.at(sim.now + life.host.disk_answers_after(), self._stored, self._disk[0])
+        life.call(lambda: life.node.change_stored(effect.ident, error or None, life.host.clock(sim.now)))
 
     def crashed(self, *, survives: bool) -> None:
         """Drop the queued writes after a crash. With `survives`, the write in progress completes."""
-        host = self._life.host
-        if survives and self._disk and self._life.world.now >= host.full_until:
+        host = self.life.host
+        if survives and self._disk and self.life.sim.now >= host.full_until:
             name = self._disk[0].name
             if not self._order.objection(name):
                 host.changes[name] = self._disk[0].data
@@ -131,7 +129,7 @@ class Replicated:
 
     def edit(self, token_ms: int, rollback_after_s: int) -> None:
         """Propose a configuration change that sets the token timeout to `token_ms` on all nodes."""
-        changes = self._life.node.changes
+        changes = self.life.node.changes
         assert changes is not None
         lines = [line for line in changes.current().text.split("\n") if not line.startswith(" token: ")]
         at = next(number for number, line in enumerate(lines) if line.startswith(" cluster_name"))
@@ -140,7 +138,7 @@ class Replicated:
 
     def revote(self, nodeid: NodeId, votes: int) -> None:
         """Propose a configuration change that sets the votes of node `nodeid` to `votes`."""
-        changes = self._life.node.changes
+        changes = self.life.node.changes
         assert changes is not None
         try:
             self._propose(set_votes(changes.current().text, nodeid, votes), 2)
@@ -149,7 +147,7 @@ class Replicated:
 
     def unlist(self, nodeid: NodeId) -> None:
         """Propose to remove a node from the cluster, whether it runs or not."""
-        changes = self._life.node.changes
+        changes = self.life.node.changes
         assert changes is not None
         base = changes.current()
         try:
@@ -158,7 +156,7 @@ class Replicated:
             return
 
     def _propose(self, text: str, rollback_after_s: int) -> None:
-        life = self._life
+        life = self.life
         changes = life.node.changes
         assert changes is not None
         self._asked += 1
@@ -169,46 +167,46 @@ class Replicated:
         life.call(lambda: changes.propose(change, lambda outcome: self._answered(ident, outcome)))
 
     def _answered(self, ident: bytes, outcome: Outcome) -> None:
-        life = self._life
-        time = life.world.now
+        life = self.life
+        time = life.sim.now
         self.unanswered.discard(ident)
         self.last_answer = outcome
         word = "accepted" if outcome.accepted else "undecided" if outcome.undecided else "refused"
         life.note(ChangeAnswered(time, life.nodeid, life.number, ident, outcome.version, word))
 
 
-def try_change(world: "World") -> None:
+def try_change(sim: Simulation, replicas: Sequence[Replicated], settled: Callable[[], bool]) -> None:
     """Check that a settled cluster accepts a valid configuration change, and that all earlier
     proposals were answered."""
-    life = world.living[0]
-    changes, replicated = life.node.changes, life.replicated
-    if changes is None or replicated is None or changes.obstacle():
+    replicated = replicas[0]
+    changes = replicated.life.node.changes
+    if changes is None or changes.obstacle():
         # Without quorum, clients legitimately wait for a while.
         return
-    for other in world.living:
-        if other.replicated is not None and other.replicated.unanswered:
-            _stuck(world, f"a client of node {other.nodeid} was never told what became of its change")
-    end = world.now + CHANGE_S
+    for other in replicas:
+        if other.unanswered:
+            _stuck(sim, f"a client of node {other.life.nodeid} was never told what became of its change")
+    end = sim.now + CHANGE_S
     while True:
-        replicated.edit(world.schedule.token_ms + 1, 30)
-        world.run_until(end, lambda: not replicated.unanswered)
+        replicated.edit(sim.schedule.token_ms + 1, 30)
+        sim.run_until(end, lambda: not replicated.unanswered)
         answer = replicated.last_answer
         if answer is not None and answer.accepted and not replicated.unanswered:
             break
-        if world.now >= end:
+        if sim.now >= end:
             why = "" if answer is None else f": {answer.why} {dict(answer.reasons)}"
-            _stuck(world, f"no change is accepted though all is well{why}")
+            _stuck(sim, f"no change is accepted though all is well{why}")
             break
         # A node whose disk was full may not have stored the version in force yet.
-        world.run_until(world.now + CHANGE_AGAIN_S)
-    world.run_until(world.now + CHANGE_S, world.settled)
+        sim.run_until(sim.now + CHANGE_AGAIN_S)
+    sim.run_until(sim.now + CHANGE_S, settled)
 
 
-def _stuck(world: "World", text: str) -> None:
-    world.violated("changes go on", "CHG-26", text)
+def _stuck(sim: Simulation, text: str) -> None:
+    sim.violated("changes go on", "CHG-26", text)
 
 
-def taken_out(lives: list["Life"]) -> list["Life"]:
+def taken_out(lives: Sequence[Daemon]) -> list[Daemon]:
     """Return those of the running daemons whose nodes the latest committed configuration no longer lists."""
     committed = [life.node.changes.current() for life in lives if life.node.changes is not None]
     if not committed:
@@ -217,7 +215,7 @@ def taken_out(lives: list["Life"]) -> list["Life"]:
     return [life for life in lives if not lists_node(latest.text, life.nodeid)]
 
 
-def has_settled(life: "Life", others: list["Life"]) -> bool:
+def has_settled(life: Daemon, others: Sequence[Daemon]) -> bool:
     """Return whether a daemon has the same committed configuration as `others` and, if it has
     quorum, no undecided change."""
     changes = life.node.changes

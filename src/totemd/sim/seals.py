@@ -4,10 +4,10 @@ Whatever is on the wire, a node accepts only packets that a node has encrypted, 
 nothing from an incarnation that it knows to have ended.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.config.model import SealSettings
 from totemd.ids import NodeId
@@ -17,10 +17,8 @@ from totemd.seal.messages import Credentials
 from totemd.seal.seal import Seal
 from totemd.seal.verdict import ADMITTED, Verdict
 from totemd.sim.attacks import Attacker
-
-if TYPE_CHECKING:
-    from totemd.sim.life import Life
-    from totemd.sim.world import World
+from totemd.sim.config_files import ConfigFiles, address
+from totemd.sim.simulation import Daemon, Simulation
 
 ATTACK_INTERVAL_S: Final = 0.001
 
@@ -28,9 +26,11 @@ ATTACK_INTERVAL_S: Final = 0.001
 class Seals:
     """The encryption of one simulated ring: its keys, an attacker, and the checks of which packets the nodes accept."""
 
-    def __init__(self, world: "World") -> None:
-        self._world = world
-        seed = world.schedule.seed
+    def __init__(self, sim: Simulation, lives: Mapping[NodeId, Daemon], files: ConfigFiles) -> None:
+        self._sim = sim
+        self._lives = lives
+        self._files = files
+        seed = sim.schedule.seed
         self._keys = KeyRing(Key.of(Random(f"{seed} cluster key").randbytes(32)))
         self._sealed: dict[bytes, tuple[NodeId, int, bytes]] = {}
         """The sender, its incarnation and the plaintext digest of each encrypted packet, by authentication tag."""
@@ -41,13 +41,13 @@ class Seals:
         stranger = self._make(1, bytes(16), "stranger", _nobody, lambda shown: ADMITTED, lambda level, text: None)
         self._attacker = Attacker(seed, stranger.seal(b"\x00" * 90))
 
-    def maker(self, life: "Life") -> "Maker":
+    def maker(self, life: Daemon) -> "Maker":
         """Return the factory with which a simulated daemon creates its `Seal`, the object that encrypts its packets."""
         return Maker(self, life)
 
     def make(
         self,
-        life: "Life",
+        life: Daemon,
         cluster_id: bytes,
         credentials: Callable[[], Credentials],
         judge: Callable[[Credentials], Verdict],
@@ -65,8 +65,8 @@ class Seals:
         judge: Callable[[Credentials], Verdict],
         log: Callable[[str, str], None],
     ) -> Seal:
-        random = Random(f"{self._world.schedule.seed} seal of {name}")
-        settings = self._world.configuration(1).seal
+        random = Random(f"{self._sim.schedule.seed} seal of {name}")
+        settings = self._files.configuration(1).seal
         assert isinstance(settings, SealSettings)
         return Seal(
             keys=self._keys,
@@ -82,32 +82,34 @@ class Seals:
 
     # The attacker
 
-    def overhear(self, life: "Life", target: NodeId, data: bytes) -> None:
+    def overhear(self, life: Daemon, target: NodeId, data: bytes) -> None:
         """Let the attacker capture a datagram."""
         self._attacker.hear(life.nodeid, target, life.number, data)
 
-    def life_is_over(self, life: "Life") -> None:
+    def life_is_over(self, life: Daemon) -> None:
         """Tell the attacker that an incarnation has ended."""
         self._attacker.life_is_over(life.number)
 
     def attack(self, target: NodeId, kind: str, count: int) -> None:
         """Send `target` up to `count` forged datagrams of one kind."""
-        world = self._world
+        sim = self._sim
         for number in range(count):
-            forged = self._attacker.forge(kind, target, len(world.hosts))
+            forged = self._attacker.forge(kind, target, len(sim.hosts))
             if forged is not None:
-                world.at(world.now + number * ATTACK_INTERVAL_S, self._strike, target, *forged, number % 2 == 0)
+                sim.at(sim.now + number * ATTACK_INTERVAL_S, self._inject, target, *forged, number % 2 == 0)
 
-    def _strike(self, target: NodeId, data: bytes, source: NodeId, unicast: bool) -> None:
-        self._world.attack(target, data, source, unicast=unicast)
+    def _inject(self, target: NodeId, data: bytes, source: NodeId, unicast: bool) -> None:
+        """Inject a datagram at `target` with the spoofed address of `source`."""
+        if target in self._lives:
+            self._lives[target].arrive(data, address(source), unicast=unicast)
 
     # Invariants
 
-    def sealed(self, life: "Life", data: bytes, plain: bytes) -> None:
+    def sealed(self, life: Daemon, data: bytes, plain: bytes) -> None:
         """Record that an incarnation has encrypted a ring packet."""
         self._sealed[_tag(data)] = life.nodeid, life.number, _digest(plain)
 
-    def opened(self, life: "Life", data: bytes, opened: Datagram) -> None:
+    def opened(self, life: Daemon, data: bytes, opened: Datagram) -> None:
         """Report a violation if a packet that a daemon has decrypted and accepted is forged,
         replayed or from an old incarnation."""
         plain, opened_of = opened
@@ -127,16 +129,14 @@ class Seals:
             self._violated(life, f"a packet of life {sender} of node {nodeid}, after one of life {latest}")
         self._met[life.number, nodeid] = sender
 
-    def _violated(self, life: "Life", text: str) -> None:
-        self._world.violated(
-            "only what is sealed", "SEAL-10", f"life {life.number} of node {life.nodeid} lets in {text}"
-        )
+    def _violated(self, life: Daemon, text: str) -> None:
+        self._sim.violated("only what is sealed", "SEAL-10", f"life {life.number} of node {life.nodeid} lets in {text}")
 
 
 class Maker:
     """The factory with which one simulated daemon creates its packet encryption (`Seal`), as the real daemon does."""
 
-    def __init__(self, seals: Seals, life: "Life") -> None:
+    def __init__(self, seals: Seals, life: Daemon) -> None:
         self._seals = seals
         self._life = life
 

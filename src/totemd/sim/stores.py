@@ -9,12 +9,13 @@ from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from random import Random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from totemd.errors import BadPacket, ServiceError
 from totemd.files.core.effects import Answer, Effect, Promise, PutAside, Send, ShareCountdowns, Store, Whisper
 from totemd.files.core.entry import Entry, entry_from
 from totemd.files.core.errors import FileError
+from totemd.files.core.extensions import AGAIN_S, POLLS, Extensions
 from totemd.files.core.extensions import TIMEOUT_S as PRESENCE_S
 from totemd.files.core.locks import Locks
 from totemd.files.core.operation_bytes import unpack
@@ -23,18 +24,15 @@ from totemd.files.core.replica import Identity, Replica
 from totemd.files.core.state import State, Stored
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import bucket_of
+from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES, LOCKS
 from totemd.services.cpg import CpgDelivered, CpgMembershipChanged, CpgWhispered
 from totemd.services.cpg.run import CpgRun
 from totemd.services.quorum import MODEL_NOTIFICATION, QuorumNotification
-from totemd.sim.lock_holders import SimulatedPresence
+from totemd.sim.host import Host
+from totemd.sim.simulation import Daemon, Simulation
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.cpg import MCAST_OVERHEAD
-
-if TYPE_CHECKING:
-    from totemd.sim.host import Host
-    from totemd.sim.life import Life
-    from totemd.sim.world import World
 
 PID: Final = 2_000_000
 """The first pid of the simulated file stores. It is above the incarnation numbers, which other clients use as pids."""
@@ -53,6 +51,12 @@ TIMEOUT_S: Final = 2.0
 """The timeout of a client's operation."""
 
 LEASE_S: Final = 0.5
+
+CLOCK_FAULTS: Final = frozenset({"stall", "jump", "drift"})
+"""The schedule actions that disturb clocks and so break the assumptions of the quorum lease.
+
+In a simulation with one of them, stores never extend a lock's lease on their own.
+"""
 
 _DIRECTORIES: Final = ("", "a", "b", "a/c", "b/c")
 _LOCKS: Final = "lm"
@@ -102,8 +106,10 @@ class Disk:
 class Witness:
     """An observer of all simulated file stores, which checks the guarantees of the shared files and locks."""
 
-    def __init__(self, world: "World") -> None:
-        self._world = world
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
+        self.stores: dict[NodeId, SimulatedStore] = {}
+        """The most recently started file store of each node."""
         self.disks: dict[int, Disk] = {}
         self._applied: dict[int, tuple[bytes, int]] = {}
         """The id of the operation that produced each version of the shared files."""
@@ -118,14 +124,18 @@ class Witness:
         """The number of times that an outdated replica has caught up by a state transfer."""
         self.answers = 0
 
-    def disk(self, host: "Host") -> Disk:
+    def current_stores(self) -> list["SimulatedStore"]:
+        """Return the latest file store, killed or not, of each node whose daemon runs, sorted by node id."""
+        return [store for _, store in sorted(self.stores.items()) if store.life.alive]
+
+    def disk(self, host: Host) -> Disk:
         """Return the simulated database of shared files on `host`, creating it on first use."""
         return self.disks.setdefault(host.nodeid, Disk(host.nodeid.to_bytes(16, "big")))
 
     def applied(self, version: int, life: bytes, number: int) -> None:
         """Check that a replica has applied the same operation at `version` as all others."""
         if self._applied.setdefault(version, (life, number)) != (life, number):
-            self._world.violated("one order of files", "FIL-1", f"version {version} is another operation elsewhere")
+            self._sim.violated("one order of files", "FIL-1", f"version {version} is another operation elsewhere")
 
     def answered(self, store: "SimulatedStore", number: int, version: int, code: str) -> None:
         """Record the result of a file operation that was reported to a client.
@@ -142,12 +152,12 @@ class Witness:
             late = [other.nodeid for other in store.companions() if other.replica.state.version < version]
             if late:
                 text = f"node {store.nodeid} answers version {version}, which nodes {late} do not have yet"
-                self._world.violated("files are the same everywhere", "FIL-2", text)
+                self._sim.violated("files are the same everywhere", "FIL-2", text)
             copies = store.replica.state.copies
             there = [disk for disk in self.disks.values() if disk.copy in copies and disk.version >= version]
             if 2 * len(there) <= len(copies):
                 text = f"node {store.nodeid} answers version {version}, which {len(there)} of {len(copies)} disks have"
-                self._world.violated("what was answered stays", "FIL-3", text)
+                self._sim.violated("what was answered stays", "FIL-3", text)
 
     def holds(self, name: str, token: int, until: float) -> None:
         """Record that a client believes that it holds lock `name` with `token` up to `until`.
@@ -155,12 +165,12 @@ class Witness:
         Report a violation if a newer token has already been used, or an older token's client still believes that it
         holds the lock.
         """
-        if until <= self._world.now:
+        if until <= self._sim.now:
             return
         last, last_until = self._held.get(name, (0, 0.0))
-        if token < last or (token > last and self._world.now < last_until):
+        if token < last or (token > last and self._sim.now < last_until):
             text = f"token {token} of lock {name} is used, and token {last} was until {last_until:.3f}"
-            self._world.violated("a lock is one's at a time", "FIL-12", text)
+            self._sim.violated("a lock is one's at a time", "FIL-12", text)
         self._held[name] = token, max(until, last_until) if token == last else until
 
     def gives_back(self, name: str, token: int) -> None:
@@ -175,14 +185,12 @@ class Witness:
     def check(self) -> None:
         """Check at the end of a simulation that the replicas agree, and contain all acknowledged operations and no
         rejected ones."""
-        stores = [
-            life.store for life in self._world.living if life.store is not None and life.store.replica.reason == ""
-        ]
+        stores = [store for store in self.current_stores() if store.replica.reason == ""]
         if not stores:
             return
         digests = {store.replica.state.digest() for store in stores}
         if len(digests) > 1:
-            self._world.violated("files are the same everywhere", "FIL-2", "in the end the copies differ")
+            self._sim.violated("files are the same everywhere", "FIL-2", "in the end the copies differ")
         state = stores[0].replica.state
 
         def counts(version: int) -> bool:
@@ -190,21 +198,21 @@ class Witness:
 
         lost = [name for name, version in self._answered.items() if not counts(version)]
         if lost:
-            self._world.violated("what was answered stays", "FIL-3", f"{len(lost)} operations are lost, as {lost[0]}")
+            self._sim.violated("what was answered stays", "FIL-3", f"{len(lost)} operations are lost, as {lost[0]}")
         done = {name for version, name in self._applied.items() if counts(version)}
         if done & self._refused:
-            self._world.violated("what was refused is not done", "FIL-4", f"{min(done & self._refused)} was")
+            self._sim.violated("what was refused is not done", "FIL-4", f"{min(done & self._refused)} was")
         self._check_notes(stores)
 
     def _check_notes(self, stores: list["SimulatedStore"]) -> None:
         if len({store.replica.notes.log for store in stores}) > 1:
-            self._world.violated("notes are everywhere", "FIL-17", "in the end the logs differ")
+            self._sim.violated("notes are everywhere", "FIL-17", "in the end the logs differ")
         for store in stores:
             own = store.replica.notes.values().get(store.nodeid, {})
             others = [other.nodeid for other in stores if other.replica.notes.values().get(store.nodeid, {}) != own]
             if others:
                 text = f"nodes {others} do not know the values of node {store.nodeid}"
-                self._world.violated("notes are everywhere", "FIL-16", text)
+                self._sim.violated("notes are everywhere", "FIL-16", text)
 
 
 class _LocksEndpoint:
@@ -227,7 +235,7 @@ class SimulatedStore:
     the replicas resynchronize.
     """
 
-    def __init__(self, life: "Life", witness: Witness, restarts: int = 0, *, is_old: bool = False) -> None:
+    def __init__(self, life: Daemon, witness: Witness, restarts: int = 0, *, is_old: bool = False) -> None:
         self.restarts = restarts
         self._is_old = is_old
         self._is_killed = False
@@ -235,12 +243,12 @@ class SimulatedStore:
         self._locks_endpoint = _LocksEndpoint(self)
         self.presence: SimulatedPresence | None = None
         number = life.number + (restarts << 20)
-        self._life = life
-        self._world = life.world
+        self.life = life
+        self._sim = life.sim
         self._witness = witness
         self.nodeid = life.nodeid
         self._me = (life.nodeid, PID + number)
-        self._random = Random(f"{life.world.schedule.seed} store {number}")
+        self._random = Random(f"{life.sim.schedule.seed} store {number}")
         self._disk = witness.disk(life.host)
         self.identity = Identity(number.to_bytes(8, "big"), self._disk.copy, life.nodeid, f"n{life.nodeid}")
         self._heard: deque[tuple[float, object]] = deque()
@@ -260,49 +268,50 @@ class SimulatedStore:
             promised=self._disk.promised,
             emit=self._emit,
             randbytes=self._random.randbytes,
-            wall_ns=lambda: round(life.world.now * 1e9),
-            now=life.world.now,
+            wall_ns=lambda: round(life.sim.now * 1e9),
+            now=life.sim.now,
         )
-        self.replica.set_listed(range(1, len(life.world.hosts) + 1), life.world.now)
+        self.replica.set_listed(range(1, len(life.sim.hosts) + 1), life.sim.now)
         self._wanted: dict[int, tuple[float, Operation]] = {}
         """The pending client operations with their submission times, by number."""
         self._granted: dict[int, Callable[[int], None]] = {}
         """The callbacks of the clients that wait for a lock's fencing token, by operation number."""
         self._timer_at = inf
+        witness.stores[life.nodeid] = self
 
     @property
     def alive(self) -> bool:
         """Whether the store's process is running: it has not been killed, and its daemon has not ended."""
-        return self._life.alive and not self._is_killed
+        return self.life.alive and not self._is_killed
 
     def start(self) -> None:
         """Connect to the daemon, and join the groups as soon as possible."""
-        node = self._life.node
+        node = self.life.node
         self._is_connected = True
         self._outbox.clear()
         node.subscribe_membership(self)
         node.quorum.track_start(self, MODEL_NOTIFICATION, current=True, changes=True)
         if not self._is_old:
-            self._life.call(lambda: node.presence.watch(self._me[1], PRESENCE_S[1], self._evicted))
+            self.life.call(lambda: node.presence.watch(self._me[1], PRESENCE_S[1], self._evicted))
         self._join(FILES if self._is_old else LOCKS)
 
     def _join(self, group: bytes) -> None:
-        life = self._life
+        life = self.life
         if not self.alive or not self._is_connected:
             return
         try:
             life.call(lambda: life.node.cpg.join(self if group == FILES else self._locks_endpoint, group, self._me[1]))
         except ServiceError:
-            self._world.at(self._world.now + RETRY_S, self._join, group)
+            self._sim.at(self._sim.now + RETRY_S, self._join, group)
             return
         if group == LOCKS:
             self._join(FILES)
         elif not self._is_old:
-            self.presence = SimulatedPresence(self._world, self)
+            self.presence = SimulatedPresence(self._sim, self)
             self.presence.review()
 
     def _disconnect(self) -> None:
-        node = self._life.node
+        node = self.life.node
         if self._is_connected:
             self._is_connected = False
             node.presence.unwatch(self._me[1])
@@ -317,42 +326,42 @@ class SimulatedStore:
 
     def kill(self) -> None:
         """Kill the store process. The daemon keeps running."""
-        self._life.call(self._disconnect)
+        self.life.call(self._disconnect)
         self.ended(survives=self._random.random() < 0.5)
         self._is_killed = True
 
     def freeze(self, seconds: float) -> None:
         """Stall the store for `seconds`."""
-        self._stands_until = max(self._stands_until, self._world.now + seconds)
+        self._stands_until = max(self._stands_until, self._sim.now + seconds)
 
     def when_running(self, time: float, action: Callable[[], None]) -> None:
         """Run `action` at `time`, or later once the store is no longer stalled."""
 
         def run() -> None:
-            if self._stands_until > self._world.now:
-                self._world.at(self._stands_until, run)
+            if self._stands_until > self._sim.now:
+                self._sim.at(self._stands_until, run)
             elif self.alive:
                 action()
                 self._plan()
 
-        self._world.at(time, run)
+        self._sim.at(time, run)
 
     def confirm(self, timeout_s: float, answered: Callable[[tuple[int, tuple[int, ...]]], None]) -> None:
         """Send the daemon this store's periodic sign of life, and pass the daemon's reply to `answered`."""
-        life, world = self._life, self._world
+        life, sim = self.life, self._sim
 
         def handle() -> None:
             life.node.set_time(life.node.now)
             answer = life.node.presence.confirm(self._me[1], timeout_s)
-            self.when_running(world.now + self._random.uniform(*HEARS_S), lambda: answered(answer))
+            self.when_running(sim.now + self._random.uniform(*HEARS_S), lambda: answered(answer))
 
         def arrive() -> None:
-            if life.host.busy_until > world.now:
-                world.at(life.host.free_at(world.now), arrive)
+            if life.host.busy_until > sim.now:
+                sim.at(life.host.free_at(sim.now), arrive)
             elif self.alive:
                 life.call(handle)
 
-        world.at(world.now + self._random.uniform(*HEARS_S), arrive)
+        sim.at(sim.now + self._random.uniform(*HEARS_S), arrive)
 
     # Events from the daemon
 
@@ -365,29 +374,29 @@ class SimulatedStore:
         """Queue an event, which the store handles after a small delay."""
         heard = CpgDelivered | CpgWhispered | CpgMembershipChanged | QuorumNotification | RingMembership
         if isinstance(event, heard) or event is _DISCONNECTED:
-            at = self._world.now + self._random.uniform(*HEARS_S)
+            at = self._sim.now + self._random.uniform(*HEARS_S)
             if self._heard:
                 at = max(at, self._heard[-1][0])
             self._heard.append((at, event))
-            self._world.at(at, self._hear)
+            self._sim.at(at, self._hear)
 
     def _hear(self) -> None:
-        world = self._world
+        sim = self._sim
         if not self.alive:
             return
-        if self._stands_until > world.now:
-            world.at(self._stands_until, self._hear)
+        if self._stands_until > sim.now:
+            sim.at(self._stands_until, self._hear)
             return
-        if self._random.random() < STANDS and not world.is_calm and not world.schedule.locks:
-            self._stands_until = world.now + self._random.uniform(*STANDS_S)
-            world.at(self._stands_until, self._hear)
+        if self._random.random() < STANDS and not sim.is_calm and not sim.schedule.locks:
+            self._stands_until = sim.now + self._random.uniform(*STANDS_S)
+            sim.at(self._stands_until, self._hear)
             return
-        while self._heard and self._heard[0][0] <= world.now:
+        while self._heard and self._heard[0][0] <= sim.now:
             self._take(self._heard.popleft()[1])
         self._plan()
 
     def _take(self, event: object) -> None:
-        now = self._world.now
+        now = self._sim.now
         if self._is_old and self.replica.reason:
             self.replica.leases.fell_behind()
         if event is _DISCONNECTED:
@@ -404,7 +413,7 @@ class SimulatedStore:
                 self.replica.received((event.nodeid, event.pid), event.data, now)
                 self._witness.caught_up += was_behind and self.replica.reason == "" and not self.replica.behind
             except BadPacket as error:
-                self._world.violated("copies understand each other", "FIL-5", str(error))
+                self._sim.violated("copies understand each other", "FIL-5", str(error))
         elif isinstance(event, CpgWhispered):
             self.replica.whispered((event.nodeid, event.pid), event.data, now)
         elif isinstance(event, CpgMembershipChanged):
@@ -421,11 +430,11 @@ class SimulatedStore:
             self._outbox.append(effect)
             if len(self._outbox) == 1 and not self._retrying:
                 self._retrying = True
-                self._world.at(self._world.now + self._random.uniform(*HEARS_S), self._flush)
+                self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._flush)
         elif isinstance(effect, Whisper):
-            self._world.at(self._world.now + self._random.uniform(*HEARS_S), self._whisper, effect)
+            self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._whisper, effect)
         elif isinstance(effect, ShareCountdowns):
-            self._world.at(self._world.now + self._random.uniform(*HEARS_S), self._share, effect.data)
+            self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._share, effect.data)
         elif isinstance(effect, Store | Promise):
             if isinstance(effect, Store):
                 self._applied(effect.changes)
@@ -448,7 +457,7 @@ class SimulatedStore:
             if lock is not None and lock.holder.life == self.identity.life and lock.token not in self._known_tokens:
                 # A client that has waited does not know when its lease began, so it renews the lock first.
                 self._known_tokens.add(lock.token)
-                self._world.at(self._world.now + self._random.uniform(*HEARS_S), self._take_lock, name, lock.token)
+                self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._take_lock, name, lock.token)
 
     def _take_lock(self, name: str, token: int) -> None:
         if self.alive:
@@ -460,17 +469,17 @@ class SimulatedStore:
         if self.alive and not self._outbox:
             # If the unicast is rejected, a multicast might be too, so drop the message.
             with suppress(ServiceError):
-                self._life.call(lambda: self._life.node.cpg.whisper(self, whisper.member[0], whisper.data))
+                self.life.call(lambda: self.life.node.cpg.whisper(self, whisper.member[0], whisper.data))
 
     def _share(self, data: bytes) -> None:
         if self.alive:
             with suppress(ServiceError):
-                self._life.call(lambda: self._life.node.cpg.multicast(self._locks_endpoint, data))
+                self.life.call(lambda: self.life.node.cpg.multicast(self._locks_endpoint, data))
 
     def _flush(self) -> None:
-        life = self._life
-        if life.host.busy_until > self._world.now:
-            self._world.at(life.host.free_at(self._world.now), self._flush)
+        life = self.life
+        if life.host.busy_until > self._sim.now:
+            self._sim.at(life.host.free_at(self._sim.now), self._flush)
             return
         self._retrying = False
         while self._outbox and self.alive and self._is_connected:
@@ -482,28 +491,28 @@ class SimulatedStore:
                 life.call(lambda data=data: life.node.cpg.multicast(self, data, safe=False))  # type: ignore[misc]
             except ServiceError:
                 self._retrying = True
-                self._world.at(self._world.now + RETRY_S, self._flush)
+                self._sim.at(self._sim.now + RETRY_S, self._flush)
                 return
             self._outbox.popleft()
 
     def _write(self) -> None:
         self._writing, self._unwritten = self._unwritten, []
-        self._world.at(self._world.now + self._life.host.disk_answers_after(), self._written)
+        self._sim.at(self._sim.now + self.life.host.disk_answers_after(), self._written)
 
     def _written(self) -> None:
-        world, host = self._world, self._life.host
+        sim, host = self._sim, self.life.host
         if not self.alive:
             return
-        if host.full_until > world.now:
-            world.at(host.full_until, self._written)
+        if host.full_until > sim.now:
+            sim.at(host.full_until, self._written)
             return
         batch, self._writing = self._writing, []
         self._disk.write(batch)
         for effect in batch:
             if isinstance(effect, Promise):
-                self.replica.promised(effect.epoch, world.now)
+                self.replica.promised(effect.epoch, sim.now)
             else:
-                self.replica.stored(effect.changes.version, world.now)
+                self.replica.stored(effect.changes.version, sim.now)
         if self._unwritten and not self._writing:
             self._write()
         self._plan()
@@ -518,18 +527,18 @@ class SimulatedStore:
         deadline = self.replica.next_deadline()
         if deadline < self._timer_at:
             self._timer_at = deadline
-            self._world.at(max(deadline, self._world.now), self._timer)
+            self._sim.at(max(deadline, self._sim.now), self._timer)
 
     def _timer(self) -> None:
         self._timer_at = inf
         if not self.alive:
             return
-        if self._stands_until > self._world.now:
+        if self._stands_until > self._sim.now:
             self._timer_at = self._stands_until
-            self._world.at(self._stands_until, self._timer)
+            self._sim.at(self._stands_until, self._timer)
             return
-        if self.replica.next_deadline() <= self._world.now:
-            self.replica.handle_timer(self._world.now)
+        if self.replica.next_deadline() <= self._sim.now:
+            self.replica.handle_timer(self._sim.now)
         self._plan()
 
     # Clients
@@ -553,10 +562,10 @@ class SimulatedStore:
         if isinstance(operation, Release):
             self._witness.gives_back(operation.name, operation.token)
         try:
-            number = self.replica.submit(operation, self._world.now, TIMEOUT_S)
+            number = self.replica.submit(operation, self._sim.now, TIMEOUT_S)
         except FileError:
             return
-        self._wanted[number] = self._world.now, operation
+        self._wanted[number] = self._sim.now, operation
         if granted is not None:
             self._granted[number] = granted
 
@@ -616,9 +625,7 @@ class SimulatedStore:
 
         These are the synchronized members that are not considered slow.
         """
-        return [
-            life.store for life in self._world.living if life.store is not None and self.replica.awaits(life.store._me)
-        ]
+        return [store for store in self._witness.current_stores() if self.replica.awaits(store._me)]
 
     @property
     def settled(self) -> bool:
@@ -628,7 +635,82 @@ class SimulatedStore:
         idle = not (self._wanted or self._outbox or self._writing or self._unwritten or self._heard)
         if not idle or not self._is_connected or replica.behind or replica.reason in ("comparing", "apart"):
             return False
-        if replica.reason == "no_quorum" and self._life.node.ring.core.detector.lease.withheld:
+        if replica.reason == "no_quorum" and self.life.node.ring.core.detector.lease.withheld:
             # Quorum may come when a restarted node stops withholding its vote.
             return False
         return replica.reason != "" or (replica.committed == replica.state.version and not len(replica.state.locks))
+
+
+class SimulatedPresence:
+    """A simulated file store's check-ins with its daemon, which let it extend its clients' locks without a replicated
+    write.
+
+    An instance lasts for one connection to the daemon. In production, this logic is in `files.store.presence` and
+    `files.store.lock_requests`.
+    """
+
+    def __init__(self, sim: Simulation, store: SimulatedStore) -> None:
+        self._sim = sim
+        self._store = store
+        replica = store.replica
+        self._extensions = Extensions(store.identity.life, replica.state, replica.leases)
+        self._trusts_clocks = CLOCK_FAULTS.isdisjoint(action.verb for action in sim.schedule.actions)
+        self._review_at = inf
+
+    def review(self) -> None:
+        """Poll the daemon so that it does not disconnect the store."""
+        if self._store.presence is self and (self._review_at == inf or self._review_at <= self._sim.now):
+            self._review_at = inf
+            self._extensions.review(self._sim.now)
+            self._confirm(lambda: None)
+
+    def _confirm(self, then: Callable[[], None]) -> None:
+        store, extensions = self._store, self._extensions
+
+        def answered(answer: tuple[int, tuple[int, ...]]) -> None:
+            if store.presence is not self:
+                return
+            extensions.confirmed(*(answer if self._trusts_clocks else (0, ())))
+            review_at = self._sim.now + extensions.timeout_s / POLLS
+            if review_at < self._review_at:
+                self._review_at = review_at
+                store.when_running(review_at, self.review)
+            then()
+
+        store.confirm(extensions.timeout_s, answered)
+
+    def hold(self, operation: Acquire | Renew, lease_s: float, granted: Callable[[int], None]) -> None:
+        """Acquire or renew a lock for a client, and call `granted` with the fencing token at most once.
+
+        A failure is not reported.
+        """
+        sim, store, extensions, asked_at = self._sim, self._store, self._extensions, self._sim.now
+        done = False
+
+        def finish(token: int) -> None:
+            nonlocal done
+            if not done:
+                done = True
+                granted(token)
+
+        def extend() -> None:
+            if done or not isinstance(operation, Renew) or sim.now > asked_at + lease_s / 4:
+                return
+            if extensions.extend(operation.name, operation.token, asked_at, sim.now):
+                finish(operation.token)
+            elif extensions.may_extend(operation.name, sim.now):
+                store.when_running(sim.now + AGAIN_S, lambda: self._confirm(extend))
+
+        def confirmed() -> None:
+            extend()
+            if not done:
+                term, submitted_at = extensions.term, sim.now
+
+                def committed(token: int) -> None:
+                    extensions.committed(operation.name, token, term, submitted_at)
+                    finish(token)
+
+                store.submit(operation, committed)
+
+        extensions.expect(lease_s)
+        self._confirm(confirmed)

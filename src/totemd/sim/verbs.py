@@ -1,12 +1,13 @@
 """The implementation of the actions in a simulation's schedule, which affect the network, a host or its daemon."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from totemd.sim.cluster import Cluster
 from totemd.sim.history import End
 from totemd.sim.host import Host
 from totemd.sim.knet_life import KnetLife
-from totemd.sim.life import KILLED
+from totemd.sim.life import KILLED, Life
 from totemd.sim.links import PROTECTIONS
 from totemd.sim.lock_holders import Holder
 from totemd.sim.network import Network
@@ -14,10 +15,6 @@ from totemd.sim.wills import say
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import State
 from totemd.totem.membership.gather import give_up
-
-if TYPE_CHECKING:
-    from totemd.sim.life import Life
-    from totemd.sim.world import World
 
 GUEST_PID: Final = 1_000_000
 """The first pid of short-lived simulated clients. It is above the incarnation numbers, which other
@@ -27,19 +24,19 @@ DOWNCHECK_S: Final = 0.1
 """The longest delay before a node notices a change of its interface."""
 
 
-def crash(world: "World", life: "Life", survives: float) -> None:
+def crash(world: Cluster, life: Life, survives: float) -> None:
     """Crash the daemon. `survives` says whether its writes in progress reach the disk."""
     life.host.in_flight_survives = bool(survives)
     life.end(End.CRASH, "killed")
 
 
-def off(world: "World", life: "Life", survives: float) -> None:
+def off(world: Cluster, life: Life, survives: float) -> None:
     """Power the host off: its kernel stops replying, and no last will is sent."""
     life.host.is_on = False
     crash(world, life, survives)
 
 
-def will(world: "World", life: "Life", survives: float, late_s: float, older: float) -> None:
+def will(world: Cluster, life: Life, survives: float, late_s: float, older: float) -> None:
     """Crash the daemon, and after `late_s` send its last will, the datagram that tells the other nodes of the crash.
 
     If `older` is not 0, send the will that was registered that many updates earlier.
@@ -48,19 +45,19 @@ def will(world: "World", life: "Life", survives: float, late_s: float, older: fl
     say(world, life, late_s, int(older))
 
 
-def leave(world: "World", life: "Life") -> None:
+def leave(world: Cluster, life: Life) -> None:
     """Tell the daemon to stop."""
     life.leaving = True
     life.call(lambda: life.node.leave(life.host.clock(world.now)))
 
 
-def reload(world: "World", life: "Life", token_ms: float) -> None:
+def reload(world: Cluster, life: Life, token_ms: float) -> None:
     """Change the token timeout in the node's configuration file, and reload it."""
     world.set_totem(life.nodeid, "token", str(int(token_ms)))
     life.call(lambda: life.node.request_reload(lambda error: None))
 
 
-def rekey(world: "World", life: "Life", which: float) -> None:
+def rekey(world: Cluster, life: Life, which: float) -> None:
     """Change the encryption options in all configuration files, and request a cluster-wide reload."""
     for nodeid in world.hosts:
         for key, value in PROTECTIONS[int(which)].items():
@@ -68,31 +65,31 @@ def rekey(world: "World", life: "Life", which: float) -> None:
     life.call(lambda: life.node.cfg.reload(lambda error: None))
 
 
-def _direct(world: "World", host: Host, yes: float) -> None:
+def _direct(world: Cluster, host: Host, yes: float) -> None:
     """Enable or disable the direct token in the node's configuration file, and reload it."""
     world.set_totem(host.nodeid, "direct_token", "yes" if yes else "no")
     _read_again(world, host)
 
 
-def write_nodelist(world: "World", host: Host, listed: str, version: str) -> None:
+def write_nodelist(world: Cluster, host: Host, listed: str, version: str) -> None:
     """Change the nodelist in the node's configuration file, and reload it."""
     world.set_nodelist(host.nodeid, tuple(map(int, listed.split(","))), int(version))
     _read_again(world, host)
 
 
-def renumber(world: "World", host: Host, nodeid: str, other: str) -> None:
+def renumber(world: Cluster, host: Host, nodeid: str, other: str) -> None:
     """Change a node id in the node's configuration file, and reload it."""
-    world.set_nodeid(host.nodeid, int(float(nodeid)), int(float(other)))
+    world.files.set_nodeid(host.nodeid, int(float(nodeid)), int(float(other)))
     _read_again(world, host)
 
 
-def write_device(world: "World", host: Host, votes: str) -> None:
+def write_device(world: Cluster, host: Host, votes: str) -> None:
     """Change the quorum device's votes in the node's configuration file (0 removes it), and reload it."""
-    world.set_device_votes(host.nodeid, int(float(votes)))
+    world.files.set_device_votes(host.nodeid, int(float(votes)))
     _read_again(world, host)
 
 
-def _read_again(world: "World", host: Host) -> None:
+def _read_again(world: Cluster, host: Host) -> None:
     """Reload the configuration. A stalled daemon does so later, and sees the file as it is then."""
     if host.busy_until > world.now:
         world.at(host.free_at(world.now), _read_again, world, host)
@@ -103,28 +100,28 @@ def _read_again(world: "World", host: Host) -> None:
         life.call(lambda: node.request_reload(lambda error: None))
 
 
-def expect(world: "World", life: "Life", votes: float) -> None:
+def expect(world: Cluster, life: Life, votes: float) -> None:
     """Set the expected votes of the whole cluster."""
     if life.node.votequorum is not None:
         votequorum = life.node.votequorum
         life.call(lambda: votequorum.set_expected(int(votes)))
 
 
-def force(world: "World", life: "Life", votes: float, seconds: float, yes: float) -> None:
+def force(world: Cluster, life: Life, votes: float, seconds: float, yes: float) -> None:
     """Override the expected votes of the nodes in the ring for `seconds`. `yes` is the operator's confirmation."""
     if life.node.votequorum is not None:
         votequorum = life.node.votequorum
         life.call(lambda: votequorum.force_expected(int(votes), int(seconds), yes=bool(yes)))
 
 
-def vote(world: "World", life: "Life", nodeid: float, votes: float) -> None:
+def vote(world: Cluster, life: Life, nodeid: float, votes: float) -> None:
     """Set a node's votes."""
     if life.node.votequorum is not None:
         votequorum = life.node.votequorum
         life.call(lambda: votequorum.set_votes(int(nodeid), int(votes)))
 
 
-def interface_down(world: "World", host: Host, seconds: float) -> None:
+def interface_down(world: Cluster, host: Host, seconds: float) -> None:
     """Take the host's interface down for `seconds`."""
     if host.link_up:
         host.link_up = False
@@ -132,14 +129,14 @@ def interface_down(world: "World", host: Host, seconds: float) -> None:
         world.at(world.now + seconds, interface_up, world, host)
 
 
-def interface_up(world: "World", host: Host) -> None:
+def interface_up(world: Cluster, host: Host) -> None:
     """Bring the host's interface back up, if it is down."""
     if not host.link_up:
         host.link_up = True
         world.at(world.now + DOWNCHECK_S * host.random.random(), _interface_seen, world, host, True)
 
 
-def unplug(world: "World", host: Host, number: int, seconds: float) -> None:
+def unplug(world: Cluster, host: Host, number: int, seconds: float) -> None:
     """Take the host's interface on one link down for `seconds`."""
     links = world.links
     if links is not None and links.has_interface(host.nodeid, number):
@@ -148,13 +145,13 @@ def unplug(world: "World", host: Host, number: int, seconds: float) -> None:
         world.at(world.now + seconds, _plug_in, world, host, number)
 
 
-def _plug_in(world: "World", host: Host, number: int) -> None:
+def _plug_in(world: Cluster, host: Host, number: int) -> None:
     assert world.links is not None
     world.links.plug_in(host.nodeid, number)
     world.at(world.now + DOWNCHECK_S * host.random.random(), links_seen, world, host)
 
 
-def links_seen(world: "World", host: Host) -> None:
+def links_seen(world: Cluster, host: Host) -> None:
     """Make a daemon on knet check its interfaces."""
     life = world.knet_life(host.nodeid)
     if host.busy_until > world.now:
@@ -163,7 +160,7 @@ def links_seen(world: "World", host: Host) -> None:
         life.call(life.look_at_interfaces)
 
 
-def _interface_seen(world: "World", host: Host, up: bool) -> None:
+def _interface_seen(world: Cluster, host: Host, up: bool) -> None:
     life = world.lives.get(host.nodeid)
     if host.busy_until > world.now:
         world.at(host.free_at(world.now), _interface_seen, world, host, up)
@@ -173,32 +170,32 @@ def _interface_seen(world: "World", host: Host, up: bool) -> None:
         life.call(lambda: life.node.interface_changed(up=up, now=host.clock(world.now)))
 
 
-def _pause(world: "World", host: Host, seconds: float) -> None:
+def _pause(world: Cluster, host: Host, seconds: float) -> None:
     host.busy_until = max(host.busy_until, world.now + seconds)
     world.health.stalled(host.nodeid)
 
 
-def _stall(world: "World", host: Host, seconds: float) -> None:
+def _stall(world: Cluster, host: Host, seconds: float) -> None:
     host.stand(seconds, world.now)
     if seconds:
         world.health.stalled(host.nodeid, clock_stops_s=seconds)
 
 
-def _jump(world: "World", host: Host, seconds: float) -> None:
+def _jump(world: Cluster, host: Host, seconds: float) -> None:
     host.jump(seconds)
     life = world.lives.get(host.nodeid)
     if life is not None:
         life.call(lambda: None)
 
 
-def _drift(world: "World", host: Host, rate: float) -> None:
+def _drift(world: Cluster, host: Host, rate: float) -> None:
     host.set_rate(rate, world.now)
     life = world.lives.get(host.nodeid)
     if life is not None:
         life.call(lambda: None)
 
 
-def _slow(world: "World", host: Host, factor: float, seconds: float) -> None:
+def _slow(world: Cluster, host: Host, factor: float, seconds: float) -> None:
     host.slowness = max(1.0, factor)
 
     def over() -> None:
@@ -207,24 +204,24 @@ def _slow(world: "World", host: Host, factor: float, seconds: float) -> None:
     world.at(world.now + seconds, over)
 
 
-def _slowdisk(world: "World", host: Host, seconds: float) -> None:
+def _slowdisk(world: Cluster, host: Host, seconds: float) -> None:
     host.disk_delay_s = seconds
 
 
-def _baddisk(world: "World", host: Host) -> None:
+def _baddisk(world: Cluster, host: Host) -> None:
     host.disk_refuses = True
 
 
-def _fulldisk(world: "World", host: Host, seconds: float) -> None:
+def _fulldisk(world: Cluster, host: Host, seconds: float) -> None:
     host.full_until = world.now + seconds
 
 
-def _choke(world: "World", host: Host, share: float, seconds: float) -> None:
+def _choke(world: Cluster, host: Host, share: float, seconds: float) -> None:
     host.choke_share = share
     host.choke_until = world.now + seconds
 
 
-def _announce(world: "World", life: "Life", seconds: float, stands_s: float) -> None:
+def _announce(world: Cluster, life: Life, seconds: float, stands_s: float) -> None:
     """Make the daemon announce a pause of `seconds` to the ring, and stall its host for `stands_s`
     once all members know."""
     host = life.host
@@ -233,20 +230,20 @@ def _announce(world: "World", life: "Life", seconds: float, stands_s: float) -> 
     )
 
 
-def _burst(world: "World", life: "Life", count: float, size: float) -> None:
+def _burst(world: Cluster, life: Life, count: float, size: float) -> None:
     life.process.send_all(int(count), int(size))
 
 
-def _guest(world: "World", life: "Life", seconds: float) -> None:
+def _guest(world: Cluster, life: Life, seconds: float) -> None:
     world.guests += 1
     life.invite(GUEST_PID + world.guests, seconds)
 
 
-def _kill(world: "World", life: "Life", nodeid: float) -> None:
+def _kill(world: Cluster, life: Life, nodeid: float) -> None:
     life.call(lambda: life.node.cfg.kill_node(int(nodeid), KILLED))
 
 
-def _accuse(world: "World", life: "Life", nodeid: float) -> None:
+def _accuse(world: Cluster, life: Life, nodeid: float) -> None:
     """Make the node declare `nodeid` failed, as its failure detector would."""
     core, accused = life.node.ring.core, int(nodeid)
 
@@ -260,27 +257,30 @@ def _accuse(world: "World", life: "Life", nodeid: float) -> None:
     life.call(lie)
 
 
-def _work(world: "World", life: "Life", count: float) -> None:
+def _work(world: Cluster, life: Life, count: float) -> None:
     if life.store is not None:
         life.store.work(int(count))
 
 
-def _hold(world: "World", host: Host, lease_s: float, seconds: float, survives_s: float) -> None:
-    Holder(world, host.nodeid, min(max(0.5, lease_s), 3600.0), world.now + seconds, world.now + survives_s)
+def _hold(world: Cluster, host: Host, lease_s: float, seconds: float, survives_s: float) -> None:
+    assert world.witness is not None
+    Holder(
+        world, world.witness, host.nodeid, min(max(0.5, lease_s), 3600.0), world.now + seconds, world.now + survives_s
+    )
 
 
-def _freeze(world: "World", life: "Life", seconds: float) -> None:
+def _freeze(world: Cluster, life: Life, seconds: float) -> None:
     if life.store is not None:
         life.store.freeze(seconds)
 
 
-def _respawn(world: "World", life: "Life", seconds: float, is_old: float) -> None:
+def _respawn(world: Cluster, life: Life, seconds: float, is_old: float) -> None:
     if life.store is not None and life.store.alive:
         life.store.kill()
         world.at(world.now + seconds, life.restart_store, bool(is_old))
 
 
-def _send(world: "World", life: "Life", count: float, size: float, safe: float) -> None:
+def _send(world: Cluster, life: Life, count: float, size: float, safe: float) -> None:
     accepted = life.process.accepted
     life.process.send(int(count), int(size), bool(safe))
     if count and life.process.joined and life.process.accepted == accepted:
@@ -296,21 +296,21 @@ NETWORK_ACTIONS: Final[dict[str, Callable[..., None]]] = {
 }
 
 
-def _dislike(world: "World", host: Host, seconds: float) -> None:
+def _dislike(world: Cluster, host: Host, seconds: float) -> None:
     host.dislikes_until = world.now + seconds
 
 
-def _edit(world: "World", life: "Life", token_ms: float, seconds: float) -> None:
+def _edit(world: Cluster, life: Life, token_ms: float, seconds: float) -> None:
     if life.replicated is not None:
         life.replicated.edit(int(token_ms), int(seconds))
 
 
-def _revote(world: "World", life: "Life", nodeid: float, votes: float) -> None:
+def _revote(world: Cluster, life: Life, nodeid: float, votes: float) -> None:
     if life.replicated is not None:
         life.replicated.revote(int(nodeid), int(votes))
 
 
-def _unlist(world: "World", life: "Life", nodeid: float) -> None:
+def _unlist(world: Cluster, life: Life, nodeid: float) -> None:
     if life.replicated is not None:
         life.replicated.unlist(int(nodeid))
 

@@ -4,15 +4,13 @@ A real crash notifier sends a will only while no other daemon has the port. Here
 network had delayed them.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from totemd.sim.cluster import Cluster
 from totemd.sim.history import Calm, End
 from totemd.sim.knet_life import KnetLife
 from totemd.sim.life import Life
 from totemd.sim.links import USED_S
-
-if TYPE_CHECKING:
-    from totemd.sim.world import World
 
 SAID_S: Final = (0.0005, 0.01, 0.05)
 """The times at which a crashed daemon's last will is sent to the other nodes, in seconds after the crash."""
@@ -23,7 +21,7 @@ COPY_S: Final = 0.001
 PROPERTY: Final = "last wills"
 
 
-def say(world: "World", life: Life, late_s: float = 0.0, older: int = 0) -> None:
+def say(world: Cluster, life: Life, late_s: float = 0.0, older: int = 0) -> None:
     """Send the last will (crash notice) of a daemon that has ended to the other nodes, after a delay of `late_s`.
 
     If `older` is not 0, send the will that was registered that many updates earlier.
@@ -33,7 +31,7 @@ def say(world: "World", life: Life, late_s: float = 0.0, older: int = 0) -> None
         world.at(world.now + late_s + after_s, _say, world, life, data)
 
 
-def _say(world: "World", life: Life, data: bytes) -> None:
+def _say(world: Cluster, life: Life, data: bytes) -> None:
     if not data or not life.host.link_up:
         return
     if isinstance(life, KnetLife):
@@ -47,7 +45,7 @@ def _say(world: "World", life: Life, data: bytes) -> None:
                 world.at(arrival, world.arrive, life.nodeid, target, data, world.now, False)
 
 
-def kill_each(world: "World") -> None:
+def kill_each(world: Cluster) -> None:
     """Test last wills (crash notices) by killing and restarting each node in turn, in the absence of other faults.
 
     Check that the will lets the other nodes form a new ring without waiting for a timeout, and that the node rejoins as
@@ -76,5 +74,5 @@ def kill_each(world: "World") -> None:
     world.note(Calm(world.now, tuple(life.nodeid for life in world.living)))
 
 
-def _violated(world: "World", text: str) -> None:
+def _violated(world: Cluster, text: str) -> None:
     world.violated(PROPERTY, "MEM-30", f"{text}: {world.unfinished()}")

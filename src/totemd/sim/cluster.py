@@ -1,0 +1,292 @@
+"""A simulated cluster: production `Node` objects on simulated hosts, and the networks between them.
+
+Packets cross the network as bytes, so the codecs are always exercised.
+"""
+
+from functools import partial
+from random import Random
+from typing import Final
+
+from totemd.config.model import Configuration
+from totemd.errors import ConfigError
+from totemd.ids import NodeId
+from totemd.limits import IP_UDP_HEADERS
+from totemd.sim.config_files import ConfigFiles, address
+from totemd.sim.device import Arbiter, configured_votes
+from totemd.sim.health import HealthLog
+from totemd.sim.history import (
+    Started,
+)
+from totemd.sim.host import Host
+from totemd.sim.impairments import Impairments
+from totemd.sim.knet_life import KnetLife
+from totemd.sim.life import Environment, Life
+from totemd.sim.links import Links
+from totemd.sim.network import Network
+from totemd.sim.process import Process
+from totemd.sim.replicated import has_settled
+from totemd.sim.schedules.schedule import LINK_VERBS, Schedule
+from totemd.sim.seals import Seals
+from totemd.sim.simulation import CLEAR_S, Simulation, running
+from totemd.sim.stores import Witness
+from totemd.sim.trace import Trace
+from totemd.totem.core import RING_SEQ_MARGIN, State
+
+MARGINS: Final = 0, 8, RING_SEQ_MARGIN
+"""The choices for how far beyond the current ring's sequence number the number on disk is set.
+
+With less than the production value, RING_SEQ_MARGIN, new rings have to wait for a disk write.
+"""
+
+WORKLOAD: Final = frozenset(
+    [
+        "send",
+        "burst",
+        "guest",
+        "hold",
+        "failover",
+        "part",
+        "join",
+        "expect",
+        "force",
+        "vote",
+        "reload",
+        "rekey",
+        "direct",
+        "list",
+        "renumber",
+        "edit",
+        "revote",
+        "unlist",
+        "work",
+    ]
+)
+"""The schedule actions that are workload and not faults, and so may still happen after all faults have ended."""
+
+
+class Cluster(Simulation):
+    """The daemons and networks of one simulation. It starts daemons and carries their packets."""
+
+    def __init__(self, schedule: Schedule, trace: Trace | None) -> None:
+        super().__init__(schedule, trace)
+        verbs = {action.verb for action in schedule.actions}
+        self.files = ConfigFiles(schedule)
+        self.lives: dict[NodeId, Life] = {}
+        """The latest incarnation of each node's daemon, running or not."""
+        self.arbiter = Arbiter(self, self.lives) if configured_votes(schedule) else None
+        self.network = Network(schedule.seed, schedule.nodes, schedule.path)
+        self.impairments = Impairments(schedule.seed)
+        self.links: Links | None = None
+        """The knet links; None if the transport is udp."""
+        if schedule.links:
+            strict = verbs <= WORKLOAD | {*LINK_VERBS, "start", "crash"}
+            self.links = Links(self, self.lives, self.network, partial(self.arrivals, unicast=True), strict=strict)
+        self.health = HealthLog(self, self.lives, self.networks, self.impairments, self.links)
+        self.witness = Witness(self) if verbs & {"work", "hold"} else None
+        """The checker of the shared files; None if the schedule does not use them."""
+        self.guests = 0
+        """The number of short-lived clients that have been started so far, used to give each its own pid."""
+        self.ring_seq_margin = Random(f"{schedule.seed} margin").choice(MARGINS)
+        self.seals = Seals(self, self.lives, self.files) if self.configuration(1).seal else None
+        """The simulated ring's keys, attacker and encryption checks; None if the ring is unencrypted or uses knet."""
+        self._addresses = {nodeid: address(nodeid) for nodeid in self.hosts}
+        self._life_count = 0
+        self._has_kills = "kill" in verbs
+        self._farewells: set[tuple[NodeId, NodeId]] = set()
+        """The (sender, receiver) pairs for which the first leave message is lost."""
+        if self.links is not None:
+            self.links.changed()
+
+    # Configuration
+
+    def configuration(self, nodeid: NodeId) -> Configuration:
+        """Return the configuration in the node's current file."""
+        return self.files.configuration(nodeid)
+
+    def set_totem(self, nodeid: NodeId, key: str, value: str) -> None:
+        """Set an option of the `totem` section in the node's configuration file."""
+        self.files.set_totem(nodeid, key, value)
+
+    def set_nodelist(self, nodeid: NodeId, listed: tuple[NodeId, ...], version: int) -> None:
+        """Set the nodelist in the node's configuration file to `listed` plus the node itself."""
+        self.files.set_nodelist(nodeid, listed, version)
+
+    @property
+    def apart(self) -> frozenset[NodeId]:
+        """The nodes that need not be in the common ring, because the nodelists disagree about them."""
+        return self.files.apart
+
+    # Daemons
+
+    def new_process(self, life: Life) -> Process:
+        """Create the client process of an incarnation."""
+        return Process(life)
+
+    def start_daemon(self, host: Host) -> None:
+        """Start a daemon on a host."""
+        stored = host.ring_seq
+        number = self._life_count + 1
+        env = Environment(
+            self, self.files, self.health, self.seals, self.witness, self.new_process, self.ring_seq_margin
+        )
+        try:
+            if self.links is None:
+                life = Life(self, env, host, number)
+            else:
+                life = KnetLife(self, env, host, number, self.links)
+        except ConfigError:
+            # The node was removed from the cluster, and its configuration says so.
+            return
+        host.is_on = True
+        self._life_count += 1
+        self.lives[host.nodeid] = life
+        self.note(Started(self.now, host.nodeid, life.number, stored))
+        self.health.started(host.nodeid)
+        life.start()
+        if self.arbiter is not None:
+            self.arbiter.start(life)
+
+    @property
+    def living(self) -> list[Life]:
+        """The running incarnations, sorted by node id."""
+        return running(self.lives)
+
+    def knet_life(self, nodeid: NodeId) -> KnetLife | None:
+        """Return a node's running incarnation, if its ring runs on knet."""
+        life = self.lives.get(nodeid)
+        return life if isinstance(life, KnetLife) and life.alive else None
+
+    # Traffic between nodes
+
+    @property
+    def networks(self) -> tuple[Network, ...]:
+        """All networks: one per knet link, or a single one."""
+        return (self.network,) if self.links is None else self.links.networks
+
+    def transmit(self, host: Host, target: NodeId, data: bytes, *, unicast: bool) -> None:
+        """Send a packet from `host` to node `target` over the simulated network, unless a fault drops it."""
+        if not host.link_up or host.chokes(self.now):
+            return
+        if self.loses_farewell(host, target):
+            return
+        self.packets += 1
+        if self.seals is not None:
+            self.seals.overhear(self.lives[host.nodeid], target, data)
+        for arrival in self.arrivals(self.network, host.nodeid, target, data, unicast=unicast):
+            self.at(arrival, self.arrive, host.nodeid, target, data, self.now, unicast)
+
+    def arrivals(
+        self, network: Network, source: NodeId, target: NodeId, data: bytes, *, unicast: bool
+    ) -> tuple[float, ...]:
+        """Return the arrival times of a ring packet sent now, given the network and both nodes' impairments."""
+        arrivals = network.arrivals(source, target, self.now)
+        if not self.impairments.nodes:
+            return arrivals
+        size, unicast = len(data) + IP_UDP_HEADERS[False], unicast or bool(self.schedule.one_socket)
+        delay_s = self.impairments.ring_delay_s(source, target, self.now, size, unicast=unicast)
+        return () if delay_s is None else tuple(arrival + delay_s for arrival in arrivals)
+
+    def loses_farewell(self, host: Host, target: NodeId) -> bool:
+        """Return whether to drop this packet because the schedule wants `target` to miss the
+        sender's first leave message."""
+        if self._farewells and (host.nodeid, target) in self._farewells and self.lives[host.nodeid].node.ended:
+            self._farewells.remove((host.nodeid, target))
+            return True
+        return False
+
+    def ask_machine(self, asker: Life, target: NodeId, *, wants_daemon: bool) -> None:
+        """Simulate the probe with which daemon `asker` tests whether the host of node `target` is up.
+
+        The host's kernel answers if the probe and the reply get past the network cuts and the network faults of both
+        nodes.
+        """
+        host, life = self.hosts[target], self.lives.get(target)
+        pairs = {(asker.nodeid, target), (target, asker.nodeid)}
+        # On knet, hosts are probed on all links.
+        ways = [network for network in self.networks if not pairs & network.blocked]
+        if self.links is not None:
+            ways = [network for network in ways if self.links.have_interfaces(asker.nodeid, target, network)]
+        impairment = self.impairments.of(target)
+        if not ways or not asker.host.link_up or not (impairment.stolen or host.answers(self.now)):
+            return
+        refused = life is None or not life.alive or impairment.stolen or impairment.inbound.filtered
+        asks_daemon = wants_daemon and not self.impairments.of(asker.nodeid).outbound.filtered
+        for has_daemon in (True, False) if asks_daemon and refused else (True,):
+            delay_s = self.impairments.probe_delay_s(asker.nodeid, target, self.now)
+            if delay_s is not None:
+                back = self.now + 2 * ways[0].path.delay_s + delay_s
+                if not (delay_s and back > self.schedule.calm_s + CLEAR_S):
+                    self.at(back, asker.hear_of_machine, target, has_daemon)
+
+    def node_at(self, where: str) -> NodeId | None:
+        """Return the node with this address, or None."""
+        return next((nodeid for nodeid, known in self._addresses.items() if known == where), None)
+
+    def arrive(self, source: NodeId, target: NodeId, data: bytes, sent: float, unicast: bool) -> None:
+        """Deliver a datagram from `source` to the daemon of `target`, unless it is a late one from
+        before the faults ended."""
+        life = self.lives.get(target)
+        if life is not None and not self.is_too_late(sent):
+            life.arrive(data, self._addresses[source], unicast=unicast)
+
+    # Queries
+
+    def whole(self) -> bool:
+        """Return whether all running nodes are in one synchronized ring."""
+        apart = self.apart
+        living = [life for life in self.living if life.nodeid not in apart]
+        members = tuple(life.nodeid for life in living)
+        return all(
+            life.node.ring.state is State.OPERATIONAL
+            and life.node.ring.ring == living[0].node.ring.ring
+            and tuple(nodeid for nodeid in life.node.ring.members if nodeid not in apart) == members
+            and not life.node.synchronizing
+            # A member that is no longer in any nodelist is about to leave.
+            and (apart or all(life.node.nodelists.in_force.node(nodeid) for nodeid in life.node.ring.members))
+            for life in living
+        )
+
+    def settled(self) -> bool:
+        """Return whether all running nodes are in one synchronized ring and idle.
+
+        All processes must have completed their joins and leaves and received their own messages, and no override of the
+        expected votes may be in effect.
+        """
+        apart = self.apart
+        living = [life for life in self.living if life.nodeid not in apart]
+        if not self.whole() or not all(has_settled(life, living) for life in living):
+            return False
+        if any(life.awaits_quorum for life in living):
+            return False
+        if any(life.store is not None and not life.store.settled for life in living):
+            return False
+        if self._has_kills and any(
+            life.node.ring.core.ordering.high_delivered != life.node.ring.core.ordering.high for life in living
+        ):
+            # The undelivered message may be a kill request that waits for safe delivery.
+            return False
+        if any(life.node.ring.has_queued or life.node.groups.waits_for_token() for life in living):
+            # Queued messages may still change the state.
+            return False
+        return all(
+            not life.writes
+            and life.process.settled
+            and not life.guests
+            and not life.leaving
+            and not life.expects_by_force
+            for life in living
+        )
+
+    def unfinished(self) -> str:
+        """Describe the state of each node, to explain why the cluster has not settled."""
+        parts = []
+        for life in self.living:
+            ring, process = life.node.ring, life.process
+            parts.append(
+                f"node {life.nodeid}: {ring.state.value} in {ring.ring.rep}/{ring.ring.seq} with "
+                f"{','.join(map(str, ring.members))}, sync {life.node.sync.phase}, heard {process.own_heard} of "
+                f"{process.accepted} own messages, {'in' if process.joined else 'not in'} the group"
+                + ", its expected votes are forced"
+                * life.expects_by_force
+            )
+        return "; ".join(parts)

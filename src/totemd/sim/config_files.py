@@ -1,0 +1,130 @@
+"""The configuration files of the simulated nodes, and the edits that a schedule makes to them."""
+
+from dataclasses import replace
+from functools import lru_cache
+from random import Random
+
+from totemd.config.load import load
+from totemd.config.model import Configuration
+from totemd.ids import NodeId
+from totemd.knet.cipher import KEY_SIZE_MIN
+from totemd.sim.device import device_lines
+from totemd.sim.links import link_address
+from totemd.sim.schedules.schedule import Schedule
+
+
+def address(nodeid: NodeId) -> str:
+    """Return a node's address on link 0."""
+    return link_address(nodeid, 0)
+
+
+def configuration_text(
+    votes: tuple[int, ...],
+    totem: tuple[tuple[str, str], ...],
+    quorum: tuple[tuple[str, str], ...],
+    listed: tuple[NodeId, ...] | None = None,
+    renumbered: tuple[NodeId, NodeId] = (0, 0),
+    links: int = 0,
+) -> str:
+    """Return the text of a corosync.conf for a simulated cluster with one node for each entry of `votes`.
+
+    If `listed` is given, only those nodes appear. `renumbered` is (node id, the id to write instead). If `links` is not
+    0, the ring runs on knet with that many links.
+    """
+    ids = {renumbered[0]: renumbered[1]}
+    nodes = "".join(
+        f"node {{\n{_addresses(i, links)} nodeid: {ids.get(i) or i}\n quorum_votes: {n}\n}}\n"
+        for i, n in enumerate(votes, 1)
+        if listed is None or i in listed
+    )
+    totem_lines = "".join(f" {key}: {value}\n" for key, value in totem)
+    quorum_lines = "".join(
+        device_lines(int(value)) if key == "device" else f" {key}: {value}\n" for key, value in quorum
+    )
+    transport = "knet" if links else "udp"
+    return (
+        f"totem {{\n version: 2\n cluster_name: simulation\n transport: {transport}\n{totem_lines}}}\n"
+        f"nodelist {{\n{nodes}}}\nquorum {{\n provider: corosync_votequorum\n{quorum_lines}}}\n"
+    )
+
+
+def _addresses(nodeid: NodeId, links: int) -> str:
+    if not links:
+        return f" ring0_addr: {address(nodeid)}\n"
+    lines = "".join(f" ring{number}_addr: {link_address(nodeid, number)}\n" for number in range(links))
+    return f" name: node{nodeid}\n{lines}"
+
+
+@lru_cache(maxsize=512)
+def configuration(text: str, nodeid: NodeId) -> Configuration:
+    """Parse a configuration file for node `nodeid`. Raise ConfigError if it is invalid."""
+    return load(text, file="simulation", resolve=lambda name, version: [name], local_addresses=[address(nodeid)])
+
+
+class ConfigFiles:
+    """The current corosync.conf of each simulated node."""
+
+    def __init__(self, schedule: Schedule) -> None:
+        self._schedule = schedule
+        self._nodes = range(1, schedule.nodes + 1)
+        self._totem = {nodeid: dict(schedule.totem) for nodeid in self._nodes}
+        self._device_votes: dict[NodeId, str] = {}
+        self._listed: dict[NodeId, tuple[NodeId, ...]] = {}
+        """The node ids in each nodelist that the schedule has edited. The other nodes' files list all nodes."""
+        self._renumbered: dict[NodeId, tuple[NodeId, NodeId]] = {}
+
+    def configuration(self, nodeid: NodeId) -> Configuration:
+        """Return the configuration in the node's current file."""
+        return self.load(self.text(nodeid), nodeid)
+
+    def text(self, nodeid: NodeId) -> str:
+        """Return the text of the node's configuration file; in a managed cluster, the initial version."""
+        schedule = self._schedule
+        listed = self._listed.get(nodeid)
+        renumbered = self._renumbered.get(nodeid, (0, 0))
+        totem = tuple(self._totem[nodeid].items())
+        quorum = dict(schedule.quorum)
+        if nodeid in self._device_votes:
+            quorum["device"] = self._device_votes[nodeid]
+        return configuration_text(schedule.votes, totem, tuple(quorum.items()), listed, renumbered, schedule.links)
+
+    def load(self, text: str, nodeid: NodeId) -> Configuration:
+        """Parse a configuration file for a node. Raise ConfigError if it is invalid."""
+        loaded = configuration(text, nodeid)
+        return self._with_key(loaded) if self._schedule.links else loaded
+
+    def _with_key(self, configuration: Configuration) -> Configuration:
+        """Return the configuration with the contents of its key file filled in."""
+        transport = configuration.transport
+        assert transport.knet is not None
+        name = f"{self._schedule.seed} knet key {transport.knet.keyfile}"
+        key = b"" if transport.knet.hash == "none" else Random(name).randbytes(KEY_SIZE_MIN)
+        return replace(configuration, transport=replace(transport, knet=replace(transport.knet, key=key)))
+
+    def set_totem(self, nodeid: NodeId, key: str, value: str) -> None:
+        """Set an option of the `totem` section in the node's file."""
+        self._totem[nodeid][key] = value
+
+    def set_device_votes(self, nodeid: NodeId, votes: int) -> None:
+        """Set the quorum device's votes in the node's file; 0 removes the device."""
+        self._device_votes[nodeid] = str(votes)
+
+    def set_nodelist(self, nodeid: NodeId, listed: tuple[NodeId, ...], version: int) -> None:
+        """Set the nodelist in the node's file to `listed` plus the node itself."""
+        self._listed[nodeid] = tuple(sorted({nodeid, *listed}))
+        self._totem[nodeid]["config_version"] = str(version)
+
+    def set_nodeid(self, nodeid: NodeId, other: NodeId, new_id: NodeId) -> None:
+        """Give `other` the id `new_id` in the node's file; 0 restores its own id."""
+        self._renumbered[nodeid] = other, new_id
+
+    @property
+    def apart(self) -> frozenset[NodeId]:
+        """The nodes whose nodelist differs from the most common one, and those that some nodelist lacks."""
+        lists = {
+            nodeid: (self._listed.get(nodeid, tuple(self._nodes)), self._renumbered.get(nodeid, (0, 0))[1])
+            for nodeid in self._nodes
+        }
+        common = max(lists.values(), key=list(lists.values()).count)
+        odd = {nodeid for nodeid, listed in lists.items() if listed != common}
+        return frozenset(odd.union(*(set(self._nodes).difference(listed) for listed, _ in lists.values())))

@@ -1,0 +1,144 @@
+"""The base that all parts of the simulator share: virtual time, the history, and a daemon as its clients see it.
+
+Every event is an entry in one heap, ordered by time and then by insertion, so a schedule always produces the same
+history.
+"""
+
+import heapq
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from typing import Any, Final, TypeVar
+
+from totemd.ids import NodeId
+from totemd.node import Node
+from totemd.sim.history import (
+    Event,
+    History,
+    Violation,
+)
+from totemd.sim.host import Host
+from totemd.sim.schedules.schedule import Schedule
+from totemd.sim.trace import NETWORK, Trace
+
+LOOK_S: Final = 0.05
+"""The interval, in virtual time, at which the simulator checks queue sizes and whether it may stop."""
+
+CLEAR_S: Final = 0.05
+"""The time after the end of all faults within which packets sent earlier must arrive. Later ones are dropped."""
+
+
+class Simulation(ABC):
+    """The virtual clock, event queue and hosts of one simulation, and the events and violations recorded so far."""
+
+    def __init__(self, schedule: Schedule, trace: Trace | None) -> None:
+        self.schedule = schedule
+        self.trace = trace
+        self.now = 0.0
+        self.steps = 0
+        self.packets = 0
+        self.history: History = []
+        self.violations: list[Violation] = []
+        self.hosts = {nodeid: Host(nodeid, schedule.seed) for nodeid in range(1, schedule.nodes + 1)}
+        self.is_calm = False
+        """Whether all faults have ended."""
+        self._events: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
+        self._event_count = 0
+
+    def at(self, time: float, action: Callable[..., None], *arguments: Any) -> None:
+        """Schedule `action` to run at `time`."""
+        self._event_count += 1
+        heapq.heappush(self._events, (time, self._event_count, action, arguments))
+
+    def run_until(self, end: float, until: Callable[[], bool] | None = None) -> bool:
+        """Advance virtual time to `end`, or until the condition `until` holds. Return whether it holds."""
+        if until is not None and until():
+            return True
+        events = self._events
+        look_at = self.now
+        while events and events[0][0] <= end:
+            time, _, action, arguments = heapq.heappop(events)
+            if time > self.now:
+                self.now = time
+            action(*arguments)
+            if self.now >= look_at:
+                look_at = self.now + LOOK_S
+                if not self._inspect():
+                    return False
+                if until is not None and until():
+                    return True
+        self.now = max(self.now, end)
+        return until is not None and until()
+
+    @abstractmethod
+    def _inspect(self) -> bool:
+        """Run the periodic checks, every LOOK_S of virtual time. Return whether the simulation may continue."""
+
+    def is_too_late(self, sent: float) -> bool:
+        """Return whether a datagram that was sent before the faults ended must be dropped because it arrives too long
+        after.
+
+        A ring that receives a packet from an old ring rightly looks for that ring, which would disturb the fault-free
+        period.
+        """
+        return self.is_calm and sent < self.schedule.calm_s and self.now > self.schedule.calm_s + CLEAR_S
+
+    def note(self, event: Event) -> None:
+        """Append `event` to the simulation's history, and to its trace if there is one."""
+        self.history.append(event)
+        if self.trace is not None:
+            self.trace.event(event)
+
+    def violated(self, promise: str, anchor: str, text: str) -> None:
+        """Record a violation of the guarantee `promise` that the simulator found itself, not by checking the history.
+
+        `anchor` is the rule's tag in the specification. Only the first violation of each guarantee is kept.
+        """
+        if not any(known.property == promise for known in self.violations):
+            self.violations.append(Violation(promise, anchor, text, self.now))
+            if self.trace is not None:
+                self.trace.line(self.now, NETWORK, f"VIOLATED {promise}: {text}")
+
+
+class Daemon(ABC):
+    """One incarnation of a simulated daemon, as seen by its clients and by the simulator's checks.
+
+    `number` identifies the incarnation, and is unique in the simulation.
+    """
+
+    node: Node
+
+    def __init__(self, sim: Simulation, host: Host, number: int) -> None:
+        self.sim = sim
+        self.began_at = sim.now
+        self.host = host
+        self.nodeid = host.nodeid
+        self.number = number
+        self.alive = True
+        self.leaving = False
+        self.dies_in: tuple[str, int] | None = None
+        """A planned crash: the phase of ring formation in which the daemon crashes, and after how
+        many effects in that phase."""
+
+    @abstractmethod
+    def call(self, action: Callable[[], object]) -> None:
+        """Run `action`, a call into the node, now.
+
+        A ServiceError is passed on to the caller. Any other exception is reported as a violation and ends the daemon.
+        """
+
+    @abstractmethod
+    def arrive(self, data: bytes, source: str, *, unicast: bool) -> None:
+        """Receive a datagram from the address `source`."""
+
+    def note(self, event: Event) -> None:
+        """Record an event in the history."""
+        if self.alive:
+            self.sim.note(event)
+
+
+_D = TypeVar("_D", bound=Daemon)
+
+
+def running(daemons: Mapping[NodeId, _D]) -> list[_D]:
+    """Return the daemons that have not ended, sorted by node id."""
+    return [daemon for _, daemon in sorted(daemons.items()) if daemon.alive]
