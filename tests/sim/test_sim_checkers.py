@@ -151,7 +151,7 @@ def test_different_order_in_another_incarnation_is_detected() -> None:
     history[one], history[two] = history[two], history[one]
     found = find(history, "agreed order")
     assert len(found) == 1
-    assert "(1, 0) before (2, 0) at life 1" in found[0].text
+    assert "(1, 0) before (2, 0) on node 1" in found[0].text
 
 
 def test_an_ordering_cycle_of_three_is_detected() -> None:

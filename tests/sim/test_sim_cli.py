@@ -60,7 +60,7 @@ def test_a_schedule_is_saved_when_nothing_is_violated_too(capsys, tmp_path):
         (["--nodes", "2-65"], "expected 1 to 64"),
         (["--nodes", "5-2"], "expected 1 to 64"),
         (["--nodes", "few"], "expected 1 to 64"),
-        (["--faults", "most"], "there are none, loss, partitions"),
+        (["--faults", "most"], "expected one of none, loss, partitions"),
         (["--schedule", "/does/not/exist"], "cannot read the schedule"),
         (["--seed", "1", "--trace", "/does/not/exist"], "cannot write the trace"),
     ],
@@ -78,7 +78,7 @@ def test_a_schedule_file_with_a_mistake_names_its_line(capsys: pytest.CaptureFix
     path = tmp_path / "mine.txt"
     path.write_text("nodes 3\nat 1 jump\ncalm 2\n")
     assert main(["simulate", "--schedule", str(path)]) == 64
-    assert f"{path}:2: jump has 2 arguments, not 0" in capsys.readouterr().err
+    assert f"{path}:2: wrong number of arguments for jump: expected 2, got 0" in capsys.readouterr().err
 
 
 def test_a_schedule_with_a_wrong_option_is_wrong_usage(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:

@@ -72,7 +72,7 @@ def test_all_link_faults_are_generated() -> None:
 
 @pytest.mark.parametrize(
     ("line", "word"),
-    [("at 1 cut 2 1>2", "there are only 2 links"), ("at 1 cut 0 1>x", "'x' where a number"), ("links 9", "at most 8")],
+    [("at 1 cut 2 1>2", "there are only 2 links"), ("at 1 cut 0 1>x", "invalid number 'x'"), ("links 9", "at most 8")],
 )
 def test_wrong_schedules_are_refused(line: str, word: str) -> None:
     with pytest.raises(ConfigError, match=word):

@@ -30,5 +30,5 @@ def test_fault_sets_are_combined_with_commas():
     assert both.lies
     assert both.counts == preset("lies").counts
     assert preset("loss,partitions").late_max == preset("loss").late_max
-    with pytest.raises(OperatorError, match="no faults called 'lie'; there are none, loss"):
+    with pytest.raises(OperatorError, match="unknown fault set 'lie': expected one of none, loss"):
         preset("nodelists,lie")

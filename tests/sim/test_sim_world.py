@@ -53,13 +53,13 @@ def test_a_schedule_round_trips_through_text(seed: int, faults: str, nodes: int)
     ("line", "word"),
     [
         ("at 1 explode 2", "unknown verb 'explode'"),
-        ("at 1 crash 2", "crash has 2 arguments, not 1"),
-        ("at x start 1", "'x' where a number"),
+        ("at 1 crash 2", "arguments for crash: expected 2, got 1"),
+        ("at x start 1", "invalid number 'x'"),
         ("at 1 start 9", "there are only 3 nodes"),
-        ("at 1 split 1,a|2", "'a' where a number"),
-        ("at 1 loss -1", "'-1' where a number"),
-        ("votes 1 2", "votes are needed for 3 nodes"),
-        ("link speed 3", "no statement of a schedule"),
+        ("at 1 split 1,a|2", "invalid number 'a'"),
+        ("at 1 loss -1", "invalid number '-1'"),
+        ("votes 1 2", "'votes' line has 2 values: expected 3"),
+        ("link speed 3", "invalid schedule line 'link speed 3'"),
         ("nodes 65", "from 1 to 64"),
     ],
 )
@@ -69,7 +69,7 @@ def test_wrong_schedules_are_refused_by_line(line: str, word: str) -> None:
 
 
 def test_a_schedule_without_a_calm_phase_is_rejected() -> None:
-    with pytest.raises(ConfigError, match="calm must be given"):
+    with pytest.raises(ConfigError, match="needs a line 'calm SECONDS'"):
         decode_schedule("nodes 3\n")
 
 
@@ -100,7 +100,7 @@ def test_removing_a_node_renumbers_the_nodes_in_arguments(before: str, after: li
 
 def test_presets_have_names() -> None:
     assert preset("none") == Faults()
-    with pytest.raises(OperatorError, match="there are none, loss"):
+    with pytest.raises(OperatorError, match="expected one of none, loss"):
         preset("some")
 
 

@@ -284,7 +284,7 @@ class Cluster(Simulation):
             ring, process = life.node.ring, life.process
             parts.append(
                 f"node {life.nodeid}: {ring.state.value} in {ring.ring.rep}/{ring.ring.seq} with "
-                f"{','.join(map(str, ring.members))}, sync {life.node.sync.phase}, heard {process.own_heard} of "
+                f"{','.join(map(str, ring.members))}, sync {life.node.sync.phase}, delivered {process.own_heard} of "
                 f"{process.accepted} own messages, {'in' if process.joined else 'not in'} the group"
                 + ", its expected votes are forced"
                 * life.expects_by_force

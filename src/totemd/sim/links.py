@@ -207,8 +207,8 @@ class Links:
             # A node without crypto takes an HMAC for trailing bytes of the packet, which are never read.
             return
         elif not sent or self._are_connected(life.nodeid, sender):
-            what = f"a packet {sent + 1} times that was sent {sent} times" if sent else "what nobody has sent"
-            text = f"the ring of node {life.nodeid} is given {what} by node {sender}"
+            what = f"{sent + 1} copies of a packet sent {sent} times" if sent else "a packet that was never sent"
+            text = f"knet on node {life.nodeid} delivered {what} by node {sender}"
             self._sim.violated("only what was sent", "KNET-4", text)
 
     def _are_connected(self, one: NodeId, other: NodeId) -> bool:
@@ -238,7 +238,7 @@ class Links:
                 known = [link for link in peer.links.values() if self._is_known(life.nodeid, peer.nodeid, link.number)]
                 for link in known:
                     if not link.up:
-                        self._unused(life, link, "is down")
+                        self._unused(life, link, "is still marked down")
                 sure = [link for link in known if lossless or not link.doubted]
                 best = min(sure, key=_rank, default=None)
                 if best is not None and settings.mode is LinkMode.PASSIVE and min(map(_rank, peer.ways)) > _rank(best):
@@ -246,7 +246,7 @@ class Links:
 
     def _unused(self, life: Daemon, link: Link, what: str) -> None:
         text = f"link {link.number} of node {life.nodeid} to node {link.nodeid} has worked for {USED_S:.0f} s"
-        self._sim.violated("links are used again", "KNET-20", f"{text}, and {what}")
+        self._sim.violated("links are used again", "KNET-20", f"{text}, but {what}")
 
 
 def _knet(life: Daemon) -> Knet:

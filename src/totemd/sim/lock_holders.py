@@ -44,7 +44,7 @@ class Holder:
         if self._token and sim.now >= self._until - lease_s / 4:
             # `totemctl lock` stops its command now.
             if sim.now < self._survives_until:
-                text = f"the holder on node {self._nodeid} could not renew token {self._token} (lease {lease_s:g} s)"
+                text = f"a client on node {self._nodeid} could not renew its lock (token {self._token}, lease {lease_s:g} s)"
                 sim.violated("a holder survives stalls", "FIL-12", text)
             self._token = 0
         if sim.now >= self._next_at:
@@ -92,7 +92,7 @@ def expect_failover(sim: Simulation, witness: Witness, seconds: float) -> None:
 
     def check() -> None:
         if token and max(tokens(), default=(0, 0))[1] == token:
-            text = f"token {token} still holds the lock {seconds:g} s after its holder failed"
+            text = f"the lock (fencing token {token}) is still held {seconds:g} s after its holder failed"
             sim.violated("a lock fails over", "FIL-12", text)
 
     sim.at(sim.now + seconds, check)

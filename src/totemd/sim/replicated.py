@@ -185,7 +185,7 @@ def try_change(sim: Simulation, replicas: Sequence[Replicated], settled: Callabl
         return
     for other in replicas:
         if other.unanswered:
-            _stuck(sim, f"a client of node {other.life.nodeid} was never told what became of its change")
+            _stuck(sim, f"a client of node {other.life.nodeid} never got a reply to its configuration change")
     end = sim.now + CHANGE_S
     while True:
         replicated.edit(sim.schedule.token_ms + 1, 30)
@@ -195,7 +195,7 @@ def try_change(sim: Simulation, replicas: Sequence[Replicated], settled: Callabl
             break
         if sim.now >= end:
             why = "" if answer is None else f": {answer.why} {dict(answer.reasons)}"
-            _stuck(sim, f"no change is accepted though all is well{why}")
+            _stuck(sim, f"the cluster has recovered, but accepts no configuration change{why}")
             break
         # A node whose disk was full may not have stored the version in force yet.
         sim.run_until(sim.now + CHANGE_AGAIN_S)

@@ -119,16 +119,17 @@ def _own_checks(world: World) -> list[Violation]:
     """
     found = []
     if world.settled_s is None:
-        text = f"not all is well {world.now - world.schedule.calm_s:.1f} s after the calm: {world.unfinished()}"
+        text = f"the cluster has not recovered {world.now - world.schedule.calm_s:.1f} s after the last fault: "
+        text += world.unfinished()
         found.append(Violation("settles", "MEM-25", text, world.now))
     elif world.unwell is not None:
-        text = f"what was well after {world.settled_s:.1f} s did not stay so: {world.unwell}"
+        text = f"the cluster recovered after {world.settled_s:.1f} s, but did not stay stable: {world.unwell}"
         found.append(Violation("settles", "MEM-25", text, world.now))
     else:
         found += _expects_other_votes(world)
     ended = world.ended_unasked()
     if ended is not None:
-        text = f"node {ended.node} (life {ended.life}) ended by itself: {ended.reason}"
+        text = f"node {ended.node} (incarnation {ended.life}) exited unexpectedly: {ended.reason}"
         found.append(Violation("stays alive", "MEM-25", text, ended.time))
     return found
 
@@ -148,7 +149,7 @@ def _expects_other_votes(world: World) -> list[Violation]:
         total = sum(life.node.configuration.votes.values())
         expected = life.node.votequorum.get_info().expected_votes
         if expected != total:
-            text = f"node {life.nodeid} expects {expected} votes in the end, not the {total} configured"
+            text = f"node {life.nodeid} still expects {expected} votes after the override ended; {total} are configured"
             return [Violation("force ends", "VQ-16", text, world.now)]
     return []
 

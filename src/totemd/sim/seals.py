@@ -115,22 +115,24 @@ class Seals:
         plain, opened_of = opened
         known = self._sealed.get(_tag(data))
         if known is None or known[2] != _digest(plain):
-            self._violated(life, "what nobody has sealed")
+            self._violated(life, "a forged or modified packet")
             return
         nodeid, sender, _ = known
         if opened_of != nodeid:
-            self._violated(life, f"a packet of node {nodeid} as one of {opened_of}")
+            self._violated(life, f"a packet from node {nodeid} as coming from node {opened_of}")
         seen = self._opened.setdefault(life.number, set())
         if _tag(data) in seen:
-            self._violated(life, f"a packet of life {sender} of node {nodeid} twice")
+            self._violated(life, f"a replayed packet from node {nodeid} (incarnation {sender})")
         seen.add(_tag(data))
         latest = self._met.get((life.number, nodeid), 0)
         if sender < latest:
-            self._violated(life, f"a packet of life {sender} of node {nodeid}, after one of life {latest}")
+            self._violated(life, f"a packet from node {nodeid}'s old incarnation {sender} after one from {latest}")
         self._met[life.number, nodeid] = sender
 
     def _violated(self, life: Daemon, text: str) -> None:
-        self._sim.violated("only what is sealed", "SEAL-10", f"life {life.number} of node {life.nodeid} lets in {text}")
+        self._sim.violated(
+            "only what is sealed", "SEAL-10", f"node {life.nodeid} (incarnation {life.number}) accepted {text}"
+        )
 
 
 class Maker:
@@ -153,7 +155,7 @@ class Maker:
 
 
 def _nobody() -> Credentials:
-    raise AssertionError("nobody asks the other cluster")
+    raise AssertionError("the attacker's session never performs a handshake, so it has no credentials")
 
 
 def _tag(data: bytes) -> bytes:

@@ -135,7 +135,9 @@ class Witness:
     def applied(self, version: int, life: bytes, number: int) -> None:
         """Check that a replica has applied the same operation at `version` as all others."""
         if self._applied.setdefault(version, (life, number)) != (life, number):
-            self._sim.violated("one order of files", "FIL-1", f"version {version} is another operation elsewhere")
+            self._sim.violated(
+                "one order of files", "FIL-1", f"replicas applied different operations as version {version}"
+            )
 
     def answered(self, store: "SimulatedStore", number: int, version: int, code: str) -> None:
         """Record the result of a file operation that was reported to a client.
@@ -151,12 +153,13 @@ class Witness:
             self._answered[name] = version
             late = [other.nodeid for other in store.companions() if other.replica.state.version < version]
             if late:
-                text = f"node {store.nodeid} answers version {version}, which nodes {late} do not have yet"
+                text = f"node {store.nodeid} acknowledged version {version} before nodes {late} had applied it"
                 self._sim.violated("files are the same everywhere", "FIL-2", text)
             copies = store.replica.state.copies
             there = [disk for disk in self.disks.values() if disk.copy in copies and disk.version >= version]
             if 2 * len(there) <= len(copies):
-                text = f"node {store.nodeid} answers version {version}, which {len(there)} of {len(copies)} disks have"
+                text = f"node {store.nodeid} acknowledged version {version} "
+                text += f"while only {len(there)} of {len(copies)} replicas had it on disk"
                 self._sim.violated("what was answered stays", "FIL-3", text)
 
     def holds(self, name: str, token: int, until: float) -> None:
@@ -169,7 +172,7 @@ class Witness:
             return
         last, last_until = self._held.get(name, (0, 0.0))
         if token < last or (token > last and self._sim.now < last_until):
-            text = f"token {token} of lock {name} is used, and token {last} was until {last_until:.3f}"
+            text = f"lock {name}: fencing token {token} conflicts with token {last}, held until {last_until:.3f} s"
             self._sim.violated("a lock is one's at a time", "FIL-12", text)
         self._held[name] = token, max(until, last_until) if token == last else until
 
@@ -190,7 +193,7 @@ class Witness:
             return
         digests = {store.replica.state.digest() for store in stores}
         if len(digests) > 1:
-            self._sim.violated("files are the same everywhere", "FIL-2", "in the end the copies differ")
+            self._sim.violated("files are the same everywhere", "FIL-2", "the replicas differ at the end of the run")
         state = stores[0].replica.state
 
         def counts(version: int) -> bool:
@@ -198,20 +201,28 @@ class Witness:
 
         lost = [name for name, version in self._answered.items() if not counts(version)]
         if lost:
-            self._sim.violated("what was answered stays", "FIL-3", f"{len(lost)} operations are lost, as {lost[0]}")
+            self._sim.violated(
+                "what was answered stays",
+                "FIL-3",
+                f"{len(lost)} acknowledged operations were lost, for example {lost[0]}",
+            )
         done = {name for version, name in self._applied.items() if counts(version)}
         if done & self._refused:
-            self._sim.violated("what was refused is not done", "FIL-4", f"{min(done & self._refused)} was")
+            self._sim.violated(
+                "what was refused is not done",
+                "FIL-4",
+                f"the rejected operation {min(done & self._refused)} was applied",
+            )
         self._check_notes(stores)
 
     def _check_notes(self, stores: list["SimulatedStore"]) -> None:
         if len({store.replica.notes.log for store in stores}) > 1:
-            self._sim.violated("notes are everywhere", "FIL-17", "in the end the logs differ")
+            self._sim.violated("notes are everywhere", "FIL-17", "the nodes' cluster logs differ at the end of the run")
         for store in stores:
             own = store.replica.notes.values().get(store.nodeid, {})
             others = [other.nodeid for other in stores if other.replica.notes.values().get(store.nodeid, {}) != own]
             if others:
-                text = f"nodes {others} do not know the values of node {store.nodeid}"
+                text = f"nodes {others} have missing or outdated status values of node {store.nodeid}"
                 self._sim.violated("notes are everywhere", "FIL-16", text)
 
 
@@ -413,7 +424,11 @@ class SimulatedStore:
                 self.replica.received((event.nodeid, event.pid), event.data, now)
                 self._witness.caught_up += was_behind and self.replica.reason == "" and not self.replica.behind
             except BadPacket as error:
-                self._sim.violated("copies understand each other", "FIL-5", str(error))
+                self._sim.violated(
+                    "copies understand each other",
+                    "FIL-5",
+                    f"node {self.nodeid} cannot decode a replica's message: {error}",
+                )
         elif isinstance(event, CpgWhispered):
             self.replica.whispered((event.nodeid, event.pid), event.data, now)
         elif isinstance(event, CpgMembershipChanged):

@@ -63,13 +63,13 @@ def kill_each(world: Cluster) -> None:
         victim.end(End.CRASH, "killed")
         say(world, victim)
         if not world.run_until(world.now + within_s, world.whole):
-            _violated(world, f"node {victim.nodeid} was killed, and the others had no ring {within_s:.3f} s later")
+            _violated(world, f"node {victim.nodeid} was killed, but no new ring formed within {within_s:.3f} s")
         world.start_daemon(victim.host)
         back_s = within_s + (USED_S if world.links is not None else 0.0)
         for number in range(int(within_s / COPY_S)):
             world.at(world.now + number * COPY_S, _say, world, victim, victim.wills[-1][0])
         if not world.run_until(world.now + back_s, world.whole):
-            _violated(world, f"copies of the will of its last life kept node {victim.nodeid} out of the ring")
+            _violated(world, f"stale copies of its last will kept the restarted node {victim.nodeid} out of the ring")
         world.run_until(world.now + 2 * within_s, world.settled)
     world.note(Calm(world.now, tuple(life.nodeid for life in world.living)))
 

@@ -131,7 +131,7 @@ class World(Cluster):
         moved = {nodeid for nodeid, (ring, _) in rings.items() if self.lives[nodeid].node.ring.ring != ring}
         # A rejected node may rejoin late, but must then stay.
         if any(not rings[nodeid][1] < set(self.lives[nodeid].node.ring.members) for nodeid in moved - self.apart):
-            text = f"nodes {sorted(moved)} have formed rings anew long after the calm"
+            text = f"nodes {sorted(moved)} still changed rings long after the last fault"
             self.violated("a ring that works stays", "LST-4", text)
 
     def _look_at_group(self) -> None:
@@ -140,14 +140,14 @@ class World(Cluster):
         for life in self.living:
             known = {(member.nodeid, member.pid) for member in life.node.cpg.members(GROUP)}
             if known != there:
-                text = f"node {life.nodeid} knows {sorted(known)} in the group, and {sorted(there)} are there"
+                text = f"node {life.nodeid} lists the group members {sorted(known)}, expected {sorted(there)}"
                 self.violated("only who is there", "CPG-10", text)
 
     def _look_at_history(self) -> None:
         """Check that all nodes finally have the same event history."""
         if not self.run_until(self.now + HISTORY_S, lambda: len(set(self._histories().values())) < 2):
             known = {nodeid: {node: last for node, last, _ in logs} for nodeid, logs in self._histories().items()}
-            text = f"of each node's events the nodes have up to, or other ones than others: {known}"
+            text = f"the nodes' event histories differ; last event numbers by node and origin: {known}"
             self.violated("same events", "HIS-4", text)
 
     def _histories(self) -> dict[NodeId, tuple[tuple[NodeId, int, bytes], ...]]:
@@ -178,7 +178,7 @@ class World(Cluster):
                 f"node {nodeid} has {total} votes, needs {quorum}, and is {'' if yes else 'not '}quorate"
                 for (total, quorum, yes), nodeid in shown.items()
             )
-            self.violated("all count alike", "VQ-19", text)
+            self.violated("all count alike", "VQ-19", f"the members disagree on votes or quorum: {text}")
 
     # Schedule actions
 
@@ -323,7 +323,7 @@ class World(Cluster):
         if self.is_calm:
             self._switch_off()
         if self.steps > STEPS_MAX:
-            self.violated("bounded work", "GRP-19", f"more than {STEPS_MAX} turns in {self.now:.1f} s")
+            self.violated("bounded work", "GRP-19", f"livelock: over {STEPS_MAX} loop iterations in {self.now:.1f} s")
         return self.steps <= STEPS_MAX
 
     def _check_bounds(self) -> None:

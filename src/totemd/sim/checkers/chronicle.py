@@ -130,6 +130,9 @@ class Story:
     events: list[Event] = field(default_factory=list)
     accepted: list[Accepted] = field(default_factory=list)
 
+    def __str__(self) -> str:
+        return f"node {self.node} (incarnation {self.life})"
+
     @property
     def last(self) -> Span:
         """The events since the daemon installed its last ring."""

@@ -30,15 +30,15 @@ def _in_turn(story: Story) -> Iterator[Finding]:
     for event in story.events:
         if not isinstance(event, Configured):
             continue
-        where = f"life {story.life} of node {story.node}, ring {event.ring}"
+        where = f"{story}, ring {event.ring}"
         if event.kind is TRANSITIONAL:
             if transitional is not None:
-                yield f"{where}: two transitional memberships in a row", event.time
+                yield f"{where}: two transitional configurations in a row", event.time
             yield from ((f"{where}, transitional: {text}", event.time) for text in _wrong_transition(event, regular))
             transitional = event
         else:
             if transitional is None and not first:
-                yield f"{where}: no transitional membership before the regular one", event.time
+                yield f"{where}: no transitional configuration before the regular one", event.time
             yield from ((f"{where}: {text}", event.time) for text in _wrong_regular(event, transitional))
             regular, transitional = event, None
         first = False
@@ -46,29 +46,30 @@ def _in_turn(story: Story) -> Iterator[Finding]:
 
 def _wrong_transition(event: Configured, regular: Configured | None) -> Iterator[str]:
     if event.joined:
-        yield f"{event.joined} joined"
+        yield f"nodes {event.joined} are reported as joined, but none may join a transitional configuration"
     if regular is not None:
         if not set(event.members) <= set(regular.members):
-            yield f"members {event.members} are not of {regular.members}"
+            yield f"members {event.members} are not a subset of the previous members {regular.members}"
         if set(event.left) != set(regular.members) - set(event.members):
-            yield f"left {event.left} is not what {event.members} lack of {regular.members}"
+            yield f"wrong left list {event.left}: the members changed from {regular.members} to {event.members}"
         if event.node not in event.members:
-            yield f"the node itself is not in {event.members}"
+            yield f"the node itself is missing from the members {event.members}"
 
 
 def _wrong_regular(event: Configured, transitional: Configured | None) -> Iterator[str]:
     if event.node not in event.members:
-        yield f"the node itself is not in {event.members}"
+        yield f"the node itself is missing from the members {event.members}"
     if event.members and event.ring.rep != min(event.members):
-        yield f"its representative is not the smallest of {event.members}"
+        yield f"the representative is not the lowest node id among the members {event.members}"
     if transitional is None:
         return
     if transitional.ring != event.ring:
-        yield f"the transitional membership before it is of ring {transitional.ring}"
+        yield f"the preceding transitional configuration belongs to another ring, {transitional.ring}"
     if not set(transitional.members) <= set(event.members):
-        yield f"{transitional.members} were to stay, but the members are {event.members}"
+        yield f"the transitional members {transitional.members} are not all among the new members {event.members}"
     if event.left or set(event.joined) != set(event.members) - set(transitional.members):
-        yield f"joined {event.joined}, left {event.left}: {transitional.members} became {event.members}"
+        change = f"the members changed from {transitional.members} to {event.members}"
+        yield f"wrong joined list {event.joined} or left list {event.left}: {change}"
 
 
 def transitional_members(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
@@ -84,16 +85,17 @@ def transitional_members(chronicle: Chronicle, limits: Limits) -> Iterator[Findi
             if transition is not None and following is not None and transition.ring == following.ring:
                 other = said.setdefault(following.ring, transition)
                 if other.members != transition.members:
-                    text = f"from {span.ring} to {following.ring}: members {other.members} at life {other.life}, "
-                    yield f"{text}{transition.members} at life {transition.life}", transition.time
+                    text = f"the transitional members from ring {span.ring} to {following.ring} differ: "
+                    text += f"{other.members} on node {other.node}, "
+                    yield f"{text}{transition.members} on node {transition.node}", transition.time
         for ring, transition in said.items():
             if ring not in came:
                 came[ring] = _origins(chronicle, ring)
             for nodeid in transition.members:
                 origin = came[ring].get(nodeid, spans[0].ring)
                 if origin != spans[0].ring:
-                    text = f"from {spans[0].ring} to {ring}: node {nodeid} is said to come along, but it comes from "
-                    yield f"{text}{origin}", transition.time
+                    text = f"node {nodeid} is a transitional member from ring {spans[0].ring} to {ring}"
+                    yield f"{text}, but its previous ring was {origin}", transition.time
 
 
 def _origins(chronicle: Chronicle, ring: RingId) -> dict[NodeId, RingId | None]:
@@ -118,13 +120,13 @@ def ring_ids_grow(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
         for story in stories:
             stored = story.started.stored_ring_seq if story.started is not None else None
             if last is not None and stored is not None and stored < last.seq:
-                text = f"node {nodeid} starts with the number {stored:x} on its disk after it was in ring {last}"
+                text = f"node {nodeid} restarted with the stored ring number {stored:x}, below its last ring {last}"
                 yield text, story.begin
             for span in story.spans:
                 if span.configured is None:
                     continue
                 if last is not None and span.configured.ring.seq <= last.seq:
-                    text = f"node {nodeid}: life {story.life} is in ring {span.configured.ring} after {last}"
+                    text = f"{story}: the ring number did not increase from ring {last} to {span.configured.ring}"
                     yield text, span.configured.time
                 last = span.configured.ring
 
@@ -139,8 +141,8 @@ def one_membership(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             event = span.configured
             assert event is not None
             if event.members != first.members:
-                text = f"ring {ring} has members {first.members} at life {first.life}, {event.members} at "
-                yield f"{text}life {event.life}", event.time
+                text = f"ring {ring} has members {first.members} on node {first.node}"
+                yield f"{text}, but {event.members} on node {event.node}", event.time
             if lives.setdefault(event.node, event.life) != event.life:
-                text = f"ring {ring}: lives {lives[event.node]} and {event.life} of node {event.node} were both in it"
+                text = f"node {event.node} installed ring {ring} in incarnations {lives[event.node]} and {event.life}"
                 yield text, event.time

@@ -30,26 +30,28 @@ def _follow(story: Story) -> Iterator[Finding]:
     view: View | None = None
     synchronized = True
     for event in story.events:
-        where = f"life {story.life} of node {story.node}"
+        where = str(story)
         if isinstance(event, GroupChanged):
             now = frozenset(event.members)
             joined = {(nodeid, pid) for nodeid, pid, _ in event.joined}
             left = {(nodeid, pid) for nodeid, pid, _ in event.left}
             if view is not None and (now != view - left | joined or joined & view or not left <= view):
-                text = f"{where}: {sorted(view)} with {event.joined} and without {event.left} is not {sorted(now)}"
-                yield text, event.time
+                text = f"{where}: the group changed from {sorted(view)} to {sorted(now)}"
+                yield f"{text}, which contradicts joined={event.joined} left={event.left}", event.time
             elif not joined <= now or left & now:
-                yield f"{where}: {sorted(now)} after {event.joined} joined and {event.left} left", event.time
+                text = f"{where}: the group members {sorted(now)} contradict joined={event.joined} left={event.left}"
+                yield text, event.time
             # A process that has left sees no further changes until it rejoins.
             view = None if story.process in left and story.process not in now else now
             if view is not None and story.process is not None and story.process not in view:
-                yield f"{where}: its own process {story.process} is not in {sorted(view)}", event.time
+                yield f"{where}: its own process {story.process} is missing from the group {sorted(view)}", event.time
         elif isinstance(event, Configured) and event.kind is MembershipKind.REGULAR:
             synchronized = False
         elif isinstance(event, Synchronized):
             synchronized = True
         elif isinstance(event, Delivered) and synchronized and view is not None and event.sender not in view:
-            yield f"{where}: {event.message} is from {event.sender}, who is not in {sorted(view)}", event.time
+            text = f"{where} delivered message {event.message} from process {event.sender}"
+            yield f"{text}, which is not among the group members {sorted(view)}", event.time
 
 
 def reasons(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
@@ -84,14 +86,14 @@ def _wrong_reasons(story: Story, event: GroupChanged, stayed: set[NodeId] | None
 
     During synchronization, `stayed` holds the nodes that stayed in the ring. At other times it is None.
     """
-    where = f"life {story.life} of node {story.node}"
+    where = str(story)
     for nodeid, pid, word in event.left:
         lost = stayed is not None and nodeid not in stayed
         if word == ("procdown" if lost else "nodedown") or (word != "leave" and (nodeid, pid) == story.process):
-            yield f"{where}: {(nodeid, pid)} is gone: {word}", event.time
+            yield f"{where}: process {(nodeid, pid)} left the group with the wrong reason {word!r}", event.time
     for nodeid, pid, word in event.joined:
         if (word == "nodeup") is (stayed is None):
-            yield f"{where}: {(nodeid, pid)} is there: {word}", event.time
+            yield f"{where}: process {(nodeid, pid)} joined the group with the wrong reason {word!r}", event.time
 
 
 def same_views(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
@@ -165,23 +167,23 @@ class _SameViews:
     def _compare_view(self, here: _Point, view: View, story: Story, time: float) -> Iterator[Finding]:
         known, other = self.at.setdefault(here, (view, story))
         if known != view:
-            text = f"ring {self.ring} at {here}: view {sorted(view)} at life {story.life}, {sorted(known)} at "
-            yield f"{text}life {other.life}", time
+            text = f"the group members differ in ring {self.ring} at {here}"
+            yield f"{text}: {sorted(view)} on {story}, {sorted(known)} on {other}", time
 
     def _compare_changes(
         self, place: tuple[_Point, _Point], changes: list[GroupChanged], story: Story, time: float
     ) -> Iterator[Finding]:
         known, other = self.between.setdefault(place, (changes, story))
         if [_content(change) for change in known] != [_content(change) for change in changes]:
-            text = f"ring {self.ring} between {place[0]} and {place[1]}: {len(changes)} changes of the view at life "
-            yield f"{text}{story.life}, {len(known)} or others at life {other.life}", time
+            text = f"the group's membership changes differ in ring {self.ring} between {place[0]} and {place[1]}"
+            yield f"{text}: {story} saw {len(changes)}, {other} saw {len(known)}", time
 
     def _only_members(self, span: Span, view: View | None, event: Synchronized) -> Iterator[Finding]:
         assert span.configured is not None
         strangers = sorted(process for process in view or () if process[0] not in span.configured.members)
         if strangers:
-            text = f"ring {self.ring} is synchronized at life {span.story.life} with {strangers} in view, of no member"
-            yield text, event.time
+            text = f"{span.story} has synchronized ring {self.ring}"
+            yield f"{text}, but its group still has the processes {strangers} of nodes outside the ring", event.time
 
 
 def _content(change: GroupChanged) -> object:

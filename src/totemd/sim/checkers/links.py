@@ -48,7 +48,8 @@ def rest_under_a_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             and len(_members_at(story, stay.until)) >= size
         ]
         if len(inside) < size:
-            yield f"with the links {_text(stay)} cut {size} nodes can be in one ring, and {len(inside)} are", stay.until
+            text = f"a ring of {size} nodes is possible with the links {_text(stay)} cut"
+            yield f"{text}, but only {len(inside)} nodes are in a ring of that size", stay.until
             continue
         for story in inside:
             rings = sum(
@@ -57,10 +58,13 @@ def rest_under_a_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 if stay.time < event.time <= stay.until
             )
             if rings > MEMBERSHIPS_MAX:
-                yield f"node {story.node} was in {rings} rings while the links {_text(stay)} were cut", stay.until
+                yield (
+                    f"node {story.node} changed rings {rings} times while the links {_text(stay)} were cut",
+                    stay.until,
+                )
             share = _share(story, stay.time + stay.within_s, stay.until)
             if share < SHARE_MIN:
-                text = f"node {story.node} was in a working ring for {share:.0%} of the time"
+                text = f"node {story.node} was in a working ring for only {share:.0%} of the time"
                 yield f"{text} that the links {_text(stay)} were cut", stay.until
 
 
@@ -118,8 +122,8 @@ def links_carry(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     """Check that link faults cause no ring change as long as every pair of nodes has a working link."""
     for event, _, cables in _rings(chronicle):
         if cables.connect(cables.running, event.time):
-            text = f"node {event.node} is in the new ring {event.ring} of {event.members}"
-            yield f"{text}, though each two nodes had a link that works", event.time
+            text = f"node {event.node} installed a new ring {event.ring} with members {event.members}"
+            yield f"{text}, although every pair of nodes had a working link", event.time
 
 
 def all_links_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
@@ -131,8 +135,8 @@ def all_links_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             if all(cables.connect({nodeid, other}, event.time) for other in cables.running - {nodeid})
         }
         for nodeid in whole & {*before} - {*event.members} if event.node in whole else ():
-            text = f"node {event.node} is in ring {event.ring} of {event.members}, without node {nodeid}"
-            yield f"{text}, and both have a link that works to every node", event.time
+            text = f"node {event.node} installed ring {event.ring} with members {event.members}, without node {nodeid}"
+            yield f"{text}, although both have a working link to every node", event.time
 
 
 def _rings(chronicle: Chronicle) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Cables"]]:

@@ -24,22 +24,22 @@ def one_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
         last = chronicle.by_node[nodeid][-1] if nodeid in chronicle.by_node else None
         # A leave that was requested before `Calm` may complete after it.
         if last is None or last.ended is None or last.ended.how is not End.LEAVE:
-            yield f"node {nodeid} does not run in the end", deadline
+            yield f"node {nodeid} is no longer running at the end of the run", deadline
     for story in stories:
         span = story.last
-        where = f"life {story.life} of node {story.node} in the end"
+        where = f"{story} at the end of the run"
         together = () if span.configured is None else span.configured.members
         if span.configured is None or tuple(node for node in together if node not in limits.apart) != members:
-            found = "no ring" if span.configured is None else f"ring {span.ring} of {span.configured.members}"
-            yield f"{where}: in {found}, not of {members}", deadline
+            found = "no ring" if span.configured is None else f"ring {span.ring} with {span.configured.members}"
+            yield f"{where}: in {found}, expected a ring with members {members}", deadline
             continue
         done = [event.time for event in span.events if isinstance(event, Synchronized)]
         if not done or span.transition is not None:
             yield f"{where}: ring {span.ring} is not synchronized", deadline
         elif done[0] > deadline:
-            yield f"{where}: ring {span.ring} was synchronized {done[0] - calm.time:.1f} s after the calm", done[0]
+            yield f"{where}: ring {span.ring} synchronized late, {done[0] - calm.time:.1f} s after all faults", done[0]
         elif span.ring != stories[0].last.ring:
-            yield f"{where}: in ring {span.ring}, another than {stories[0].last.ring}", deadline
+            yield f"{where}: in ring {span.ring}, but {stories[0]} is in ring {stories[0].last.ring}", deadline
 
 
 def leaves_at_once(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
@@ -61,14 +61,14 @@ def leaves_at_once(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             done = (_synchronized(span, members) for span in story.spans)
             at = min((time for time in done if time is not None and time > stop.time), default=None)
             if at is None or at > due:
-                took = "never" if at is None else f"after {at - stop.time:.3f} s"
-                text = f"nodes {stop.nodes} were told to stop, and node {story.node} was in a ring of {members}"
-                yield f"{text} {took}, not within {stop.within_s:.3f} s", due
+                took = "failed" if at is None else f"took {at - stop.time:.3f} s"
+                text = f"after nodes {stop.nodes} were stopped, node {story.node} {took} to form a ring of {members}"
+                yield f"{text}; the limit is {stop.within_s:.3f} s", due
             # Only the members matter: a node that enters a ring slightly late may appear as new in the next one.
             for event in (span.configured for span in story.spans if span.configured is not None):
                 if stop.time < event.time <= due and not set(members) <= set(event.members):
-                    text = f"nodes {stop.nodes} were told to stop, and node {story.node} was in ring {event.ring}"
-                    yield f"{text} of {event.members} alone", event.time
+                    text = f"after nodes {stop.nodes} were stopped, node {story.node} installed ring {event.ring}"
+                    yield f"{text} with members {event.members}, expected all of {members}", event.time
 
 
 def _synchronized(span: Span, members: tuple[NodeId, ...]) -> float | None:
@@ -103,11 +103,11 @@ def all_delivered(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
         messages, due = messages[skip:], reference[begin:]
         if messages != due:
             lacking = sorted(set(due) - set(messages))[:5]
-            text = f"life {story.life} of node {story.node} lacks {lacking} in the last ring, compared with life "
-            yield f"{text}{model.life}", calm.time + limits.settle_s
+            text = f"{story} delivered other messages than {model} in the last ring"
+            yield f"{text}: missing {lacking}", calm.time + limits.settle_s
         if story.view != model.view:
-            text = f"in the end the view is {sorted(story.view or ())} at life {story.life}, {sorted(model.view or ())}"
-            yield f"{text} at life {model.life}", calm.time + limits.settle_s
+            text = f"the final group members differ: {sorted(story.view or ())} on {story}, {sorted(model.view or ())}"
+            yield f"{text} on {model}", calm.time + limits.settle_s
 
 
 def _own_come_back(story: Story, calm: Calm, limits: Limits) -> Iterator[Finding]:
@@ -115,10 +115,10 @@ def _own_come_back(story: Story, calm: Calm, limits: Limits) -> Iterator[Finding
     for accepted in story.accepted:
         due = max(accepted.time, calm.time) + limits.settle_s
         if accepted.message not in came:
-            yield f"life {story.life} of node {story.node}: its own {accepted.message} is never delivered", due
+            yield f"{story} never delivered its own message {accepted.message}", due
             return
         if came[accepted.message] > due:
-            text = f"life {story.life} of node {story.node}: its own {accepted.message} took until "
+            text = f"{story} delivered its own message {accepted.message} too late, at "
             yield f"{text}{came[accepted.message]:.1f} s", came[accepted.message]
             return
 
@@ -137,5 +137,7 @@ def bounds(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     """Check that no measured queue or buffer exceeds its bound."""
     for event in chronicle.history:
         if isinstance(event, Measured) and event.amount > event.bound:
-            text = f"life {event.life} of node {event.node}: {event.name} holds {event.amount} of at most {event.bound}"
+            text = (
+                f"node {event.node}: the size of its {event.name} is {event.amount}, above the limit of {event.bound}"
+            )
             yield text, event.time

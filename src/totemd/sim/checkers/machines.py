@@ -25,7 +25,7 @@ def gone_in_time(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 if story is gone or gone.node not in others or story.node not in others or not lives_on:
                     continue
                 if gone.node in _members_at(story, ended.time + GONE_S):
-                    text = f"node {story.node} still counts on node {gone.node}, which ended {GONE_S:.0f} s before"
+                    text = f"node {story.node} still has node {gone.node} as a member {GONE_S:.0f} s after it failed"
                     yield text, ended.time + GONE_S
 
 
@@ -38,7 +38,7 @@ def healthy_stay(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                     continue
                 for nodeid in event.left:
                     if any(_lives(other, event.time) for other in chronicle.by_node.get(nodeid, ())):
-                        yield f"ring {event.ring} goes on without node {nodeid}, which lives", event.time
+                        yield f"ring {event.ring} excludes node {nodeid}, which is still running", event.time
 
 
 def _lives(story: Story, time: float) -> bool:

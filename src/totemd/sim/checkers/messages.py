@@ -20,27 +20,27 @@ def integrity(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     for story in chronicle.stories.values():
         seen: set[MessageId] = set()
         for event in story.delivered():
-            where = f"life {story.life} of node {story.node}: message {event.message}"
+            where = f"{story}: message {event.message}"
             if event.message in seen:
                 yield f"{where} is delivered twice", event.time
                 continue
             seen.add(event.message)
             source = accepted.get(event.message)
             if source is None:
-                yield f"{where} was never accepted", event.time
+                yield f"{where} was delivered, but never sent", event.time
                 continue
             if source.safe != event.safe:
                 yield f"{where} was sent {_word(source.safe)} and is delivered {_word(event.safe)}", event.time
             if source.node != event.sender[0]:
-                yield f"{where} of node {source.node} is delivered as node {event.sender[0]}'s", event.time
+                yield f"{where} names node {event.sender[0]} as its sender, expected node {source.node}", event.time
             if source.digest is not None and source.digest != event.digest:
-                yield f"{where} has other bytes than it was sent with", event.time
+                yield f"{where} was delivered with different content than was sent", event.time
                 continue
             other = first.setdefault(event.message, event)
             if other.digest != event.digest:
-                yield f"{where} has other bytes than at life {other.life}", event.time
+                yield f"{where} has different content than on node {other.node}", event.time
             if other.sender != event.sender:
-                yield f"{where} is from {event.sender}, at life {other.life} from {other.sender}", event.time
+                yield f"{where} has the sender {event.sender}, but {other.sender} on node {other.node}", event.time
 
 
 def _word(safe: bool) -> str:
@@ -59,18 +59,18 @@ def self_delivery(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 def _own_messages(story: Story) -> Iterator[Finding]:
     due = iter(event.message for event in story.accepted)
     came = 0
-    where = f"life {story.life} of node {story.node}"
+    where = str(story)
     for event in story.events:
         if isinstance(event, Delivered) and event.message[0] == story.life:
             expected = next(due, event.message)
             if expected != event.message:
-                yield f"{where}: its own {event.message} is delivered where {expected} is due", event.time
+                yield f"{where} delivered its own message {event.message} out of order, expected {expected}", event.time
                 return
             came += 1
         elif isinstance(event, GroupChanged) and story.process is not None and came < len(story.accepted):
             waiting = story.accepted[came]
             if (*story.process, "leave") in event.left and _before(story, waiting, event):
-                yield f"{where} has left the group before its own {waiting.message} is delivered", event.time
+                yield f"{where} left the group before its own message {waiting.message} was delivered", event.time
                 return
 
 

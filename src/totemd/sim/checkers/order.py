@@ -50,8 +50,8 @@ def _circle(after: dict[MessageId, dict[MessageId, Delivered]], left: set[Messag
         message = before[message]
     circle = [*list(path)[list(path).index(message) :], message][::-1]
     steps = list(pairwise(circle))
-    text = ", ".join(f"{one} before {two} at life {after[one][two].life}" for one, two in steps[:6])
-    return f"no order has {text}", max(after[one][two].time for one, two in steps)
+    text = ", ".join(f"{one} before {two} on node {after[one][two].node}" for one, two in steps[:6])
+    return f"messages were delivered in contradictory orders: {text}", max(after[one][two].time for one, two in steps)
 
 
 def one_configuration(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
@@ -62,8 +62,8 @@ def one_configuration(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]
             for event in span.delivered():
                 known, life = home.setdefault(event.message, (ring, event.life))
                 if known != ring:
-                    text = f"message {event.message} is delivered in ring {known} at life {life}, in {ring} at "
-                    yield f"{text}life {event.life}", event.time
+                    text = f"message {event.message} was delivered in two rings: in {known} by incarnation {life}"
+                    yield f"{text}, and in {ring} by {span.story}", event.time
 
 
 def no_gaps(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
@@ -104,8 +104,8 @@ def _same_beginning(ring: RingId, spans: list[Span]) -> Iterator[Finding]:
             for index, message in enumerate(messages[skip:], begin):
                 if index >= len(reference) or message != reference[index]:
                     due = reference[index] if index < len(reference) else "nothing"
-                    text = f"life {span.story.life} of node {span.story.node} in ring {ring}: {message} where {due} is "
-                    yield f"{text}due", piece.regular[index - begin + skip].time
+                    text = f"{span.story} delivered message {message} in ring {ring}"
+                    yield f"{text}, expected {due}", piece.regular[index - begin + skip].time
                     break
 
 
@@ -114,6 +114,6 @@ def _each_sender_in_turn(span: Span, piece: Piece) -> Iterator[Finding]:
     for event in piece.all():
         life, number = event.message
         if last.get(life, number - 1) != number - 1:
-            text = f"life {span.story.life} of node {span.story.node} in ring {span.ring}"
-            yield f"{text}: {event.message} comes after {(life, last[life])}", event.time
+            text = f"{span.story} in ring {span.ring}"
+            yield f"{text}: gap in a sender's messages, {event.message} follows {(life, last[life])}", event.time
         last[life] = number

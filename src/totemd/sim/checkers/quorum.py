@@ -32,8 +32,8 @@ def one_quorate(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 continue
             for other in claims.values():
                 if not ancestry.related(other.ring, event.ring):
-                    text = f"ring {event.ring} of {event.members} is quorate at life {event.life} while ring "
-                    yield f"{text}{other.ring} of {other.members} is at life {other.life}", event.time
+                    text = f"split brain: node {event.node} is quorate in ring {event.ring} of {event.members}"
+                    yield f"{text}, and so is node {other.node} in ring {other.ring} of {other.members}", event.time
                     break
             claims[event.life] = event
 
@@ -86,16 +86,15 @@ def verdict_in_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             ring: RingId | None = None
             for event in span.events:
                 if isinstance(event, QuorumChanged):
-                    where = f"life {story.life} of node {story.node}: a verdict of ring {event.ring}"
+                    where = f"{story} reported a quorum state for ring {event.ring}"
                     ring = event.ring
                     if event.ring != span.ring:
-                        yield f"{where} in ring {span.ring}", event.time
+                        yield f"{where} while it was in ring {span.ring}", event.time
                     elif _sorted(event.members) != span.configured.members:
-                        text = f"{where} of {span.configured.members} about {event.members}"
+                        text = f"{where} with members {event.members}, expected {span.configured.members}"
                         yield text, event.time
                 elif isinstance(event, Synchronized) and ring is None:
-                    text = f"life {story.life} of node {story.node} has no verdict in ring {span.ring}, though it is "
-                    yield f"{text}synchronized", event.time
+                    yield f"{story} synchronized ring {span.ring} without reporting a quorum state", event.time
 
 
 def verdict_by_votes(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
@@ -112,7 +111,7 @@ def verdict_by_votes(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             present = sum(limits.votes[nodeid - 1] for nodeid in span.configured.members)
             if present < total and not limits.majority_decides:
                 continue
-            who = f"life {story.life} of node {story.node}"
+            who = str(story)
             ring = f"ring {span.ring}, which has {present} of {total} votes"
             claims = [event.time for event in span.events if isinstance(event, QuorumChanged) and event.quorate]
             if 2 * present <= total:

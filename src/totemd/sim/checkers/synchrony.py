@@ -39,8 +39,8 @@ def _same_messages(ring: RingId, following: RingId, spans: list[Span]) -> Iterat
             assert span.following is not None
             lacking = sorted(set(due) - set(messages))[:5]
             foreign = sorted(set(messages) - set(due))[:5]
-            text = f"from {ring} to {following}: life {span.story.life} of node {span.story.node} lacks {lacking} and "
-            yield f"{text}has besides {foreign}, compared with life {model_span.story.life}", span.following.time
+            text = f"{span.story} moved from ring {ring} to {following} together with {model_span.story}"
+            yield f"{text}, but delivered other messages: missing {lacking}, extra {foreign}", span.following.time
 
 
 def safe_delivery(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
@@ -64,8 +64,8 @@ def safe_delivery(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             due = [event.message for event in model.regular[begins[1] :]]
             lacking = [message for message in due if message in safe and message not in has]
             if lacking:
-                text = f"life {span.story.life} of node {span.story.node} leaves ring {ring} without the safe "
-                yield f"{text}{lacking[:5]}, as life {safe[lacking[0]].life} has delivered in it", span.following.time
+                text = f"{span.story} left ring {ring} without delivering the SAFE messages {lacking[:5]}"
+                yield f"{text}, unlike node {safe[lacking[0]].node}", span.following.time
         yield from _never_installed(chronicle, ring, spans, next(iter(safe.values())))
 
 
@@ -80,8 +80,8 @@ def _never_installed(chronicle: Chronicle, ring: RingId, spans: list[Span], sure
         for story in chronicle.by_node.get(nodeid, ()):
             passed = _passed_by(story, configured)
             if passed is not None:
-                text = f"life {sure.life} delivers the safe {sure.message} in ring {ring}, in which its member "
-                yield f"{text}life {story.life} of node {nodeid} never was", passed.time
+                text = f"node {sure.node} delivered the SAFE message {sure.message} in ring {ring}"
+                yield f"{text}, but its member {story} never installed that ring", passed.time
 
 
 def _passed_by(story: Story, configured: Configured) -> Configured | None:
@@ -110,14 +110,17 @@ def synchronized_service(chronicle: Chronicle, limits: Limits) -> Iterator[Findi
 
 def _served(span: Span) -> Iterator[Finding]:
     done = False
-    where = f"life {span.story.life} of node {span.story.node} in ring {span.ring}"
+    where = f"{span.story} in ring {span.ring}"
     for event in span.events:
         if isinstance(event, Synchronized):
             if event.ring != span.ring or done:
-                yield f"{where}: synchronized in {event.ring}{' again' if done else ''}", event.time
+                yield (
+                    f"{where}: {'repeated' if done else 'unexpected'} synchronization of ring {event.ring}",
+                    event.time,
+                )
             done = True
         elif isinstance(event, Configured) and event.kind is MembershipKind.TRANSITIONAL:
             return
         elif isinstance(event, Delivered) and not done:
-            yield f"{where}: {event.message} is delivered before synchronization is complete", event.time
+            yield f"{where}: message {event.message} was delivered before synchronization was complete", event.time
             return

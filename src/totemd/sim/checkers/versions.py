@@ -32,19 +32,19 @@ def one_history(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             if not isinstance(event, VersionInForce):
                 continue
             if event.committed < highest:
-                text = f"life {story.life} goes back from version {highest} to {event.committed}"
+                text = f"{story}: the committed configuration version decreased from {highest} to {event.committed}"
                 yield text, event.time
             highest = max(highest, event.committed)
             known = contents.setdefault(event.committed, (event.committed_ident, event.committed_base))
             if known[0] != event.committed_ident and not limits.quorum_gives_up:
-                text = f"version {event.committed} is {event.committed_ident.hex()[:8]} at life {story.life}"
-                yield f"{text}, and {known[0].hex()[:8]} at another", event.time
+                text = f"configuration version {event.committed} is change {event.committed_ident.hex()[:8]} on {story}"
+                yield f"{text}, but change {known[0].hex()[:8]} elsewhere", event.time
     if limits.quorum_gives_up:
         return
     before: int | None = None
     for version, (_, base) in sorted(contents.items()):
         if before is not None and base != before:
-            yield f"version {version} was made from {base}, and {before} was committed before it", _end(chronicle)
+            yield f"configuration version {version} is based on version {base}, expected {before}", _end(chronicle)
         before = version
 
 
@@ -113,14 +113,14 @@ def _before(span: Span) -> tuple[int, bytes] | None:
 
 def _compare(ring: RingId, one: _Path, two: _Path) -> Iterator[Finding]:
     for index, (mine, other) in enumerate(zip(one.versions, two.versions, strict=False)):
-        where = f"in ring {ring} life {one.story.life} has version {mine[0]} ({mine[1].hex()[:8]}) in force"
+        where = f"in ring {ring}, {one.story} activated configuration version {mine[0]} ({mine[1].hex()[:8]})"
         time = max(one.times[index], two.times[index])
         if mine != other:
-            yield f"{where}, and life {two.story.life} has {other[0]} ({other[1].hex()[:8]})", time
+            yield f"{where}, but {two.story} activated {other[0]} ({other[1].hex()[:8]})", time
             return
         places = one.places[index], two.places[index]
         if None not in places and places[0] != places[1]:
-            text = f"{where} after message {places[0]}, and life {two.story.life} after {places[1]}"
+            text = f"{where} after message {places[0]}, but {two.story} after {places[1]}"
             yield text, time
 
 
@@ -138,11 +138,11 @@ def answers_hold(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     for event in chronicle.history:
         if not isinstance(event, ChangeAnswered):
             continue
-        name = f"change {event.ident.hex()[:8]}"
+        name = f"configuration change {event.ident.hex()[:8]}"
         if event.word == "refused" and event.ident in in_force:
-            yield f"{name} was refused, and is in force at {in_force[event.ident]:.3f} s", event.time
+            yield f"{name} was refused, but took effect at {in_force[event.ident]:.3f} s", event.time
         elif event.word == "accepted" and event.ident not in in_force:
-            yield f"{name} was accepted, and is in force nowhere", latest
+            yield f"{name} was accepted, but never took effect on any node", latest
         elif event.word == "accepted" and not limits.quorum_gives_up:
             yield from _kept(chronicle, event)
 
@@ -160,7 +160,7 @@ def _kept(chronicle: Chronicle, answer: ChangeAnswered) -> Iterator[Finding]:
         known = [event.committed for event in story.events if isinstance(event, VersionInForce)]
         if known and known[-1] < answer.version:
             text = (
-                f"life {story.life} of node {nodeid} ends with version {known[-1]}, and {answer.version} was accepted"
+                f"{story} ends with configuration version {known[-1]}, although version {answer.version} was accepted"
             )
             yield text, _end(chronicle)
 

@@ -247,7 +247,7 @@ def preset(names: str) -> Faults:
     chosen = {}
     for name in names.split(","):
         if name not in PRESETS:
-            raise OperatorError(f"there are no faults called {name!r}; there are {', '.join(PRESETS)}")
+            raise OperatorError(f"unknown fault set {name!r}: expected one of {', '.join(PRESETS)}")
         chosen[name] = PRESETS[name]
     together: dict[str, Any] = {
         field.name: max(getattr(faults, field.name) for faults in chosen.values()) for field in fields(Faults)
@@ -267,9 +267,9 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     transports = {"knet" if faults.knet else faults.transport for faults in chosen.values()} - {""}
     short = [name for name, faults in chosen.items() if faults.nodelists or faults.device or faults.keys or faults.lies]
     if union.disturbed and union != PRESETS["disturbed"]:
-        return "disturbed checks that healthy nodes are never evicted, so it runs alone"
+        return "'disturbed' checks that healthy nodes are never evicted, so it must run alone"
     if union.locks and union != PRESETS["locks"]:
-        return "locks checks that holders survive and fail over in time, so it runs alone"
+        return "'locks' checks that holders survive and fail over in time, so it must run alone"
     if len(transports) > 1:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:

@@ -50,7 +50,7 @@ class Generator:
     def __init__(self, seed: int, nodes: tuple[int, int], faults: Faults) -> None:
         least, most = nodes
         if not 1 <= least <= most <= NODES_MAX:
-            raise ValueError(f"nodes from 1 to {NODES_MAX} are simulated, not {least}-{most}")
+            raise ValueError(f"invalid number of nodes {least}-{most}: expected 1 to {NODES_MAX}")
         self.seed = seed
         self.faults = faults
         self.random = Random(f"schedule {seed}")

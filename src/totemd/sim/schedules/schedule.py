@@ -132,7 +132,7 @@ class Schedule:
     one_socket: int = 0
     """Whether tokens and messages share one socket and are read in order of arrival, as with transport udpu."""
     stops: tuple[Stop, ...] = ()
-    """The groups of nodes to stop after all faults have ended. Each group is stopped once the ring has formed anew."""
+    """The groups of nodes to stop after all faults have ended. Each group is stopped once the ring has formed again."""
     links: int = 0
     """The number of knet links per node; 0 if the transport is udp."""
     history: int = 0
@@ -248,7 +248,7 @@ def encode_schedule(schedule: Schedule) -> str:
 def decode_schedule(text: str, file: str = "schedule") -> Schedule:
     """Parse a schedule. Raise ConfigError, with the line number, if it is invalid."""
     if len(text) > TEXT_MAX:
-        raise ConfigError(f"too long: a schedule has at most {TEXT_MAX} characters", file=file)
+        raise ConfigError(f"the schedule is too long: {len(text)} characters, the limit is {TEXT_MAX}", file=file)
     reader = _Reader(file)
     for number, line in enumerate(text.splitlines(), 1):
         words = line.partition("#")[0].split()
@@ -301,14 +301,16 @@ class _Reader:
             case ["at", time, verb, *rest]:
                 self.actions.append(self.action(self.real(time), verb, rest))
             case _:
-                raise self.error(f"found {' '.join(words)!r}, which is no statement of a schedule")
+                raise self.error(
+                    f"invalid schedule line {' '.join(words)!r}: unknown keyword or wrong number of values"
+                )
 
     def action(self, at_s: float, verb: str, words: list[str]) -> Action:
         if verb not in ARGUMENTS:
-            raise self.error(f"unknown verb {verb!r}; there are {', '.join(ARGUMENTS)}")
+            raise self.error(f"unknown verb {verb!r} in the schedule: expected one of {', '.join(ARGUMENTS)}")
         with_node, count = ARGUMENTS[verb]
         if len(words) != count + with_node:
-            raise self.error(f"{verb} has {count + with_node} arguments, not {len(words)}")
+            raise self.error(f"wrong number of arguments for {verb}: expected {count + with_node}, got {len(words)}")
         node = self.whole(words.pop(0)) if with_node else 0
         for word in words:
             self.check_word(verb, word)
@@ -335,23 +337,25 @@ class _Reader:
         self.line = 0
         nodes = self.numbers.get("nodes", 0)
         if not 1 <= nodes <= NODES_MAX:
-            raise self.error(f"nodes must be given, from 1 to {NODES_MAX}")
+            raise self.error(
+                f"missing or invalid node count: the schedule needs 'nodes N' with N from 1 to {NODES_MAX}"
+            )
         votes = self.votes or (1,) * nodes
         if len(votes) != nodes:
-            raise self.error(f"votes are needed for {nodes} nodes, not for {len(votes)}")
+            raise self.error(f"the 'votes' line has {len(votes)} values: expected {nodes}, one for each node")
         if self.calm_s is None:
-            raise self.error("calm must be given: the time when the faults end")
+            raise self.error("the schedule needs a line 'calm SECONDS' with the time at which all faults end")
         links = self.numbers.get("links", 0)
         if links > LINKS_MAX:
-            raise self.error(f"a node has at most {LINKS_MAX} links, not {links}")
+            raise self.error(f"invalid link count {links}: a node has at most {LINKS_MAX} links")
         for action in self.actions:
             if action.node > nodes:
-                raise self.error(f"{action}: there are only {nodes} nodes")
+                raise self.error(f"invalid node id in 'at {action}': there are only {nodes} nodes")
             if action.verb in LINK_VERBS and int(float(action.arguments[0])) >= links:
-                raise self.error(f"{action}: there are only {links} links")
+                raise self.error(f"invalid link number in 'at {action}': there are only {links} links, numbered from 0")
         for stop in self.stops:
             if max(stop.nodes) > nodes:
-                raise self.error(f"stop {stop}: there are only {nodes} nodes")
+                raise self.error(f"invalid node id in 'stop {stop}': there are only {nodes} nodes")
         return Schedule(
             seed=self.numbers.get("seed", 0),
             nodes=nodes,
@@ -370,7 +374,7 @@ class _Reader:
 
     def whole(self, word: str) -> int:
         if not (word.isascii() and word.isdecimal() and len(word) < 20):
-            raise self.error(f"found {word!r} where a number belongs")
+            raise self.error(f"invalid number {word!r}: expected a non-negative integer of at most 19 digits")
         return int(word)
 
     def real(self, word: str) -> float:
@@ -379,7 +383,7 @@ class _Reader:
         except ValueError:
             value = -1.0
         if not 0 <= value < 1e9:
-            raise self.error(f"found {word!r} where a number of 0 or more belongs")
+            raise self.error(f"invalid number {word!r}: expected at least 0 and less than 1e9")
         return value
 
     def error(self, text: str) -> ConfigError:
