@@ -1,5 +1,7 @@
-"""A small cluster without chance: every packet takes the same time, arrives in the order in which it was sent, and is
-lost only by a rule. Of rings alone, or of whole nodes, one process on each in a group."""
+"""A small deterministic cluster, of bare rings or of whole nodes with one group member each.
+
+Every packet takes the same time, arrives in order, and is lost only by an explicit rule.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +60,7 @@ def configuration(nodeid: NodeId, nodes: int, quorum: str, totem: str) -> Config
 
 @dataclass
 class Loss:
-    """A rule: such packets do not arrive; `left` of them, or all."""
+    """A rule that drops matching packets: the next `left` of them, or all."""
 
     kind: str
     source: NodeId | None
@@ -80,7 +82,7 @@ class Loss:
 
 
 class Member(ABC):
-    """One node's life, and what it says of it: lines for the transcript."""
+    """One incarnation of a node, which writes its events to the transcript."""
 
     core: Core
 
@@ -93,19 +95,19 @@ class Member(ABC):
 
     @abstractmethod
     def start(self) -> None:
-        """Begin."""
+        """Start the node."""
 
     @abstractmethod
     def receive(self, data: bytes, source: NodeId) -> None:
-        """A datagram."""
+        """Handle a datagram from node `source`."""
 
     @abstractmethod
     def handle_timer(self) -> None:
-        """Do what is due."""
+        """Run the timers that are due."""
 
     @abstractmethod
     def next_deadline(self) -> float:
-        """When that is."""
+        """Return when the next timer is due."""
 
     @abstractmethod
     def send(self, text: str, *, safe: bool) -> None:
@@ -113,7 +115,7 @@ class Member(ABC):
 
     @abstractmethod
     def leave(self) -> None:
-        """Stop with a goodbye."""
+        """Stop cleanly, with a leave message."""
 
     @property
     def whole_node(self) -> Node | None:
@@ -125,7 +127,7 @@ class Member(ABC):
 
     @abstractmethod
     def settled_down(self) -> None:
-        """All that the last input brought is done."""
+        """Act after the node has processed an input."""
 
     def heard(self, sender: NodeId, data: bytes) -> None:
         text = data.decode("utf-8", "replace")
@@ -237,7 +239,7 @@ class NodeMember(Member):
             self.node.cpg.join(self, GROUP, self.nodeid)
 
     def push(self, event: object) -> None:
-        """What the node tells its clients."""
+        """Write a client event to the transcript."""
         if isinstance(event, RingMembership):
             self.say(configuration_line(event))
         elif isinstance(event, CpgDelivered):
@@ -249,7 +251,7 @@ class NodeMember(Member):
 
 
 class Cluster:
-    """The nodes and what is between them."""
+    """The nodes, their disks and the network between them."""
 
     def __init__(self, nodes: int, *, rings: bool, quorum: str, totem: str, say: Callable[[str], None]) -> None:
         self.nodes = nodes
@@ -278,7 +280,7 @@ class Cluster:
         return [member for _, member in sorted(self.members.items()) if member.alive]
 
     def perform(self, member: Member) -> list[NodeEffect]:
-        """Carry out what a node wants done; gives it, too."""
+        """Carry out a node's pending effects, and return them."""
         if member.alive:
             member.settled_down()
         effects, member.effects[:] = member.effects[:], []

@@ -40,7 +40,7 @@ TIMERS = ("token", "retransmit", "hold", "merge", "join", "consensus")
 
 
 class BadCommand(Exception):
-    """The transcript says something that the runner does not know."""
+    """A transcript contains an unknown or invalid command."""
 
 
 class Scenario:
@@ -71,7 +71,7 @@ class Scenario:
         }
 
     def run(self, command: str) -> list[str]:
-        """Carry a command out. BadCommand if it is none."""
+        """Run one command. Raise BadCommand if it is unknown."""
         words = shlex.split(command)
         options = dict(word.split("=", 1) for word in words[1:] if "=" in word)
         plain = [word for word in words[1:] if "=" not in word]

@@ -1,4 +1,4 @@
-"""Every transcript tests/scenarios/*.txt happens again, line by line."""
+"""Replay each transcript in tests/scenarios/*.txt, and compare the output line by line."""
 
 import re
 from dataclasses import dataclass, field

@@ -27,7 +27,7 @@ for seed in {SEEDS}:
 
 
 def digests(python: str, hash_seed: int) -> list[str]:
-    """Of another process."""
+    """Return the trace digests that another process computes."""
     # What the core imports from elsewhere is in pure Python, too, so that any interpreter can use ours.
     path = os.pathsep.join((str(ROOT / "src"), str(Path(msgpack.__file__).parents[1])))
     environment = {**os.environ, "PYTHONHASHSEED": str(hash_seed), "PYTHONPATH": path}

@@ -1,4 +1,4 @@
-"""The cluster's files among faults of all kinds: what is promised holds, and much of what can happen does."""
+"""The shared files keep their guarantees under all faults, and the runs exercise catch-up and conflict copies."""
 
 import pytest
 
@@ -11,7 +11,7 @@ from totemd.sim.world import World
 
 @pytest.fixture
 def worlds(monkeypatch):
-    """All that are played."""
+    """Collect the simulated worlds that the test runs."""
     made = []
 
     def world(*arguments):
@@ -44,7 +44,7 @@ def play(*actions):
 
 @pytest.mark.parametrize("late_s", [0.0001, 0.001, 0.1])
 def test_writes_of_a_node_before_it_detects_its_isolation(late_s):
-    """Node 1 has the token as its links are cut: what it still sends nobody else gets."""
+    """Node 1 has the token as its links are cut: no other node receives its last messages."""
     world = play("0.9 work 1 5", "1 split 1|2,3", f"{1 + late_s} work 1 8", "1.5 work 2 3", "2 heal")
     assert (world.witness.aside > 0) == (late_s < 0.01)
     digests = {life.store.replica.state.digest() for life in world.living}

@@ -1,4 +1,4 @@
-"""Expected votes by force: never two quorate components without a yes, and in the end all is as configured."""
+"""Forced expected votes cause no split brain unless the operator confirms the risk, and they expire."""
 
 from dataclasses import replace
 from random import Random

@@ -1,4 +1,4 @@
-"""Nodes that keep a history come to know the same events, whatever goes wrong; all else is as without it."""
+"""Nodes that keep an event history converge on the same events under all faults, and keep all other guarantees."""
 
 import pytest
 

@@ -34,7 +34,7 @@ def schedule(*actions: str, nodes: int = 3, links: int = 2, calm_s: float = 25.0
 
 
 def play(*actions: str, nodes: int = 3, links: int = 2, totem: str = "") -> Outcome:
-    """Play it; nothing may be broken."""
+    """Run the actions, and assert that no property is violated."""
     made = schedule(*actions, nodes=nodes, links=links, totem=totem)
     outcome = run_seed(1, nodes=(nodes, nodes), faults=PRESETS["links"], schedule=made)
     assert outcome.violations == []
@@ -142,7 +142,7 @@ def test_a_node_cut_off_on_all_links_is_excluded() -> None:
 
 
 def test_a_stalled_daemon_is_waited_for_whichever_link_fails() -> None:
-    """Its machine answers on the other one, so it is not off."""
+    """The node's host answers probes on the other link, so it does not count as down."""
     outcome = play("12 cut 0 1>3,3>1,2>3,3>2", "16 pause 3 2")
     assert [rings(outcome, nodeid) for nodeid in (1, 2, 3)] == [1, 1, 1]
 

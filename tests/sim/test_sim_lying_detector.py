@@ -1,4 +1,4 @@
-"""Safety does not rest on who is thought to be gone: a detector that lies at random breaks nothing but rings."""
+"""Safety does not depend on accurate failure detection: random false positives cause only ring changes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Files that differ: the ring that works goes on, and nobody is quorate beside it; without that, faults are found."""
+"""With differing nodelists, the working ring continues and no second partition becomes quorate."""
 
 from itertools import pairwise
 

@@ -1,4 +1,4 @@
-"""Programs that come, say much at once, are killed, and have nodes killed."""
+"""Clients that join, multicast in bursts, are killed, and request that nodes be killed."""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Sealed rings in the virtual world: all promises hold, also under attack, and what breaks them is seen."""
+"""Simulated encrypted rings keep all guarantees under attack, and the simulator detects broken encryption."""
 
 from __future__ import annotations
 
@@ -117,5 +117,5 @@ def test_broken_authentication_is_detected(monkeypatch: pytest.MonkeyPatch) -> N
 
 @pytest.mark.parametrize("seed", range(6))
 def test_managed_encrypted_clusters_under_attack(seed: int) -> None:
-    """Who was away is refused, fetches the newer configuration, and is back."""
+    """A node that was offline is refused, fetches the newer configuration, and rejoins."""
     assert run_seed(seed, nodes=(2, 4), faults=PRESETS["cluster"]).violations == []

@@ -1,4 +1,4 @@
-"""The simulated world: its network, its hosts' clocks and disks, schedules and their shrinking, and that it sees."""
+"""The simulated world: its network, its hosts' clocks and disks, schedules and their shrinking, and its own checks."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def schedule(*actions: str, nodes: int = 3, calm_s: float = 1.0, **options: obje
 
 
 def play(*actions: str, nodes: int = 3, calm_s: float = 1.0) -> Outcome:
-    """Play it; nothing may be broken."""
+    """Run the actions, and assert that no property is violated."""
     outcome = run_seed(1, nodes=(nodes, nodes), faults=ALL, schedule=schedule(*actions, nodes=nodes, calm_s=calm_s))
     assert outcome.violations == []
     return outcome
@@ -258,7 +258,7 @@ def test_regression_schedules(path: Path) -> None:
 
 
 def test_a_node_partitioned_before_a_change_rejoins_quickly() -> None:
-    """It was within the bound before, too: half a minute later, by luck."""
+    """The general recovery bound is too loose here: with the bug, the node rejoined by chance after 30 s."""
     path = next(path for path in REGRESSIONS if path.stem == "split-off-before-commit")
     again = decode_schedule(path.read_text(encoding="utf-8"), path.name)
     settled_s = run_seed(again.seed, nodes=(1, 9), faults=ALL, schedule=again).settled_s
@@ -322,7 +322,7 @@ def test_an_endless_simulation_is_a_violation(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_a_node_without_votes_neither_makes_quorum_nor_costs_it() -> None:
-    """A second node that has none is not missed when it is gone, and alone it is nobody."""
+    """Losing a node without votes does not cost quorum, and that node is never quorate alone."""
     made = replace(schedule("0.6 split 1|2", "1.6 heal", nodes=2, calm_s=1.7), votes=(1, 0))
     outcome = run_seed(1, nodes=(2, 2), faults=PRESETS["none"], schedule=made)
     assert outcome.violations == []

@@ -92,7 +92,7 @@ class Cluster(Simulation):
         self._addresses = {nodeid: address(nodeid) for nodeid in self.hosts}
         self._life_count = 0
         self._has_kills = "kill" in verbs
-        self._farewells: set[tuple[NodeId, NodeId]] = set()
+        self._lost_leaves: set[tuple[NodeId, NodeId]] = set()
         """The (sender, receiver) pairs for which the first leave message is lost."""
         if self.links is not None:
             self.links.changed()
@@ -189,8 +189,8 @@ class Cluster(Simulation):
     def loses_farewell(self, host: Host, target: NodeId) -> bool:
         """Return whether to drop this packet because the schedule wants `target` to miss the
         sender's first leave message."""
-        if self._farewells and (host.nodeid, target) in self._farewells and self.lives[host.nodeid].node.ended:
-            self._farewells.remove((host.nodeid, target))
+        if self._lost_leaves and (host.nodeid, target) in self._lost_leaves and self.lives[host.nodeid].node.ended:
+            self._lost_leaves.remove((host.nodeid, target))
             return True
         return False
 
@@ -203,18 +203,18 @@ class Cluster(Simulation):
         host, life = self.hosts[target], self.lives.get(target)
         pairs = {(asker.nodeid, target), (target, asker.nodeid)}
         # On knet, hosts are probed on all links.
-        ways = [network for network in self.networks if not pairs & network.blocked]
+        routes = [network for network in self.networks if not pairs & network.blocked]
         if self.links is not None:
-            ways = [network for network in ways if self.links.have_interfaces(asker.nodeid, target, network)]
+            routes = [network for network in routes if self.links.have_interfaces(asker.nodeid, target, network)]
         impairment = self.impairments.of(target)
-        if not ways or not asker.host.link_up or not (impairment.stolen or host.answers(self.now)):
+        if not routes or not asker.host.link_up or not (impairment.stolen or host.answers(self.now)):
             return
         refused = life is None or not life.alive or impairment.stolen or impairment.inbound.filtered
         asks_daemon = wants_daemon and not self.impairments.of(asker.nodeid).outbound.filtered
         for has_daemon in (True, False) if asks_daemon and refused else (True,):
             delay_s = self.impairments.probe_delay_s(asker.nodeid, target, self.now)
             if delay_s is not None:
-                back = self.now + 2 * ways[0].path.delay_s + delay_s
+                back = self.now + 2 * routes[0].path.delay_s + delay_s
                 if not (delay_s and back > self.schedule.calm_s + CLEAR_S):
                     self.at(back, asker.hear_of_machine, target, has_daemon)
 

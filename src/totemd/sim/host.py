@@ -51,15 +51,15 @@ class Host:
         # The host's own monotonic clock.
         self._rate = 1.0
         self._offset = 0.0
-        self._shown = 0.0
-        self._stands_until = 0.0
+        self._last_reading = 0.0
+        self._stalled_until = 0.0
 
     def clock(self, now: float) -> float:
         """Return the reading of this host's monotonic clock at simulation time `now`."""
-        shown = now * self._rate + self._offset
-        if shown > self._shown:
-            self._shown = shown
-        return self._shown
+        reading = now * self._rate + self._offset
+        if reading > self._last_reading:
+            self._last_reading = reading
+        return self._last_reading
 
     def moment(self, clock: float) -> float:
         """Return the simulation time at which the host's clock will read `clock`; inf for never."""
@@ -69,9 +69,9 @@ class Host:
 
     def set_rate(self, rate: float, now: float) -> None:
         """Change the clock's rate without changing its current reading."""
-        shown = self.clock(now)
+        reading = self.clock(now)
         self._rate = rate
-        self._offset = shown - now * rate
+        self._offset = reading - now * rate
 
     def jump(self, seconds: float) -> None:
         """Advance the clock by `seconds`."""
@@ -80,12 +80,12 @@ class Host:
     def stand(self, seconds: float, now: float) -> None:
         """Stall the host and its clock for `seconds`."""
         self._offset -= seconds
-        self._stands_until = now + seconds
-        self.busy_until = max(self.busy_until, self._stands_until)
+        self._stalled_until = now + seconds
+        self.busy_until = max(self.busy_until, self._stalled_until)
 
     def answers(self, now: float) -> bool:
         """Return whether the host's kernel replies when another node probes whether the host is up."""
-        return self.is_on and self.link_up and now >= self._stands_until
+        return self.is_on and self.link_up and now >= self._stalled_until
 
     def is_degraded(self, now: float) -> bool:
         """Return whether the host's CPU, disk or interface has a fault."""
@@ -113,8 +113,8 @@ class Host:
     def calm(self, now: float) -> None:
         """End all CPU, clock, disk and send buffer faults."""
         self.busy_until = min(self.busy_until, now)
-        self._offset += max(0.0, self._stands_until - now)
-        self._stands_until = 0.0
+        self._offset += max(0.0, self._stalled_until - now)
+        self._stalled_until = 0.0
         self.slowness = 1.0
         self.disk_delay_s = 0.0
         self.disk_refuses = False

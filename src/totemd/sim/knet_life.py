@@ -26,11 +26,11 @@ class KnetLife(Life):
     def look_at_interfaces(self) -> None:
         """Tell the node which interfaces are up, and their MTU."""
         now, networks = self.host.clock(self.sim.now), range(len(self._networks.networks))
-        there = [number for number in networks if self._networks.has_interface(self.nodeid, number)]
-        for number in there:
+        working = [number for number in networks if self._networks.has_interface(self.nodeid, number)]
+        for number in working:
             self.links.interface_carries(number, INTERFACE_MTU, now)
-        if self._has_interface != bool(there):
-            self._has_interface = bool(there)
+        if self._has_interface != bool(working):
+            self._has_interface = bool(working)
             self.node.interface_changed(up=self._has_interface, now=now)
 
     def _open(self, data: bytes, source: str, into: list[Datagram]) -> None:
@@ -96,9 +96,9 @@ class KnetLife(Life):
                     self._transmit(link.number, link.address, data)
 
     def _transmit(self, number: int, address: str, data: bytes) -> None:
-        hindrance = self._networks.transmit(self, number, address, data)
-        if hindrance is not None:
-            self.links.cannot_send(number, address, hindrance)
+        error = self._networks.transmit(self, number, address, data)
+        if error is not None:
+            self.links.cannot_send(number, address, error)
 
     def say_will(self, data: bytes) -> None:
         """Send `data`, the last will that announces this daemon's crash, to the other nodes on all links."""

@@ -241,7 +241,7 @@ class Life(Daemon):
         if self.host.busy_until <= self.sim.now:
             self._turn()
         else:
-            self._plan(self.host.busy_until)
+            self._schedule_turn(self.host.busy_until)
 
     def hear_of_machine(self, nodeid: NodeId, has_daemon: bool) -> None:
         """Tell this daemon that the host of node `nodeid` has answered a probe, and whether a daemon listens there."""
@@ -251,21 +251,21 @@ class Life(Daemon):
             return
         self.call(lambda: self.node.machine_answered(nodeid, host.clock(sim.now), has_daemon=has_daemon))
 
-    def _plan(self, at: float) -> None:
+    def _schedule_turn(self, at: float) -> None:
         """Schedule an event loop iteration at simulation time `at`, unless an earlier one is scheduled.
 
         An iteration that comes too early schedules the next one.
         """
         if at < self._turn_at:
             self._turn_at = at
-            self.sim.at(at, self._planned, at)
+            self.sim.at(at, self._run_scheduled_turn, at)
 
-    def _planned(self, at: float) -> None:
+    def _run_scheduled_turn(self, at: float) -> None:
         if at != self._turn_at or not self.alive:
             return
         self._turn_at = inf
         if self.sim.now < self.host.busy_until:
-            self._plan(self.host.busy_until)
+            self._schedule_turn(self.host.busy_until)
         elif self._inbox or self._tokens or self.host.moment(self.node.next_deadline()) <= self.sim.now:
             self._turn()
         else:
@@ -345,7 +345,7 @@ class Life(Daemon):
         if at <= now and busy_until <= now:
             # Never run twice in the same instant: a node that is always due would stop virtual time.
             at = now + CLOCK_GRAIN_S
-        self._plan(max(at, busy_until))
+        self._schedule_turn(max(at, busy_until))
 
     # Effects
 
@@ -389,8 +389,8 @@ class Life(Daemon):
         elif isinstance(effect, CONFIGURATION_EFFECTS) and self.replicated is not None:
             self.replicated.perform(effect)
         elif isinstance(effect, Exit):
-            goes = self.leaving or TAKEN_OUT in effect.reason or KILLED in effect.reason
-            self.end(End.LEAVE if goes else End.EXIT, effect.reason)
+            requested = self.leaving or TAKEN_OUT in effect.reason or KILLED in effect.reason
+            self.end(End.LEAVE if requested else End.EXIT, effect.reason)
         elif isinstance(effect, LastWill):
             data = effect.data and self._envelope.wrap_will(effect.data)
             if data and self.env.seals is not None:

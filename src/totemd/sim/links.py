@@ -76,17 +76,17 @@ class Links:
                 for number in range(1, schedule.links)
             ),
         )
-        self._places = {
+        self._endpoints = {
             link_address(nodeid, number): (nodeid, number) for nodeid in sim.hosts for number in range(schedule.links)
         }
-        self._away: set[tuple[NodeId, int]] = set()
+        self._unplugged: set[tuple[NodeId, int]] = set()
         """The interfaces that are down, as (node, link number)."""
         self._cuts: set[tuple[NodeId, NodeId, int]] | None = None
         self._works_since: dict[tuple[NodeId, NodeId, int], float] = {}
         """Since when each link has worked in both directions, by (lower node id, higher node id, link number)."""
         self._sent: Counter[tuple[NodeId, NodeId, bytes]] = Counter()
         """How often each packet was sent, by (sender, target or 0 for all, digest)."""
-        self._given: Counter[tuple[int, NodeId, bytes]] = Counter()
+        self._delivered: Counter[tuple[int, NodeId, bytes]] = Counter()
         """How often each packet was passed to the ring, by (receiving incarnation, sender, digest)."""
 
     def maker(self, life: int, configuration: Callable[[NodeId], Configuration]) -> KnetMaker:
@@ -105,7 +105,7 @@ class Links:
 
     def place_of(self, address: str) -> tuple[NodeId, int]:
         """Return the node and the link number of an address."""
-        return self._places[address]
+        return self._endpoints[address]
 
     def transmit(self, life: Daemon, number: int, address: str, data: bytes) -> str | None:
         """Send a datagram on a link. Return the operating system's error text if the send fails."""
@@ -115,10 +115,10 @@ class Links:
             return "Network is unreachable"
         if size > INTERFACE_MTU:
             return "Message too long"
-        if address not in self._places or host.chokes(sim.now):
+        if address not in self._endpoints or host.chokes(sim.now):
             return None
         sim.packets += 1
-        network, target = self.networks[number], self._places[address][0]
+        network, target = self.networks[number], self._endpoints[address][0]
         for arrival in self._arrivals(network, life.nodeid, target, data):
             if size <= network.mtu_bytes:
                 sim.at(arrival, self._arrive, life.nodeid, target, number, data, sim.now)
@@ -126,18 +126,18 @@ class Links:
 
     def _arrive(self, source: NodeId, target: NodeId, number: int, data: bytes, sent: float) -> None:
         life = self._lives.get(target)
-        if life is not None and (target, number) not in self._away and not self._sim.is_too_late(sent):
+        if life is not None and (target, number) not in self._unplugged and not self._sim.is_too_late(sent):
             life.arrive(data, link_address(source, number), unicast=False)
 
     # Link faults
 
     def has_interface(self, nodeid: NodeId, number: int) -> bool:
         """Return whether the node's interface on a link is up."""
-        return self._sim.hosts[nodeid].link_up and (nodeid, number) not in self._away
+        return self._sim.hosts[nodeid].link_up and (nodeid, number) not in self._unplugged
 
     def is_unplugged(self, nodeid: NodeId) -> bool:
         """Return whether any interface of the node is unplugged."""
-        return any(away == nodeid for away, _ in self._away)
+        return any(unplugged == nodeid for unplugged, _ in self._unplugged)
 
     def have_interfaces(self, one: NodeId, other: NodeId, network: Network) -> bool:
         """Return whether both nodes have a working interface on `network`."""
@@ -146,33 +146,33 @@ class Links:
 
     def unplug(self, nodeid: NodeId, number: int) -> None:
         """Take a node's interface on a link down."""
-        self._away.add((nodeid, number))
+        self._unplugged.add((nodeid, number))
         self.changed()
 
     def plug_in(self, nodeid: NodeId, number: int) -> None:
         """Bring a node's interface on a link back up."""
-        self._away.discard((nodeid, number))
+        self._unplugged.discard((nodeid, number))
         self.changed()
 
     def calm(self) -> None:
         """Plug all interfaces back in."""
-        self._away.clear()
+        self._unplugged.clear()
         self.changed()
 
     def changed(self) -> None:
         """Update the set of working links after a fault or a repair."""
         sim = self._sim
         cuts = {
-            (speaker, listener, number)
+            (source, target, number)
             for number, network in enumerate(self.networks)
-            for speaker in sim.hosts
-            for listener in sim.hosts
-            if speaker != listener
+            for source in sim.hosts
+            for target in sim.hosts
+            if source != target
             and (
-                (speaker, listener) in network.blocked
+                (source, target) in network.blocked
                 or network.path.loss > LOSS_MAX
-                or not self.has_interface(speaker, number)
-                or not self.has_interface(listener, number)
+                or not self.has_interface(source, number)
+                or not self.has_interface(target, number)
             )
         }
         if cuts == self._cuts:
@@ -201,8 +201,8 @@ class Links:
         than it was sent."""
         digest = _digest(packet)
         sent = self._sent[sender, 0, digest] + self._sent[sender, life.nodeid, digest]
-        if self._given[life.number, sender, digest] < sent:
-            self._given[life.number, sender, digest] += 1
+        if self._delivered[life.number, sender, digest] < sent:
+            self._delivered[life.number, sender, digest] += 1
         elif not sent and not _knet(life).is_protected:
             # A node without crypto takes an HMAC for trailing bytes of the packet, which are never read.
             return
@@ -216,9 +216,9 @@ class Links:
 
         Otherwise one node may assume that the other has restarted, and with it its sequence numbers.
         """
-        return self._strict and any(self._is_known(one, other, number) for number in range(len(self.networks)))
+        return self._strict and any(self._must_be_up(one, other, number) for number in range(len(self.networks)))
 
-    def _is_known(self, one: NodeId, other: NodeId, number: int) -> bool:
+    def _must_be_up(self, one: NodeId, other: NodeId, number: int) -> bool:
         """Return whether link `number` between two running nodes has worked for over USED_S, so that both must know it
         is up."""
         lives = self._lives.get(one), self._lives.get(other)
@@ -235,7 +235,9 @@ class Links:
             settings = life.node.configuration.transport.knet
             assert settings is not None
             for peer in _knet(life).others():
-                known = [link for link in peer.links.values() if self._is_known(life.nodeid, peer.nodeid, link.number)]
+                known = [
+                    link for link in peer.links.values() if self._must_be_up(life.nodeid, peer.nodeid, link.number)
+                ]
                 for link in known:
                     if not link.up:
                         self._unused(life, link, "is still marked down")

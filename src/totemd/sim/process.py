@@ -22,7 +22,7 @@ RETRY_S: Final = 0.05
 _HEAD: Final = Struct("<HIB")
 _NOISE: Final = Random("what messages are made of").randbytes(65_521)
 """Filler for messages. Its length is prime, so that the fragments of a message all differ."""
-_WORDS: Final = {
+_REASON_NAMES: Final = {
     CpgReason.JOIN: "join",
     CpgReason.LEAVE: "leave",
     CpgReason.NODE_DOWN: "nodedown",
@@ -63,19 +63,19 @@ class Process:
     def join(self) -> None:
         """Join the group as soon as possible."""
         self.wants_in = True
-        self._pursue()
+        self._join_or_leave()
 
     def part(self) -> None:
         """Leave the group as soon as possible."""
         self.wants_in = False
-        self._pursue()
+        self._join_or_leave()
 
-    def _pursue(self) -> None:
+    def _join_or_leave(self) -> None:
         life = self._life
         if not life.alive or self._retrying or self.joined == self.wants_in:
             return
         if life.host.busy_until > life.sim.now:
-            life.sim.at(life.host.free_at(life.sim.now), self._pursue)
+            life.sim.at(life.host.free_at(life.sim.now), self._join_or_leave)
             return
         try:
             if self.wants_in:
@@ -89,7 +89,7 @@ class Process:
 
     def _retry(self) -> None:
         self._retrying = False
-        self._pursue()
+        self._join_or_leave()
 
     def send(self, count: int, size: int, safe: bool) -> None:
         """Multicast `count` messages of `size` bytes to the group, stopping at the first one that the daemon
@@ -149,15 +149,15 @@ class Process:
             life.note(Delivered(now, nodeid, number, (sender, count), source, bool(safe), _digest(event.data)))
         elif isinstance(event, CpgMembershipChanged):
             members = tuple((member.nodeid, member.pid) for member in event.members)
-            joined = tuple((c.nodeid, c.pid, _WORDS.get(c.reason, "undefined")) for c in event.joined)
-            left = tuple((c.nodeid, c.pid, _WORDS.get(c.reason, "undefined")) for c in event.left)
+            joined = tuple((c.nodeid, c.pid, _REASON_NAMES.get(c.reason, "undefined")) for c in event.joined)
+            left = tuple((c.nodeid, c.pid, _REASON_NAMES.get(c.reason, "undefined")) for c in event.left)
             life.note(GroupChanged(now, nodeid, number, members, joined, left))
-            life.sim.at(now, self._pursue)
+            life.sim.at(now, self._join_or_leave)
         elif isinstance(event, RingMembership):
             life.note(Configured(now, nodeid, number, event.kind, event.ring, event.members, event.joined, event.left))
         elif isinstance(event, RingSynchronized):
             life.note(Synchronized(now, nodeid, number, event.ring))
-            life.sim.at(now, self._pursue)
+            life.sim.at(now, self._join_or_leave)
         elif isinstance(event, QuorumNotification):
             life.note(QuorumChanged(now, nodeid, number, event.quorate, event.ring, event.members))
 

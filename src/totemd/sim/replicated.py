@@ -53,11 +53,11 @@ class Replicated:
         self._files = files
         self._disk: deque[StoreChange] = deque()
         self._order = WriteOrder()
-        self._asked = 0
+        self._proposal_count = 0
         self.unanswered: set[bytes] = set()
         """The ids of the proposed configuration changes whose clients still wait for a reply."""
         self.last_answer: Outcome | None = None
-        self._shown = b""
+        self._recorded_ident = b""
 
     # Effects
 
@@ -66,9 +66,9 @@ class Replicated:
         changes = self.life.node.changes
         assert changes is not None
         active, current = changes.active(), changes.current()
-        if active.ident != self._shown and not self.life.node.stopping:
+        if active.ident != self._recorded_ident and not self.life.node.stopping:
             # A stopping node's client receives no more messages, so the change's position among them is unknown.
-            self._shown = active.ident
+            self._recorded_ident = active.ident
             life = self.life
             committed = (current.version, current.ident, current.base_version)
             life.note(VersionInForce(life.sim.now, life.nodeid, life.number, active.version, active.ident, *committed))
@@ -89,15 +89,15 @@ class Replicated:
         if life.host.busy_until > sim.now:
             sim.at(life.host.free_at(sim.now), self._checked, effect)
             return
-        meaning: Configuration | str
+        result: Configuration | str
         if sim.now < life.host.dislikes_until:
-            meaning = "this host does not like it now"
+            result = "this host does not like it now"
         else:
             try:
-                meaning = self._files.load(effect.text, life.nodeid)
+                result = self._files.load(effect.text, life.nodeid)
             except ConfigError as error:
-                meaning = str(error)
-        life.call(lambda: life.node.configuration_checked(effect.ident, meaning, life.host.clock(sim.now)))
+                result = str(error)
+        life.call(lambda: life.node.configuration_checked(effect.ident, result, life.host.clock(sim.now)))
 
     def _stored(self, effect: StoreChange) -> None:
         life, sim = self.life, self.life.sim
@@ -159,8 +159,8 @@ class Replicated:
         life = self.life
         changes = life.node.changes
         assert changes is not None
-        self._asked += 1
-        ident = sha256(f"change {life.number} {self._asked}".encode()).digest()[:IDENT_SIZE]
+        self._proposal_count += 1
+        ident = sha256(f"change {life.number} {self._proposal_count}".encode()).digest()[:IDENT_SIZE]
         base = changes.current().version
         change = Change(ident, "edit", base, 0, text, rollback_after_s=rollback_after_s)
         self.unanswered.add(ident)

@@ -36,10 +36,12 @@ class Seals:
         """The sender, its incarnation and the plaintext digest of each encrypted packet, by authentication tag."""
         self._opened: dict[int, set[bytes]] = {}
         """The authentication tags of the packets that each daemon incarnation has accepted, for detecting replays."""
-        self._met: dict[tuple[int, NodeId], int] = {}
+        self._last_incarnation: dict[tuple[int, NodeId], int] = {}
         """The sender's incarnation in the last packet accepted, by (receiving incarnation, sending node)."""
-        stranger = self._make(1, bytes(16), "stranger", _nobody, lambda shown: ADMITTED, lambda level, text: None)
-        self._attacker = Attacker(seed, stranger.seal(b"\x00" * 90))
+        other_cluster = self._make(
+            1, bytes(16), "stranger", _no_credentials, lambda shown: ADMITTED, lambda level, text: None
+        )
+        self._attacker = Attacker(seed, other_cluster.seal(b"\x00" * 90))
 
     def maker(self, life: Daemon) -> "Maker":
         """Return the factory with which a simulated daemon creates its `Seal`, the object that encrypts its packets."""
@@ -112,22 +114,22 @@ class Seals:
     def opened(self, life: Daemon, data: bytes, opened: Datagram) -> None:
         """Report a violation if a packet that a daemon has decrypted and accepted is forged,
         replayed or from an old incarnation."""
-        plain, opened_of = opened
+        plain, claimed_sender = opened
         known = self._sealed.get(_tag(data))
         if known is None or known[2] != _digest(plain):
             self._violated(life, "a forged or modified packet")
             return
         nodeid, sender, _ = known
-        if opened_of != nodeid:
-            self._violated(life, f"a packet from node {nodeid} as coming from node {opened_of}")
+        if claimed_sender != nodeid:
+            self._violated(life, f"a packet from node {nodeid} as coming from node {claimed_sender}")
         seen = self._opened.setdefault(life.number, set())
         if _tag(data) in seen:
             self._violated(life, f"a replayed packet from node {nodeid} (incarnation {sender})")
         seen.add(_tag(data))
-        latest = self._met.get((life.number, nodeid), 0)
+        latest = self._last_incarnation.get((life.number, nodeid), 0)
         if sender < latest:
             self._violated(life, f"a packet from node {nodeid}'s old incarnation {sender} after one from {latest}")
-        self._met[life.number, nodeid] = sender
+        self._last_incarnation[life.number, nodeid] = sender
 
     def _violated(self, life: Daemon, text: str) -> None:
         self._sim.violated(
@@ -154,7 +156,7 @@ class Maker:
         return self._seals.make(self._life, cluster_id, credentials, judge, log)
 
 
-def _nobody() -> Credentials:
+def _no_credentials() -> Credentials:
     raise AssertionError("the attacker's session never performs a handshake, so it has no credentials")
 
 

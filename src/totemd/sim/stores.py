@@ -156,10 +156,10 @@ class Witness:
                 text = f"node {store.nodeid} acknowledged version {version} before nodes {late} had applied it"
                 self._sim.violated("files are the same everywhere", "FIL-2", text)
             copies = store.replica.state.copies
-            there = [disk for disk in self.disks.values() if disk.copy in copies and disk.version >= version]
-            if 2 * len(there) <= len(copies):
+            durable = [disk for disk in self.disks.values() if disk.copy in copies and disk.version >= version]
+            if 2 * len(durable) <= len(copies):
                 text = f"node {store.nodeid} acknowledged version {version} "
-                text += f"while only {len(there)} of {len(copies)} replicas had it on disk"
+                text += f"while only {len(durable)} of {len(copies)} replicas had it on disk"
                 self._sim.violated("what was answered stays", "FIL-3", text)
 
     def holds(self, name: str, token: int, until: float) -> None:
@@ -262,8 +262,8 @@ class SimulatedStore:
         self._random = Random(f"{life.sim.schedule.seed} store {number}")
         self._disk = witness.disk(life.host)
         self.identity = Identity(number.to_bytes(8, "big"), self._disk.copy, life.nodeid, f"n{life.nodeid}")
-        self._heard: deque[tuple[float, object]] = deque()
-        self._stands_until = 0.0
+        self._inbox: deque[tuple[float, object]] = deque()
+        self._stalled_until = 0.0
         self._outbox: deque[Send] = deque()
         self._unwritten: list[Store | Promise] = []
         self._writing: list[Store | Promise] = []
@@ -283,7 +283,7 @@ class SimulatedStore:
             now=life.sim.now,
         )
         self.replica.set_listed(range(1, len(life.sim.hosts) + 1), life.sim.now)
-        self._wanted: dict[int, tuple[float, Operation]] = {}
+        self._pending: dict[int, tuple[float, Operation]] = {}
         """The pending client operations with their submission times, by number."""
         self._granted: dict[int, Callable[[int], None]] = {}
         """The callbacks of the clients that wait for a lock's fencing token, by operation number."""
@@ -343,17 +343,17 @@ class SimulatedStore:
 
     def freeze(self, seconds: float) -> None:
         """Stall the store for `seconds`."""
-        self._stands_until = max(self._stands_until, self._sim.now + seconds)
+        self._stalled_until = max(self._stalled_until, self._sim.now + seconds)
 
     def when_running(self, time: float, action: Callable[[], None]) -> None:
         """Run `action` at `time`, or later once the store is no longer stalled."""
 
         def run() -> None:
-            if self._stands_until > self._sim.now:
-                self._sim.at(self._stands_until, run)
+            if self._stalled_until > self._sim.now:
+                self._sim.at(self._stalled_until, run)
             elif self.alive:
                 action()
-                self._plan()
+                self._set_timer()
 
         self._sim.at(time, run)
 
@@ -386,27 +386,27 @@ class SimulatedStore:
         heard = CpgDelivered | CpgWhispered | CpgMembershipChanged | QuorumNotification | RingMembership
         if isinstance(event, heard) or event is _DISCONNECTED:
             at = self._sim.now + self._random.uniform(*HEARS_S)
-            if self._heard:
-                at = max(at, self._heard[-1][0])
-            self._heard.append((at, event))
-            self._sim.at(at, self._hear)
+            if self._inbox:
+                at = max(at, self._inbox[-1][0])
+            self._inbox.append((at, event))
+            self._sim.at(at, self._read_inbox)
 
-    def _hear(self) -> None:
+    def _read_inbox(self) -> None:
         sim = self._sim
         if not self.alive:
             return
-        if self._stands_until > sim.now:
-            sim.at(self._stands_until, self._hear)
+        if self._stalled_until > sim.now:
+            sim.at(self._stalled_until, self._read_inbox)
             return
         if self._random.random() < STANDS and not sim.is_calm and not sim.schedule.locks:
-            self._stands_until = sim.now + self._random.uniform(*STANDS_S)
-            sim.at(self._stands_until, self._hear)
+            self._stalled_until = sim.now + self._random.uniform(*STANDS_S)
+            sim.at(self._stalled_until, self._read_inbox)
             return
-        while self._heard and self._heard[0][0] <= sim.now:
-            self._take(self._heard.popleft()[1])
-        self._plan()
+        while self._inbox and self._inbox[0][0] <= sim.now:
+            self._handle(self._inbox.popleft()[1])
+        self._set_timer()
 
-    def _take(self, event: object) -> None:
+    def _handle(self, event: object) -> None:
         now = self._sim.now
         if self._is_old and self.replica.reason:
             self.replica.leases.fell_behind()
@@ -447,7 +447,7 @@ class SimulatedStore:
                 self._retrying = True
                 self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._flush)
         elif isinstance(effect, Whisper):
-            self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._whisper, effect)
+            self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._send_unicast, effect)
         elif isinstance(effect, ShareCountdowns):
             self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._share, effect.data)
         elif isinstance(effect, Store | Promise):
@@ -478,9 +478,9 @@ class SimulatedStore:
         if self.alive:
             self._locks[name] = token
             self.submit(Renew(name, token))
-            self._plan()
+            self._set_timer()
 
-    def _whisper(self, whisper: Whisper) -> None:
+    def _send_unicast(self, whisper: Whisper) -> None:
         if self.alive and not self._outbox:
             # If the unicast is rejected, a multicast might be too, so drop the message.
             with suppress(ServiceError):
@@ -530,7 +530,7 @@ class SimulatedStore:
                 self.replica.stored(effect.changes.version, sim.now)
         if self._unwritten and not self._writing:
             self._write()
-        self._plan()
+        self._set_timer()
 
     def ended(self, *, survives: bool) -> None:
         """Finish the disk write in progress if `survives` is true, or else lose it, because the
@@ -538,7 +538,7 @@ class SimulatedStore:
         if survives and not self._is_killed:
             self._disk.write(self._writing)
 
-    def _plan(self) -> None:
+    def _set_timer(self) -> None:
         deadline = self.replica.next_deadline()
         if deadline < self._timer_at:
             self._timer_at = deadline
@@ -548,13 +548,13 @@ class SimulatedStore:
         self._timer_at = inf
         if not self.alive:
             return
-        if self._stands_until > self._sim.now:
-            self._timer_at = self._stands_until
-            self._sim.at(self._stands_until, self._timer)
+        if self._stalled_until > self._sim.now:
+            self._timer_at = self._stalled_until
+            self._sim.at(self._stalled_until, self._timer)
             return
         if self.replica.next_deadline() <= self._sim.now:
             self.replica.handle_timer(self._sim.now)
-        self._plan()
+        self._set_timer()
 
     # Clients
 
@@ -563,13 +563,13 @@ class SimulatedStore:
         if not self.alive:
             return
         for _ in range(count):
-            self.submit(self._some_operation())
+            self.submit(self._random_operation())
         notes, random = self.replica.notes, self._random
         if random.random() < 0.1:
             notes.say("info", f"node {self.nodeid} does something")
         if random.random() < 0.3:
             notes.set(random.choice(_NAMES), random.choice((None, random.randbytes(10))))
-        self._plan()
+        self._set_timer()
 
     def submit(self, operation: Operation, granted: Callable[[int], None] | None = None) -> None:
         """Submit a client's file or lock operation to the replica. If it yields a fencing token,
@@ -580,11 +580,11 @@ class SimulatedStore:
             number = self.replica.submit(operation, self._sim.now, TIMEOUT_S)
         except FileError:
             return
-        self._wanted[number] = self._sim.now, operation
+        self._pending[number] = self._sim.now, operation
         if granted is not None:
             self._granted[number] = granted
 
-    def _some_operation(self) -> Operation:
+    def _random_operation(self) -> Operation:
         random = self._random
         if random.random() < 0.15:
             return Acquire(
@@ -595,11 +595,11 @@ class SimulatedStore:
             if random.random() < 0.5:
                 return Renew(name, self._locks[name])
             return Release(name, self._locks.pop(name))
-        return Change(tuple(self._some_step() for _ in range(random.choice((1, 1, 1, 2, 3)))))
+        return Change(tuple(self._random_step() for _ in range(random.choice((1, 1, 1, 2, 3)))))
 
-    def _some_step(self) -> Step:
+    def _random_step(self) -> Step:
         random = self._random
-        path = self._some_path()
+        path = self._random_path()
         match random.choice(("put", "put", "put", "directory", "remove", "rename", "rights")):
             case "put":
                 return Put(path, random.randbytes(random.choice(_SIZES)))
@@ -608,11 +608,11 @@ class SimulatedStore:
             case "remove":
                 return Remove(path, whole=random.random() < 0.5)
             case "rename":
-                return Rename(path, self._some_path())
+                return Rename(path, self._random_path())
             case _:
                 return SetRights(path, mode=random.choice((0o600, 0o644)))
 
-    def _some_path(self) -> str:
+    def _random_path(self) -> str:
         """Return a random path in the shared files, usually in an existing directory."""
         random, tree = self._random, self.replica.state.tree
         directory = random.choice(_DIRECTORIES)
@@ -621,7 +621,7 @@ class SimulatedStore:
         return f"{directory}/{random.choice(_NAMES)}"
 
     def _answered(self, answer: Answer) -> None:
-        since, operation = self._wanted.pop(answer.number)
+        since, operation = self._pending.pop(answer.number)
         outcome = answer.outcome
         self._witness.answered(self, answer.number, outcome.version, outcome.code)
         granted = self._granted.pop(answer.number, None)
@@ -647,7 +647,7 @@ class SimulatedStore:
         """Whether the store is idle: no operation, message or disk write is in progress, and no
         lock has yet to expire."""
         replica = self.replica
-        idle = not (self._wanted or self._outbox or self._writing or self._unwritten or self._heard)
+        idle = not (self._pending or self._outbox or self._writing or self._unwritten or self._inbox)
         if not idle or not self._is_connected or replica.behind or replica.reason in ("comparing", "apart"):
             return False
         if replica.reason == "no_quorum" and self.life.node.ring.core.detector.lease.withheld:

@@ -68,31 +68,31 @@ def rekey(world: Cluster, life: Life, which: float) -> None:
 def _direct(world: Cluster, host: Host, yes: float) -> None:
     """Enable or disable the direct token in the node's configuration file, and reload it."""
     world.set_totem(host.nodeid, "direct_token", "yes" if yes else "no")
-    _read_again(world, host)
+    _reload_file(world, host)
 
 
 def write_nodelist(world: Cluster, host: Host, listed: str, version: str) -> None:
     """Change the nodelist in the node's configuration file, and reload it."""
     world.set_nodelist(host.nodeid, tuple(map(int, listed.split(","))), int(version))
-    _read_again(world, host)
+    _reload_file(world, host)
 
 
 def renumber(world: Cluster, host: Host, nodeid: str, other: str) -> None:
     """Change a node id in the node's configuration file, and reload it."""
     world.files.set_nodeid(host.nodeid, int(float(nodeid)), int(float(other)))
-    _read_again(world, host)
+    _reload_file(world, host)
 
 
 def write_device(world: Cluster, host: Host, votes: str) -> None:
     """Change the quorum device's votes in the node's configuration file (0 removes it), and reload it."""
     world.files.set_device_votes(host.nodeid, int(float(votes)))
-    _read_again(world, host)
+    _reload_file(world, host)
 
 
-def _read_again(world: Cluster, host: Host) -> None:
+def _reload_file(world: Cluster, host: Host) -> None:
     """Reload the configuration. A stalled daemon does so later, and sees the file as it is then."""
     if host.busy_until > world.now:
-        world.at(host.free_at(world.now), _read_again, world, host)
+        world.at(host.free_at(world.now), _reload_file, world, host)
         return
     life = world.lives.get(host.nodeid)
     if life is not None and life.alive:
@@ -221,12 +221,12 @@ def _choke(world: Cluster, host: Host, share: float, seconds: float) -> None:
     host.choke_until = world.now + seconds
 
 
-def _announce(world: Cluster, life: Life, seconds: float, stands_s: float) -> None:
-    """Make the daemon announce a pause of `seconds` to the ring, and stall its host for `stands_s`
+def _announce(world: Cluster, life: Life, seconds: float, stall_s: float) -> None:
+    """Make the daemon announce a pause of `seconds` to the ring, and stall its host for `stall_s`
     once all members know."""
     host = life.host
     life.call(
-        lambda: life.node.pauses.announce(int(seconds), lambda: world.at(world.now, _stall, world, host, stands_s))
+        lambda: life.node.pauses.announce(int(seconds), lambda: world.at(world.now, _stall, world, host, stall_s))
     )
 
 

@@ -28,10 +28,10 @@ def say(world: Cluster, life: Life, late_s: float = 0.0, older: int = 0) -> None
     """
     data, repeat = life.wills[max(0, len(life.wills) - 1 - older)]
     for after_s in SAID_S if repeat else SAID_S[:1]:
-        world.at(world.now + late_s + after_s, _say, world, life, data)
+        world.at(world.now + late_s + after_s, _send_will, world, life, data)
 
 
-def _say(world: Cluster, life: Life, data: bytes) -> None:
+def _send_will(world: Cluster, life: Life, data: bytes) -> None:
     if not data or not life.host.link_up:
         return
     if isinstance(life, KnetLife):
@@ -67,7 +67,7 @@ def kill_each(world: Cluster) -> None:
         world.start_daemon(victim.host)
         back_s = within_s + (USED_S if world.links is not None else 0.0)
         for number in range(int(within_s / COPY_S)):
-            world.at(world.now + number * COPY_S, _say, world, victim, victim.wills[-1][0])
+            world.at(world.now + number * COPY_S, _send_will, world, victim, victim.wills[-1][0])
         if not world.run_until(world.now + back_s, world.whole):
             _violated(world, f"stale copies of its last will kept the restarted node {victim.nodeid} out of the ring")
         world.run_until(world.now + 2 * within_s, world.settled)

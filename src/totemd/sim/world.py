@@ -84,7 +84,7 @@ class World(Cluster):
         self._random = Random(f"{schedule.seed} farewells").random
         for action in schedule.actions:
             self.at(action.at_s, self._act, action)
-        self.at(schedule.calm_s, self._make_calm)
+        self.at(schedule.calm_s, self._end_faults)
 
     def play(self, settle_s: float) -> None:
         """Run the whole simulation.
@@ -101,17 +101,17 @@ class World(Cluster):
             self.settled_s = self.now - self.schedule.calm_s
             self.run_until(self.now + LINGER_S)
             if self.apart:
-                self._watch_rings()
+                self._check_rings_stable()
             if not self.settled():
                 self.unwell = self.unfinished()
             elif not self.apart:
-                self._look_at_group()
+                self._check_group()
                 if self.schedule.history:
-                    self._look_at_history()
+                    self._check_histories()
                 if self.witness is not None:
                     self.witness.check()
                 if self.arbiter is None and "auto_tie_breaker" not in dict(self.schedule.quorum):
-                    self._look_at_votes()
+                    self._check_votes()
                 if self.schedule.managed and self.schedule.stops and self.living:
                     # In a schedule without stops, nothing may follow the calm.
                     try_change(self, [life.replicated for life in self.living if life.replicated], self.settled)
@@ -123,7 +123,7 @@ class World(Cluster):
                 for stop in self.schedule.stops:
                     self._stop_together(stop, settle_s)
 
-    def _watch_rings(self) -> None:
+    def _check_rings_stable(self) -> None:
         """Check that an excluded node, or one with another nodelist, does not cause repeated ring changes."""
         self.run_until(self.now + LINGER_APART_S)
         rings = {life.nodeid: (life.node.ring.ring, set(life.node.ring.members)) for life in self.living}
@@ -134,16 +134,16 @@ class World(Cluster):
             text = f"nodes {sorted(moved)} still changed rings long after the last fault"
             self.violated("a ring that works stays", "LST-4", text)
 
-    def _look_at_group(self) -> None:
+    def _check_group(self) -> None:
         """Check that every node finally lists exactly the processes that are in the group."""
-        there = {(life.nodeid, life.number) for life in self.living if life.process.joined}
+        expected = {(life.nodeid, life.number) for life in self.living if life.process.joined}
         for life in self.living:
             known = {(member.nodeid, member.pid) for member in life.node.cpg.members(GROUP)}
-            if known != there:
-                text = f"node {life.nodeid} lists the group members {sorted(known)}, expected {sorted(there)}"
+            if known != expected:
+                text = f"node {life.nodeid} lists the group members {sorted(known)}, expected {sorted(expected)}"
                 self.violated("only who is there", "CPG-10", text)
 
-    def _look_at_history(self) -> None:
+    def _check_histories(self) -> None:
         """Check that all nodes finally have the same event history."""
         if not self.run_until(self.now + HISTORY_S, lambda: len(set(self._histories().values())) < 2):
             known = {nodeid: {node: last for node, last, _ in logs} for nodeid, logs in self._histories().items()}
@@ -161,22 +161,22 @@ class World(Cluster):
             )
         return found
 
-    def _look_at_votes(self) -> None:
+    def _check_votes(self) -> None:
         """Check that all nodes finally agree on votes and quorum.
 
         This does not hold with a quorum device, whose votes are local to each node, or with a tie breaker, which a
         freshly started node does not know.
         """
-        shown: dict[tuple[int, int, bool], NodeId] = {}
+        by_result: dict[tuple[int, int, bool], NodeId] = {}
         for life in self.living:
             if life.node.votequorum is not None:
                 info = life.node.votequorum.get_info()
                 quorate = life.node.votequorum.quorate
-                shown.setdefault((info.total_votes, info.quorum, quorate), life.nodeid)
-        if len(shown) > 1:
+                by_result.setdefault((info.total_votes, info.quorum, quorate), life.nodeid)
+        if len(by_result) > 1:
             text = "; ".join(
                 f"node {nodeid} has {total} votes, needs {quorum}, and is {'' if yes else 'not '}quorate"
-                for (total, quorum, yes), nodeid in shown.items()
+                for (total, quorum, yes), nodeid in by_result.items()
             )
             self.violated("all count alike", "VQ-19", f"the members disagree on votes or quorum: {text}")
 
@@ -205,7 +205,7 @@ class World(Cluster):
             if life is None or not life.alive:
                 self.start_daemon(self.hosts[action.node])
         elif action.verb == "stay":
-            self._leave_links(float(action.arguments[0]))
+            self._note_lasting_cuts(float(action.arguments[0]))
         elif action.verb == "failover":
             if self.witness is not None:
                 expect_failover(self, self.witness, float(action.arguments[0]))
@@ -228,7 +228,7 @@ class World(Cluster):
             if self.seals is not None:
                 self.seals.attack(action.node, action.arguments[0], int(float(action.arguments[1])))
         elif action.verb == "ghost":
-            self._haunt(self.hosts[action.node], *action.arguments)
+            self._crash_in_phase(self.hosts[action.node], *action.arguments)
         elif life is not None and life.alive:
             try:
                 LIFE_ACTIONS[action.verb](self, life, *map(float, action.arguments))
@@ -245,21 +245,21 @@ class World(Cluster):
             LINK_ACTIONS[action.verb](self.links.networks[int(number)], *arguments)
             self.links.changed()
 
-    def _haunt(self, host: Host, phase: str, effects: str) -> None:
+    def _crash_in_phase(self, host: Host, phase: str, effects: str) -> None:
         life = self.lives.get(host.nodeid)
         if life is None or not life.alive:
             self.start_daemon(host)
         if host.nodeid in self.lives:
             self.lives[host.nodeid].dies_in = phase, int(float(effects))
 
-    def _leave_links(self, seconds: float) -> None:
+    def _note_lasting_cuts(self, seconds: float) -> None:
         """Record for the checkers that the current cuts will stay for `seconds`."""
         nodes = tuple(life.nodeid for life in self.living if not life.leaving)
         cuts = tuple(sorted(pair for pair in self.network.blocked if set(pair) <= set(nodes)))
         within_s = NOTICED_TOKENS * self.living[0].node.configuration.totem.token_timeout_s if nodes else 0.0
         self.note(LinksStay(self.now, nodes, cuts, self.now + seconds, within_s))
 
-    def _make_calm(self) -> None:
+    def _end_faults(self) -> None:
         self.is_calm = True
         self.impairments.nodes.clear()
         self.health.calm()
@@ -279,7 +279,7 @@ class World(Cluster):
         stay = (nodeid for nodeid, life in sorted(self.lives.items()) if life.alive and not life.node.stopping)
         self.note(Calm(self.now, tuple(stay)))
 
-    def _switch_off(self) -> None:
+    def _stop_removed_nodes(self) -> None:
         """Stop the daemons that were removed from the cluster without learning of it. They would
         look for their ring forever."""
         for life in taken_out(self.living):
@@ -296,7 +296,7 @@ class World(Cluster):
             life.host.disk_hesitates = False
             if life.process.joined:
                 life.process.send(stop.messages, 30, safe=False)
-        self._farewells = {(life.nodeid, to) for life in stopping for to in self.hosts if self._random() < stop.lost}
+        self._lost_leaves = {(life.nodeid, to) for life in stopping for to in self.hosts if self._random() < stop.lost}
         self.note(Calm(self.now, tuple(life.nodeid for life in self.living)))
         configuration = stopping[0].node.configuration
         takes_s = stop.spread_s + (LEAVE_PATIENCE_S if configuration.quorum.allow_downscale else 0.0)
@@ -321,7 +321,7 @@ class World(Cluster):
         self._check_bounds()
         self.health.sample()
         if self.is_calm:
-            self._switch_off()
+            self._stop_removed_nodes()
         if self.steps > STEPS_MAX:
             self.violated("bounded work", "GRP-19", f"livelock: over {STEPS_MAX} loop iterations in {self.now:.1f} s")
         return self.steps <= STEPS_MAX

@@ -20,10 +20,10 @@ def transitional_first(chronicle: Chronicle, limits: Limits) -> Iterator[Finding
     running may begin with a regular configuration.
     """
     for story in chronicle.stories.values():
-        yield from _in_turn(story)
+        yield from _check_alternation(story)
 
 
-def _in_turn(story: Story) -> Iterator[Finding]:
+def _check_alternation(story: Story) -> Iterator[Finding]:
     regular: Configured | None = None
     transitional: Configured | None = None
     first = True
@@ -78,17 +78,17 @@ def transitional_members(chronicle: Chronicle, limits: Limits) -> Iterator[Findi
     All of them must get the same member list, and each one that installs the new ring must come from that old ring.
     """
     for spans in chronicle.by_ring.values():
-        said: dict[RingId, Configured] = {}
+        transitions: dict[RingId, Configured] = {}
         came: dict[RingId, dict[NodeId, RingId | None]] = {}
         for span in spans:
             transition, following = span.transition, span.following
             if transition is not None and following is not None and transition.ring == following.ring:
-                other = said.setdefault(following.ring, transition)
+                other = transitions.setdefault(following.ring, transition)
                 if other.members != transition.members:
                     text = f"the transitional members from ring {span.ring} to {following.ring} differ: "
                     text += f"{other.members} on node {other.node}, "
                     yield f"{text}{transition.members} on node {transition.node}", transition.time
-        for ring, transition in said.items():
+        for ring, transition in transitions.items():
             if ring not in came:
                 came[ring] = _origins(chronicle, ring)
             for nodeid in transition.members:

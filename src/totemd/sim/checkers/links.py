@@ -120,47 +120,47 @@ def _covered(before: float, after: float, spans: Collection[tuple[float, float]]
 
 def links_carry(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     """Check that link faults cause no ring change as long as every pair of nodes has a working link."""
-    for event, _, cables in _rings(chronicle):
-        if cables.connect(cables.running, event.time):
+    for event, _, connectivity in _rings(chronicle):
+        if connectivity.connect(connectivity.running, event.time):
             text = f"node {event.node} installed a new ring {event.ring} with members {event.members}"
             yield f"{text}, although every pair of nodes had a working link", event.time
 
 
 def all_links_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     """Check that nodes stay in one ring if each of them has a working link to every other node."""
-    for event, before, cables in _rings(chronicle):
+    for event, before, connectivity in _rings(chronicle):
         whole = {
             nodeid
-            for nodeid in cables.running
-            if all(cables.connect({nodeid, other}, event.time) for other in cables.running - {nodeid})
+            for nodeid in connectivity.running
+            if all(connectivity.connect({nodeid, other}, event.time) for other in connectivity.running - {nodeid})
         }
         for nodeid in whole & {*before} - {*event.members} if event.node in whole else ():
             text = f"node {event.node} installed ring {event.ring} with members {event.members}, without node {nodeid}"
             yield f"{text}, although both have a working link to every node", event.time
 
 
-def _rings(chronicle: Chronicle) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Cables"]]:
+def _rings(chronicle: Chronicle) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Connectivity"]]:
     """Yield each ring change that no recent start or exit of a node explains, with the previous
     members and the link state."""
-    cables: _Cables | None = None
+    connectivity: _Connectivity | None = None
     members: dict[LifeId, tuple[NodeId, ...]] = {}
     for event in chronicle.history:
         if isinstance(event, Stopping):
             return
         if isinstance(event, LinksChanged):
-            cables = cables or _Cables(event)
-            cables.change(event)
-        elif cables is None:
+            connectivity = connectivity or _Connectivity(event)
+            connectivity.change(event)
+        elif connectivity is None:
             continue
         elif isinstance(event, Started | Ended):
-            cables.nodes_changed(event)
+            connectivity.nodes_changed(event)
         elif isinstance(event, Configured) and event.kind is MembershipKind.REGULAR:
             before, members[event.life] = members.get(event.life, ()), event.members
-            if cables.are_alone(event.time):
-                yield event, before, cables
+            if connectivity.nodes_are_stable(event.time):
+                yield event, before, connectivity
 
 
-class _Cables:
+class _Connectivity:
     """Tracks since when each pair of nodes has been connected by a working link that both ends use."""
 
     def __init__(self, first: LinksChanged) -> None:
@@ -178,7 +178,7 @@ class _Cables:
         (self.running.add if isinstance(event, Started) else self.running.discard)(event.node)
         self._nodes_changed_at = event.time
 
-    def are_alone(self, time: float) -> bool:
+    def nodes_are_stable(self, time: float) -> bool:
         """Return whether only links can explain a ring change at `time`: no node has started or ended within PAST_S."""
         return time - self._nodes_changed_at > PAST_S
 

@@ -89,7 +89,7 @@ def all_delivered(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
         return
     stories = _living(chronicle, calm, limits)
     for story in stories:
-        yield from _own_come_back(story, calm, limits)
+        yield from _own_delivered(story, calm, limits)
     members = [story for story in stories if story.hears]
     if len({story.last.ring for story in members}) != 1:
         return
@@ -110,7 +110,7 @@ def all_delivered(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             yield f"{text} on {model}", calm.time + limits.settle_s
 
 
-def _own_come_back(story: Story, calm: Calm, limits: Limits) -> Iterator[Finding]:
+def _own_delivered(story: Story, calm: Calm, limits: Limits) -> Iterator[Finding]:
     came = {event.message: event.time for event in story.delivered() if event.message[0] == story.life}
     for accepted in story.accepted:
         due = max(accepted.time, calm.time) + limits.settle_s

@@ -37,11 +37,11 @@ def healthy_stay(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 if not isinstance(event, Configured) or not watch.time < event.time < watch.until:
                     continue
                 for nodeid in event.left:
-                    if any(_lives(other, event.time) for other in chronicle.by_node.get(nodeid, ())):
+                    if any(_was_running(other, event.time) for other in chronicle.by_node.get(nodeid, ())):
                         yield f"ring {event.ring} excludes node {nodeid}, which is still running", event.time
 
 
-def _lives(story: Story, time: float) -> bool:
+def _was_running(story: Story, time: float) -> bool:
     """Return whether the incarnation was running at `time`, and had been for more than GONE_S."""
     return story.begin < time - GONE_S and (story.ended is None or story.ended.time > time)
 

@@ -34,10 +34,10 @@ def agreed_order(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             if not waits_for[message]:
                 ready.append(message)
     if any(waits_for.values()):
-        yield _circle(after, {message for message, count in waits_for.items() if count})
+        yield _describe_cycle(after, {message for message, count in waits_for.items() if count})
 
 
-def _circle(after: dict[MessageId, dict[MessageId, Delivered]], left: set[MessageId]) -> Finding:
+def _describe_cycle(after: dict[MessageId, dict[MessageId, Delivered]], left: set[MessageId]) -> Finding:
     """Describe a cycle of messages that were delivered in contradictory orders.
 
     `left` holds the messages that the topological sort could not place.
@@ -48,8 +48,8 @@ def _circle(after: dict[MessageId, dict[MessageId, Delivered]], left: set[Messag
     while message not in path:
         path[message] = None
         message = before[message]
-    circle = [*list(path)[list(path).index(message) :], message][::-1]
-    steps = list(pairwise(circle))
+    cycle = [*list(path)[list(path).index(message) :], message][::-1]
+    steps = list(pairwise(cycle))
     text = ", ".join(f"{one} before {two} on node {after[one][two].node}" for one, two in steps[:6])
     return f"messages were delivered in contradictory orders: {text}", max(after[one][two].time for one, two in steps)
 
@@ -74,14 +74,14 @@ def no_gaps(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     earlier ones.
     """
     for ring, spans in chronicle.by_ring.items():
-        yield from _same_beginning(ring, spans)
+        yield from _same_prefix(ring, spans)
     for story in chronicle.stories.values():
         for span in story.spans:
             for piece in span.pieces:
-                yield from _each_sender_in_turn(span, piece)
+                yield from _sender_order(span, piece)
 
 
-def _same_beginning(ring: RingId, spans: list[Span]) -> Iterator[Finding]:
+def _same_prefix(ring: RingId, spans: list[Span]) -> Iterator[Finding]:
     pieces = [piece for span in spans for piece in span.pieces]
     whole = [piece for piece in pieces if piece.from_start]
     model = max(whole or pieces, key=lambda piece: len(piece.regular), default=None)
@@ -109,7 +109,7 @@ def _same_beginning(ring: RingId, spans: list[Span]) -> Iterator[Finding]:
                     break
 
 
-def _each_sender_in_turn(span: Span, piece: Piece) -> Iterator[Finding]:
+def _sender_order(span: Span, piece: Piece) -> Iterator[Finding]:
     last: dict[LifeId, int] = {}
     for event in piece.all():
         life, number = event.message

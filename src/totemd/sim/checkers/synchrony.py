@@ -78,13 +78,13 @@ def _never_installed(chronicle: Chronicle, ring: RingId, spans: list[Span], sure
         if nodeid in known:
             continue
         for story in chronicle.by_node.get(nodeid, ()):
-            passed = _passed_by(story, configured)
+            passed = _first_later_ring(story, configured)
             if passed is not None:
                 text = f"node {sure.node} delivered the SAFE message {sure.message} in ring {ring}"
                 yield f"{text}, but its member {story} never installed that ring", passed.time
 
 
-def _passed_by(story: Story, configured: Configured) -> Configured | None:
+def _first_later_ring(story: Story, configured: Configured) -> Configured | None:
     """Return the first ring after `configured` that a daemon installed, as evidence that it skipped `configured`.
 
     Return None if there is no later ring, or the daemon's recording began too late to tell.

@@ -61,7 +61,7 @@ def one_version(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 yield from _compare(ring, model, path)
 
 
-class _Path:
+class _VersionSequence:
     """The configuration versions that one daemon activated in one ring, each with the last group
     message delivered before."""
 
@@ -72,13 +72,13 @@ class _Path:
         self.times: list[float] = []
 
 
-def _path(span: Span) -> _Path | None:
+def _path(span: Span) -> _VersionSequence | None:
     """Return the configuration versions that a daemon had in force in one ring.
 
     Return None if the ring was never synchronized or no version is known.
     """
     before = _before(span)
-    path = _Path(span)
+    path = _VersionSequence(span)
     last: tuple[int, int] | None = None
     synchronized = False
     for event in span.events:
@@ -111,7 +111,7 @@ def _before(span: Span) -> tuple[int, bytes] | None:
     return found
 
 
-def _compare(ring: RingId, one: _Path, two: _Path) -> Iterator[Finding]:
+def _compare(ring: RingId, one: _VersionSequence, two: _VersionSequence) -> Iterator[Finding]:
     for index, (mine, other) in enumerate(zip(one.versions, two.versions, strict=False)):
         where = f"in ring {ring}, {one.story} activated configuration version {mine[0]} ({mine[1].hex()[:8]})"
         time = max(one.times[index], two.times[index])

@@ -107,7 +107,7 @@ class Generator:
         if self.faults.cuts:
             fault_end_s = self._cuts()
         elif self.faults.machines:
-            fault_end_s = self._machines()
+            fault_end_s = self._host_faults()
         else:
             fault_end_s = self._faults(begin_s)
             if self.faults.device:
@@ -117,10 +117,10 @@ class Generator:
             if random.random() < 0.9:
                 self._add(calm_s - random.uniform(0.0, 0.05), "start", nodeid)
         self._workload(begin_s, calm_s)
-        self._extensions(calm_s)
+        self._token_loans(calm_s)
         if self.faults.managed:
             self._changes(begin_s, calm_s)
-            self._fill(begin_s, calm_s)
+            self._full_disks(begin_s, calm_s)
         if self.faults.nodelists and self.count > 2:
             self._nodelists(begin_s, calm_s)
         if self.faults.device:
@@ -135,11 +135,11 @@ class Generator:
         if self.faults.lies:
             self._lies(begin_s, calm_s)
         if random.random() < 0.3:
-            path = self._quick(path)
-            self._trains(begin_s, calm_s)
+            path = self._low_latency(path)
+            self._message_trains(begin_s, calm_s)
         elif self.faults.cuts or self.faults.machines:
             # On a slow network, messages that other nodes must retransmit take longer than the checker allows.
-            path = self._quick(path)
+            path = self._low_latency(path)
         return Schedule(
             seed=self.seed,
             nodes=self.count,
@@ -280,7 +280,7 @@ class Generator:
             at_s += STAY_TOKENS * self.token_ms / 1000
         return at_s
 
-    def _machines(self) -> float:
+    def _host_faults(self) -> float:
         """Schedule host faults, one at a time, after the ring has formed. Return the time at which they are over."""
         random = Random(f"machines {self.seed}")
         announced = Random(f"announced {self.seed}")
@@ -574,7 +574,7 @@ class Generator:
             case "pause":
                 self._add(at_s, "pause", nodes[0], random.choice((0.2, 0.6, 1.5)) * self._unit_s)
 
-    def _fill(self, begin_s: float, calm_s: float) -> None:
+    def _full_disks(self, begin_s: float, calm_s: float) -> None:
         """Schedule full disks while the configuration is being changed, from a separate random stream.
 
         Sometimes only one node can store a change; then all crash and the others restart first. They must not commit a
@@ -706,7 +706,7 @@ class Generator:
             yield Stop(tuple(left[:count]), spread_s, random.choice((0.0, 0.0, 0.3, 1.0)), random.choice((0, 0, 1, 10)))
             left = left[count:]
 
-    def _extensions(self, calm_s: float) -> None:
+    def _token_loans(self, calm_s: float) -> None:
         """Schedule which nodes use token loans (totem.direct_token): all, none, some, or a set that
         changes over time."""
         random = self.random
@@ -717,12 +717,12 @@ class Generator:
         for _ in range(random.randint(1, 6) if kind == "changing" else 0):
             self._add(random.uniform(0.0, calm_s + 0.2), "direct", self._victim(), random.randint(0, 1))
 
-    def _quick(self, path: NetworkPath) -> NetworkPath:
+    def _low_latency(self, path: NetworkPath) -> NetworkPath:
         """Return `path` with a latency so low that an idle token is held, and lent back and forth between senders."""
         random = self.random
         return replace(path, delay_s=random.choice((0.0003, 0.001)), jitter=0.1, reordering=int(random.random() < 0.2))
 
-    def _trains(self, begin_s: float, calm_s: float) -> None:
+    def _message_trains(self, begin_s: float, calm_s: float) -> None:
         """Make a few nodes multicast repeatedly at short intervals."""
         random = self.random
         for _ in range(random.randint(1, 5)):
