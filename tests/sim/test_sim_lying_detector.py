@@ -1,4 +1,4 @@
-"""Safety does not rest on who is thought to be gone: a detector that lies at random breaks nothing but rings."""
+"""Safety does not depend on accurate failure detection: random false positives cause only ring changes."""
 
 import pytest
 
@@ -30,5 +30,5 @@ def test_fault_sets_are_combined_with_commas():
     assert both.lies
     assert both.counts == preset("lies").counts
     assert preset("loss,partitions").late_max == preset("loss").late_max
-    with pytest.raises(OperatorError, match="no faults called 'lie'; there are none, loss"):
+    with pytest.raises(OperatorError, match="unknown fault set 'lie': expected one of none, loss"):
         preset("nodelists,lie")

@@ -1,4 +1,4 @@
-"""The simulated world: its network, its hosts' clocks and disks, schedules and their shrinking, and that it sees."""
+"""The simulated world: its network, its hosts' clocks and disks, schedules and their shrinking, and its own checks."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def schedule(*actions: str, nodes: int = 3, calm_s: float = 1.0, **options: obje
 
 
 def play(*actions: str, nodes: int = 3, calm_s: float = 1.0) -> Outcome:
-    """Play it; nothing may be broken."""
+    """Run the actions, and assert that no property is violated."""
     outcome = run_seed(1, nodes=(nodes, nodes), faults=ALL, schedule=schedule(*actions, nodes=nodes, calm_s=calm_s))
     assert outcome.violations == []
     return outcome
@@ -53,13 +53,13 @@ def test_a_schedule_round_trips_through_text(seed: int, faults: str, nodes: int)
     ("line", "word"),
     [
         ("at 1 explode 2", "unknown verb 'explode'"),
-        ("at 1 crash 2", "crash has 2 arguments, not 1"),
-        ("at x start 1", "'x' where a number"),
+        ("at 1 crash 2", "arguments for crash: expected 2, got 1"),
+        ("at x start 1", "invalid number 'x'"),
         ("at 1 start 9", "there are only 3 nodes"),
-        ("at 1 split 1,a|2", "'a' where a number"),
-        ("at 1 loss -1", "'-1' where a number"),
-        ("votes 1 2", "votes are needed for 3 nodes"),
-        ("link speed 3", "no statement of a schedule"),
+        ("at 1 split 1,a|2", "invalid number 'a'"),
+        ("at 1 loss -1", "invalid number '-1'"),
+        ("votes 1 2", "'votes' line has 2 values: expected 3"),
+        ("link speed 3", "invalid schedule line 'link speed 3'"),
         ("nodes 65", "from 1 to 64"),
     ],
 )
@@ -69,7 +69,7 @@ def test_wrong_schedules_are_refused_by_line(line: str, word: str) -> None:
 
 
 def test_a_schedule_without_a_calm_phase_is_rejected() -> None:
-    with pytest.raises(ConfigError, match="calm must be given"):
+    with pytest.raises(ConfigError, match="needs a line 'calm SECONDS'"):
         decode_schedule("nodes 3\n")
 
 
@@ -82,9 +82,25 @@ def test_removing_a_node_gives_a_valid_schedule(seed: int, nodes: int, data: st.
     assert decode_schedule(encode_schedule(smaller)) == smaller
 
 
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("accuse 1 3", ["accuse 1 2"]),
+        ("accuse 1 2", []),
+        ("list 3 1,2,3 7", ["list 2 1,2 7"]),
+        ("list 3 2 7", ["list 2 2 7"]),
+        ("renumber 1 3 4", ["renumber 1 2 3"]),
+        ("renumber 1 3 0", ["renumber 1 2 0"]),
+        ("renumber 1 2 4", []),
+    ],
+)
+def test_removing_a_node_renumbers_the_nodes_in_arguments(before: str, after: list[str]) -> None:
+    assert without_node(schedule(f"0.5 {before}"), 2) == schedule(*(f"0.5 {line}" for line in after), nodes=2)
+
+
 def test_presets_have_names() -> None:
     assert preset("none") == Faults()
-    with pytest.raises(OperatorError, match="there are none, loss"):
+    with pytest.raises(OperatorError, match="expected one of none, loss"):
         preset("some")
 
 
@@ -242,7 +258,7 @@ def test_regression_schedules(path: Path) -> None:
 
 
 def test_a_node_partitioned_before_a_change_rejoins_quickly() -> None:
-    """It was within the bound before, too: half a minute later, by luck."""
+    """The general recovery bound is too loose here: with the bug, the node rejoined by chance after 30 s."""
     path = next(path for path in REGRESSIONS if path.stem == "split-off-before-commit")
     again = decode_schedule(path.read_text(encoding="utf-8"), path.name)
     settled_s = run_seed(again.seed, nodes=(1, 9), faults=ALL, schedule=again).settled_s
@@ -306,7 +322,7 @@ def test_an_endless_simulation_is_a_violation(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_a_node_without_votes_neither_makes_quorum_nor_costs_it() -> None:
-    """A second node that has none is not missed when it is gone, and alone it is nobody."""
+    """Losing a node without votes does not cost quorum, and that node is never quorate alone."""
     made = replace(schedule("0.6 split 1|2", "1.6 heal", nodes=2, calm_s=1.7), votes=(1, 0))
     outcome = run_seed(1, nodes=(2, 2), faults=PRESETS["none"], schedule=made)
     assert outcome.violations == []

@@ -25,7 +25,7 @@ def gone_in_time(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 if story is gone or gone.node not in others or story.node not in others or not lives_on:
                     continue
                 if gone.node in _members_at(story, ended.time + GONE_S):
-                    text = f"node {story.node} still counts on node {gone.node}, which ended {GONE_S:.0f} s before"
+                    text = f"node {story.node} still has node {gone.node} as a member {GONE_S:.0f} s after it failed"
                     yield text, ended.time + GONE_S
 
 
@@ -37,11 +37,11 @@ def healthy_stay(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 if not isinstance(event, Configured) or not watch.time < event.time < watch.until:
                     continue
                 for nodeid in event.left:
-                    if any(_lives(other, event.time) for other in chronicle.by_node.get(nodeid, ())):
-                        yield f"ring {event.ring} goes on without node {nodeid}, which lives", event.time
+                    if any(_was_running(other, event.time) for other in chronicle.by_node.get(nodeid, ())):
+                        yield f"ring {event.ring} excludes node {nodeid}, which is still running", event.time
 
 
-def _lives(story: Story, time: float) -> bool:
+def _was_running(story: Story, time: float) -> bool:
     """Return whether the incarnation was running at `time`, and had been for more than GONE_S."""
     return story.begin < time - GONE_S and (story.ended is None or story.ended.time > time)
 
