@@ -150,8 +150,9 @@ def traffic(delays, begin=20, group=(1, 2)):
         (traffic([inf] * 10, group=(1,)), healthy(1, 2), False),
         (traffic([3] * 10, begin=40), healthy(1, 2, oversize_drops=(40, 45), grace_s=15), False),
         (traffic([3] * 10, begin=20), healthy(1, 2, oversize_drops=(40,), grace_s=15), True),
-        (traffic([3] * 10, begin=60), healthy(1, 2, oversize_drops=(40, 60), grace_s=15), True),
-        (traffic([3] * 10, begin=40), healthy(1, 2, oversize_drops=(3, 40), grace_s=15), True),
+        (traffic([3] + [0.1] * 19 + [3] * 10, begin=40), healthy(1, 2, oversize_drops=(40, 60), grace_s=15), True),
+        (traffic([3] * 10, begin=40), healthy(1, 2, oversize_drops=(3, 40), grace_s=15), False),
+        (traffic([3] + [0.1] * 36 + [3] * 10, begin=3), healthy(1, 2, oversize_drops=(3, 40), grace_s=15), True),
         (traffic([]), healthy(1, 2, refusals=((20, 1), (21, 2))), True),
         (traffic([]), healthy(1, 2, refusals=((20, 3), (21, 3))), False),
     ],
@@ -179,4 +180,13 @@ def test_quorum_needs_the_votes_and_may_come_after_a_wait(members, later, broken
     synchronized = [install(1, 1, members), claim(1, 1, members, quorate=False), Synchronized(1, 1, 1, RingId(1, 4))]
     events = [*synchronized, *later, Measured(10, 1, 1, "queue", 0, 1)]
     limits = Limits(votes=(1, 1, 1), majority_decides=True, quorum_wait_s=2)
+    assert bool(found("verdict by votes", events, limits)) is broken
+
+
+@pytest.mark.parametrize(
+    ("fault", "broken"), [((2, 2, 9), False), ((3, 2, 9), True), ((2, 4, 9), True), ((2, 0, 0.5), True)]
+)
+def test_only_a_fault_of_a_member_during_the_wait_excuses_missing_quorum(fault, broken):
+    events = [install(1, 1, (1, 2)), Synchronized(1, 1, 1, RingId(1, 4)), Measured(10, 1, 1, "queue", 0, 1)]
+    limits = Limits(votes=(1, 1, 1), majority_decides=True, quorum_wait_s=2, impaired=(fault,))
     assert bool(found("verdict by votes", events, limits)) is broken

@@ -330,3 +330,5 @@ class Limits:
     """The times at which an MTU black hole dropped a packet, in order."""
     grace_s: float = 0.0
     """How long after the onset of a fault a healthy majority need not make progress."""
+    impaired: tuple[tuple[NodeId, float, float], ...] = ()
+    """The node, begin and end of each fault of one node's network, such as loss or an MTU black hole."""

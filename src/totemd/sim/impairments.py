@@ -91,6 +91,8 @@ class Impairments:
 
     def __init__(self, seed: int) -> None:
         self.nodes: dict[NodeId, Impairment] = {}
+        self.periods: list[tuple[NodeId, float, float]] = []
+        """The node, begin and end of each network fault. The end is inf while the fault lasts."""
         self.oversize_drops: list[float] = []
         """The times at which an MTU black hole dropped a packet."""
         self._random = Random(f"{seed} impairments").random
@@ -100,7 +102,9 @@ class Impairments:
         "cure" end all its faults."""
         if verb == "cure":
             self.nodes.pop(nodeid, None)
+            self.periods = [(one, begin, min(end, now) if one == nodeid else end) for one, begin, end in self.periods]
         else:
+            self.periods.append((nodeid, now, inf))
             IMPAIRMENT_ACTIONS[verb](self.nodes.setdefault(nodeid, Impairment()), now, *arguments)
 
     def ring_delay_s(self, source: NodeId, target: NodeId, now: float, size: int, *, unicast: bool) -> float | None:

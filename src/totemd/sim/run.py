@@ -107,6 +107,7 @@ def limits_of(world: World) -> Limits:
         health=tuple(world.health.changes) if detects and not lies else (),
         delivery_s=timeouts.slow_delivery_s if delays else timeouts.failure_s,
         refusals=tuple(world.health.refusals),
+        impaired=tuple(world.impairments.periods),
         oversize_drops=tuple(world.impairments.oversize_drops),
         grace_s=GRACE_TIMEOUTS * timeouts.failure_s,
     )

@@ -261,7 +261,8 @@ class World(Cluster):
 
     def _end_faults(self) -> None:
         self.is_calm = True
-        self.impairments.nodes.clear()
+        for nodeid in list(self.impairments.nodes):
+            self.impairments.apply("cure", nodeid, self.now)
         self.health.calm()
         for network in self.networks:
             network.calm()

@@ -76,19 +76,31 @@ def _makes_progress(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
         for delivered in story.delivered():
             arrivals[delivered.message][story.node] = delivered.time
     accepted = [message for story in chronicle.stories.values() for message in story.accepted]
-    for majority, begin, end in windows:
+    for majority, begin, end, formed_at in windows:
         last = end - limits.delivery_s
         receivers = majority & _group_members(chronicle, begin, end)
-        sent = [message for message in accepted if message.node in majority and begin <= message.time <= last]
-        refused = sum(nodeid in majority and begin <= time <= last for time, nodeid in limits.refusals)
-        late = refused + sum(
-            any(arrivals[one.message].get(nodeid, inf) > one.time + limits.delivery_s for nodeid in receivers)
-            for one in sent
-        )
-        total = len(sent) + refused
+        attempts = [(time, True) for time, nodeid in limits.refusals if nodeid in majority] + [
+            (one.time, any(arrivals[one.message].get(node, inf) > one.time + limits.delivery_s for node in receivers))
+            for one in accepted
+            if one.node in majority
+        ]
+        onset = _black_hole_onset([time for time, is_late in attempts if is_late and time >= formed_at], limits)
+        counted = [
+            is_late for time, is_late in attempts if begin <= time <= last and not 0 <= time - onset < limits.grace_s
+        ]
+        late, total = sum(counted), len(counted)
         if late > ceil(LATE_SHARE_MAX * total):
             text = f"{late} of {total} messages of the healthy majority {tuple(sorted(majority))} between {begin:.1f} "
             yield f"{text}and {last:.1f} s were refused or took longer than {limits.delivery_s:g} s", end
+
+
+def _black_hole_onset(late: list[float], limits: Limits) -> float:
+    """Return the first send time in `late` whose message was under way when an MTU black hole dropped a packet.
+
+    A node is not evicted before it stalls the ring, so a black hole's grace period starts with its first stall.
+    """
+    drops = limits.oversize_drops
+    return next((time for time in sorted(late) if any(0 <= drop - time <= limits.delivery_s for drop in drops)), inf)
 
 
 def _with_majority(
@@ -126,10 +138,10 @@ def _with_majority(
         yield event, majority
 
 
-def _windows(chronicle: Chronicle, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float]]:
-    """Yield (nodes, begin, end) for each interval in which a healthy majority must deliver its messages in time.
+def _windows(chronicle: Chronicle, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float, float]]:
+    """Yield each interval in which a healthy majority must deliver its messages in time.
 
-    A majority cannot notice an MTU black hole before it drops a packet, so the first such drop starts a grace period.
+    It is given as the nodes, its begin and end, and the begin of the grace period before it.
     """
     current, since = frozenset[NodeId](), 0.0
     progress_from = 0.0
@@ -137,12 +149,7 @@ def _windows(chronicle: Chronicle, limits: Limits) -> Iterator[tuple[frozenset[N
         due = event.progress_from if isinstance(event, Health) else progress_from
         if (majority, due) != (current, progress_from):
             if current:
-                begin = max(since, progress_from)
-                drop = next((time for time in limits.oversize_drops if since <= time < event.time), None)
-                if drop is not None:
-                    yield current, begin, drop
-                    begin = max(begin, drop + limits.grace_s)
-                yield current, begin, event.time
+                yield current, max(since, progress_from), event.time, since
             current, since, progress_from = majority, event.time, due
 
 

@@ -124,9 +124,9 @@ def verdict_by_votes(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 def _quorum_due(chronicle: Chronicle, span: Span, limits: Limits) -> float | None:
     """Return the time by which the ring of `span` must have quorum.
 
-    Return None if there is no such deadline: the ring was never synchronized, it ended earlier for some member, a
-    member stalled meanwhile, or an MTU black hole dropped packets. A ring that needs the vote of a node with a black
-    hole repeats its recovery, and claims no quorum while it cannot deliver.
+    Return None if there is no such deadline: the ring was never synchronized, it ended earlier for some member, or a
+    member stalled or had a faulty network meanwhile. Leases cannot be granted over such a network; the checker
+    "healthy majority" covers the rings that do not need that member.
     """
     begin = next((event.time for event in span.events if isinstance(event, Synchronized)), None)
     if begin is None or span.configured is None:
@@ -135,7 +135,7 @@ def _quorum_due(chronicle: Chronicle, span: Span, limits: Limits) -> float | Non
     spans = chronicle.by_ring[span.configured.ring]
     end = min((each.transition or each.following or each.story.ended or chronicle.history[-1]).time for each in spans)
     stalled = any(each.node in members and each.time <= due and begin <= each.until for each in limits.exemptions)
-    blocked = any(begin <= time <= due for time in limits.oversize_drops)
+    blocked = any(nodeid in members and since <= due and begin <= until for nodeid, since, until in limits.impaired)
     return None if end < due or stalled or blocked else due
 
 
