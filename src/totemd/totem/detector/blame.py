@@ -57,12 +57,12 @@ def culprits(votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> l
     ring, found = set(votes), []
     cuts = {cut for cut, path in paths.items() if path.is_faulty}
     while (cut := blocking_cut(ring, cuts)) is not None:
-        found.append(_worse(cut, ring, votes, paths))
+        found.append(worse_end(cut, ring, votes, paths))
         ring.remove(found[-1])
     return found
 
 
-def _worse(cut: Cut, ring: set[NodeId], votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> NodeId:
+def worse_end(cut: Cut, ring: set[NodeId], votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> NodeId:
     """Choose which end of a faulty link to exclude.
 
     Prefer the end with faulty links to more nodes, then the end whose other links are clearly worse. Break a tie by

@@ -88,6 +88,8 @@ class Link:
         self.wants_grant = True
         self.operational = False
         """Whether the peer sent its newest heartbeat from an installed ring, rather than while forming one."""
+        self.fresh = False
+        """Whether the peer's last join said that it has not been in a ring with others since it started."""
         self.round_trip_s = 0.0
         self.heartbeats = Arrivals(HEARTBEAT_NUMBERS)
         self.probes = Arrivals(PROBE_NUMBERS)

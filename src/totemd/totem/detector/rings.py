@@ -11,6 +11,7 @@ from totemd.totem.detector.blame import Cut, Measurement
 from totemd.totem.detector.quarantine import Reason
 from totemd.totem.detector.timing import Timing
 from totemd.totem.effects import AskMachines
+from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
 
 
 def node_starts(core: Core) -> None:
@@ -26,6 +27,16 @@ def gather_begins(core: Core) -> None:
         # A node that is alone has no token to show progress.
         detector.progress_at = core.now
         detector.deadline = min(detector.deadline, core.now + detector.timing.late_s)
+
+
+def join_received(core: Core, join: Join) -> None:
+    """Record what a candidate's join says about its failure detector."""
+    detector = core.detector
+    if join.system_from != core.me:
+        detector.link(join.system_from, core.now).fresh = bool(join.flags & JOIN_FRESH)
+    if not join.flags & JOIN_LEASE and not detector.guards:
+        # This node has no ring to protect, and the next ring will use only the token and consensus timeouts.
+        detector.enabled = False
 
 
 def recovery_begins(core: Core) -> None:

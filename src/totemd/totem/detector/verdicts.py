@@ -21,7 +21,6 @@ from totemd.totem.detector.quarantine import Reason
 from totemd.totem.membership import gather
 from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Condition
-from totemd.wire.packets import JOIN_UNILATERAL
 
 STALLS_BEFORE_EVICTION: Final = 3
 """Number of times a running node must be blamed for a ring stall before it is evicted.
@@ -109,6 +108,9 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
     reports = [evidence.report_of(core, witness, nodeid) for witness in witnesses if witness != nodeid]
     if any(report is None or report.condition != Condition.SILENT for report in reports):
         return inf
+    if core.membership.fresh and not all(detector.link(witness, core.now).fresh for witness in witnesses):
+        # A node that has just started knows neither the ring's failure timeout nor its announced pauses.
+        return inf
     heard_at = detector.link(nodeid, core.now).heard_at
     at = max(detector.lease.promised_until(nodeid), max(heard_at, detector.pauses.get(nodeid, -inf)) + timing.lease_s)
     hinted = any(report is not None and report.flags & wire.HOST_ANSWERS for report in reports)
@@ -129,8 +131,7 @@ def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) ->
             continue
         accused = [nodeid for nodeid in peers if nodeid in join.failed_list]
         outsiders = tuple([nodeid for nodeid in accused if nodeid not in membership.memb])
-        defended = [nodeid for nodeid in accused if nodeid in membership.memb or join.flags & JOIN_UNILATERAL]
-        if not set(answering).isdisjoint(defended):
+        if any(nodeid in answering and _prefers(core, nodeid, accuser, peers) for nodeid in accused):
             cause = Cause(CauseKind.NO_ANSWER, (accuser,))
         elif outsiders:
             cause = Cause(CauseKind.MEMBER_LOST_NODES, outsiders, (accuser,))
@@ -143,6 +144,19 @@ def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) ->
     return False
 
 
+def _prefers(core: Core, accused: NodeId, accuser: NodeId, peers: list[NodeId]) -> bool:
+    """Return whether to keep `accused` rather than `accuser`, because it is a member or has the better links."""
+    if accused in core.membership.memb:
+        return True
+    votes = _votes(core, peers)
+    return blame.worse_end((accuser, accused), set(votes), votes, evidence.paths(core, peers)) == accuser
+
+
+def _votes(core: Core, peers: list[NodeId]) -> dict[NodeId, int]:
+    configured = core.detector.voting.votes()
+    return {nodeid: configured.get(nodeid, 0) for nodeid in (core.me, *peers)}
+
+
 def _stalled_daemon_s(core: Core) -> float:
     return core.parameters.token_timeout_s + core.parameters.consensus_timeout_s
 
@@ -151,8 +165,7 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     """Find the nodes that cause the current ring stall, and evict those that have done so too often."""
     detector, now, timing = core.detector, core.now, core.detector.timing
     measured = {} if silent else evidence.paths(core, peers)
-    votes = detector.voting.votes()
-    culprits = silent or blame.culprits({nodeid: votes.get(nodeid, 0) for nodeid in (core.me, *peers)}, measured)
+    culprits = silent or blame.culprits(_votes(core, peers), measured)
     if not culprits and _recover_loan(core, peers):
         return
     rest = [nodeid for nodeid in gather.candidates(core) if nodeid not in culprits]

@@ -232,6 +232,7 @@ def handle_join(core: Core, join: Join) -> None:
         return
     if sender in membership.proc:
         membership.latest_joins[sender] = join
+        rings.join_received(core, join)
     if join.flags & JOIN_WAITS and sender != core.me:
         membership.waited_at = core.now
         membership.consensus.discard(sender)
