@@ -1,11 +1,12 @@
 """The replies to `status` and `nodes` (protocol/, chapter "Native socket")."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Protocol
 
 from totemd.config.model import Configuration, NodeEntry
 from totemd.ids import NodeId
 from totemd.ipc.native.events import cause_map, ring_map
+from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting import detector_report
 from totemd.node.reporting.link_report import latent_warnings
@@ -20,7 +21,7 @@ from totemd.totem.ring import Ring
 
 if TYPE_CHECKING:
     # A node with an unencrypted ring never loads this module.
-    from totemd.seal.verdict import Verdict
+    pass
 
 
 class _Monitor(Protocol):
@@ -37,11 +38,6 @@ class _CpuMonitor(Protocol):
 
 class _SelfExclusion(Protocol):
     def status(self) -> dict[str, object] | None: ...
-
-
-class _Encryption(Protocol):
-    @property
-    def refusals(self) -> Mapping[NodeId, "Verdict"]: ...
 
 
 class WarningSources(Protocol):
@@ -64,7 +60,7 @@ class WarningSources(Protocol):
     @property
     def processor(self) -> _CpuMonitor: ...
     @property
-    def sealing(self) -> _Encryption | None: ...
+    def envelope(self) -> Envelope: ...
 
 
 class StatusSources(WarningSources, Protocol):
@@ -180,8 +176,6 @@ def _link_warnings(node: WarningSources) -> Iterator[RingWarning]:
 
 def refusals(node: WarningSources, members: tuple[int, ...]) -> list[dict[str, object]]:
     """Return the reasons that other nodes gave for rejecting this one, omitting nodes that are now members."""
-    if node.sealing is None:
-        return []
     return [
         {
             "nodeid": nodeid,
@@ -189,7 +183,7 @@ def refusals(node: WarningSources, members: tuple[int, ...]) -> list[dict[str, o
             "text": verdict.text,
             "remedy": verdict.remedy,
         }
-        for nodeid, verdict in sorted(node.sealing.refusals.items())
+        for nodeid, verdict in sorted(node.envelope.refusals.items())
         if nodeid not in members
     ]
 
