@@ -141,3 +141,20 @@ def test_a_report_without_a_daemon(run, tmp_path, capsys):
     assert run("report", "--output", str(tmp_path / "report.tar.gz")) == 0
     with tarfile.open(tmp_path / "report.tar.gz") as archive:
         assert any(name.endswith("/daemon.txt") for name in archive.getnames())
+
+
+@pytest.mark.parametrize("unit", ["totemd", "corosync"])
+def test_advice_names_the_unit_that_runs_the_daemon(run, tmp_path, monkeypatch, capsys, unit):
+    monkeypatch.setattr(why, "replaces_corosync", lambda: unit == "corosync")
+    assert run("why") == 1
+    assert f"journalctl -u {unit}; start it with systemctl start {unit}." in capsys.readouterr().out
+    (tmp_path / "corosync.conf").write_text("totem {")
+    assert run("why") == 1
+    assert f"(check with totemd -t), then: systemctl start {unit}." in capsys.readouterr().out
+
+
+def test_advice_for_other_nodes_names_the_same_unit(run, daemon, monkeypatch, capsys):
+    monkeypatch.setattr(why, "replaces_corosync", lambda: True)
+    daemon.on("history", {"events": []})
+    assert run("why") == 0
+    assert "systemctl start corosync" in capsys.readouterr().out

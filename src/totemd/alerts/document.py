@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from totemd.alerts.judging import Alert
 from totemd.cli.monitoring.history import with_names
-from totemd.cli.monitoring.why import sentence, told
+from totemd.cli.monitoring.why import sentence, told, with_daemon_unit
 from totemd.client.records import Status
 from totemd.diagnosis.explanation import Explanation
 
@@ -15,7 +15,8 @@ OTHERS_MAX: Final = 20
 
 def document(alert: Alert, status: Status, names: Mapping[int, str]) -> dict[str, Any]:
     """Build the JSON object for an alert. `status` and `names` come from the node that sends it."""
-    first, *others = alert.found
+    found = [with_daemon_unit(explanation) for explanation in alert.found]
+    first, *others = found
     return {
         "id": alert.ident,
         "state": alert.state,
@@ -26,7 +27,7 @@ def document(alert: Alert, status: Status, names: Mapping[int, str]) -> dict[str
         "quorate": status.quorate,
         **_finding(first, names),
         "others": [_finding(other, names) for other in others[:OTHERS_MAX]],
-        "text": "\n".join(told(alert.found[: OTHERS_MAX + 1], names)),
+        "text": "\n".join(told(found[: OTHERS_MAX + 1], names)),
     }
 
 

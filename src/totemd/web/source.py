@@ -7,6 +7,7 @@ from typing import Final, Generic, TypeVar
 
 import trio
 
+from totemd.cli.monitoring.why import with_daemon_unit
 from totemd.client import Client, open_client
 from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.metrics import Metric
@@ -139,7 +140,7 @@ class Source:
     async def _fetch_snapshot(self) -> Seen:
         now, status = time.time(), await self.ask(lambda client: client.status())
         nodes, events = await self.ask(lambda client: client.nodes()), self._latest()
-        self.last = Seen(now, status, nodes, events, explain(status, nodes, events, now))
+        self.last = Seen(now, status, nodes, events, tuple(map(with_daemon_unit, explain(status, nodes, events, now))))
         return self.last
 
     async def _fetch_metrics(self) -> tuple[Metric, ...]:

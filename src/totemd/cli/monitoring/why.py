@@ -1,5 +1,6 @@
 """`totemctl why`: explain the current problem or the last change, with the evidence and the next step."""
 
+import re
 import time
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
@@ -13,6 +14,7 @@ from totemd.cli.daemon import DEFAULT_STATE_DIR, check_key
 from totemd.cli.machine_configuration import read_configuration
 from totemd.cli.monitoring.history import line, with_names
 from totemd.cli.render import jsonable
+from totemd.cli.service_units import replaces_corosync
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, Refused
 from totemd.client.records import HistoryEvent, decode_history_event
@@ -21,6 +23,7 @@ from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.host.core_files import keep_memory_secret
 from totemd.ipc.native.events import history_map
 from totemd.limits import STATE_FILE_BYTES_MAX
+from totemd.record import replace
 
 EVENTS: Final = 1000
 """The number of recent history events that `totemctl why` searches for the cause of a problem."""
@@ -53,8 +56,8 @@ def _diagnose(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[in
         if isinstance(error.__context__, TimeoutError):
             text = "the daemon is running but does not answer: it is suspended or hung"
             remedy = "check its log with journalctl -u totemd; restart it with systemctl restart totemd"
-            return (Explanation("hang", text, remedy),), {}
-        return (_without_daemon(arguments, str(error)),), {}
+            return (with_daemon_unit(Explanation("hang", text, remedy)),), {}
+        return (with_daemon_unit(_without_daemon(arguments, str(error))),), {}
 
 
 def _explained(client: BlockingClient) -> tuple[Explanation, ...]:
@@ -64,7 +67,18 @@ def _explained(client: BlockingClient) -> tuple[Explanation, ...]:
     except Refused:
         # An older daemon does not support the history request.
         events = ()
-    return explain(client.status(), client.nodes(), events, time.time())
+    return tuple(map(with_daemon_unit, explain(client.status(), client.nodes(), events, time.time())))
+
+
+def with_daemon_unit(explanation: Explanation) -> Explanation:
+    """Name corosync.service in the remedy's commands if `totemctl replace-corosync` has masked totemd.service.
+
+    Other nodes are assumed to use the same unit as this host.
+    """
+    if not replaces_corosync():
+        return explanation
+    remedy = re.sub(r"(systemctl \w+|journalctl -u) totemd(?![\w-])", r"\1 corosync", explanation.remedy)
+    return replace(explanation, remedy=remedy)
 
 
 def _print_diagnosis(arguments: Namespace, found: tuple[Explanation, ...], names: Mapping[int, str]) -> None:
