@@ -138,6 +138,9 @@ def test_status_reports_configuration_changes(run: Run, daemon: FakeDaemon, caps
         "problem": "",
         "pending": pending,
     }
+    daemon.on("config_show", {**version, "pending": {**pending, "what": "a\x1b[2J", "who": "b\nc"}})
+    assert run("status") == 0
+    assert r"waiting for node 2, 3: a\x1b[2J (b\nc)" in capsys.readouterr().out
     daemon.on("config_show", version)
     assert run("status") == 0
     assert (

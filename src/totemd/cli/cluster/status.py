@@ -99,7 +99,7 @@ def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iter
         change = version.pending
         doing = "is being withdrawn" if change.withdrawn else "is being decided"
         waits = f", waiting for node {', '.join(map(str, change.waiting))}" if change.waiting else ""
-        yield "", f"version {change.version} {doing}{waits}: {change.what} ({change.who})"
+        yield "", f"version {change.version} {doing}{waits}: {printable(change.what)} ({printable(change.who)})"
     if version.committed_version > version.version:
         yield "", f"version {version.committed_version} had no quorum: this node has rolled back"
     elif not version.confirmed and not quorate:
