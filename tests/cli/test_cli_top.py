@@ -125,3 +125,12 @@ def test_q_quits_in_a_terminal(daemon):
     os.close(ours)
     assert process.returncode == 0
     assert b"Traceback" not in shown
+
+
+@pytest.mark.parametrize("options", [["--once"], ["--once", "--json"]])
+def test_printed_output_needs_no_curses(daemon, options):
+    program = "import sys; sys.modules['_curses'] = None; from totemd.cli.ctl import main; sys.exit(main(sys.argv[1:]))"
+    command = [sys.executable, "-c", program, "--socket", str(daemon.path), "top", "--every", "0.1", *options]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert "n4" in done.stdout

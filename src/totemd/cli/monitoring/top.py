@@ -1,15 +1,13 @@
 """`totemctl top`: a continuously updated, one-page view of the cluster."""
 
-import curses
 import sys
 import time
 from argparse import Namespace
-from contextlib import suppress
-from itertools import islice
+from collections.abc import Iterator
 from typing import Final
 
-from totemd.cli.colours import Colour, Painter, are_wanted
-from totemd.cli.command import CommandError, connect, print_json
+from totemd.cli.colours import Colour, Painter
+from totemd.cli.command import connect, print_json
 from totemd.cli.monitoring.top_page import Line, Sample, page, rates
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost
@@ -27,10 +25,10 @@ def top(arguments: Namespace) -> int:
         return _stream_json(arguments)
     if arguments.once or not sys.stdout.isatty():
         return _once(arguments)
-    try:
-        curses.wrapper(_live, arguments)
-    except curses.error as error:
-        raise CommandError(f"this terminal cannot show the live view ({error}): use totemctl top --once") from None
+    # Only the live view needs curses, which some Python builds lack.
+    from totemd.cli.monitoring.top_screen import show
+
+    show(_pages(arguments), arguments.every, END_KEYS)
     return 0
 
 
@@ -86,51 +84,14 @@ class _Source:
             return str(error)
 
 
-def _live(screen: curses.window, arguments: Namespace) -> None:
+def _pages(arguments: Namespace) -> Iterator[list[Line]]:
+    """Yield an up-to-date page for each refresh, or an error page while the daemon is unreachable."""
     source = _Source(arguments)
     before: Sample | None = None
-    attributes = _attributes()
-    with suppress(curses.error):
-        # Not every terminal can hide the cursor.
-        curses.curs_set(0)
-    screen.timeout(round(arguments.every * 1000))
-    key = 0
-    while key not in END_KEYS:
-        if key != curses.KEY_RESIZE:
-            now = source.take()
-            if isinstance(now, Sample):
-                lines, before = page(now, before), now
-            else:
-                lines = [[(printable(now), Colour.BAD)], [("Reconnecting ...", Colour.PLAIN)]]
-        _draw(screen, lines, attributes)
-        key = screen.getch()
-
-
-def _attributes() -> dict[Colour, int]:
-    """Return the curses attributes for each colour on this terminal."""
-    found = {Colour.BAD: curses.A_BOLD, Colour.HEADING: curses.A_BOLD}
-    if are_wanted() and curses.has_colors():
-        curses.use_default_colors()
-        for number, colour, shown in (
-            (1, Colour.BAD, curses.COLOR_RED),
-            (2, Colour.CARE, curses.COLOR_YELLOW),
-            (3, Colour.GOOD, curses.COLOR_GREEN),
-        ):
-            curses.init_pair(number, shown, -1)
-            found[colour] = found.get(colour, 0) | curses.color_pair(number)
-    return found
-
-
-def _draw(screen: curses.window, lines: list[Line], attributes: dict[Colour, int]) -> None:
-    """Draw as much of `lines` as fits on the screen."""
-    height, width = screen.getmaxyx()
-    screen.erase()
-    for row, line in enumerate(islice(lines, height)):
-        column = 0
-        for text, colour in line:
-            # curses cannot write to the last cell of the last row.
-            room = width - 1 - column
-            if room > 0:
-                screen.addnstr(row, column, text, room, attributes.get(colour, 0))
-            column += len(text)
-    screen.refresh()
+    while True:
+        now = source.take()
+        if isinstance(now, Sample):
+            yield page(now, before)
+            before = now
+        else:
+            yield [[(printable(now), Colour.BAD)], [("Reconnecting ...", Colour.PLAIN)]]
