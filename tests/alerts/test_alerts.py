@@ -162,7 +162,8 @@ def test_handlers_run_in_a_socket_activated_service(directory, tmp_path):
     assert b"error" in trio.run(handing.run, b"[1", directory)
 
 
-def test_alerter_follows_the_daemon_and_remembers_sent_alerts(tmp_path, monkeypatch):
+@pytest.mark.parametrize(("succeeding", "sent"), [((), "0 alerts"), (("log", "webhook"), "1 alert")])
+def test_alerter_follows_the_daemon_and_remembers_sent_alerts(tmp_path, monkeypatch, succeeding, sent):
     monkeypatch.setattr(judging, "SETTLE_S", 0.2)
     monkeypatch.setattr(judging, "JOIN_S", 0.1)
     monkeypatch.setattr(following, "AGAIN_S", 0.1)
@@ -178,7 +179,10 @@ def test_alerter_follows_the_daemon_and_remembers_sent_alerts(tmp_path, monkeypa
         alerts.append(alert)
         if len(alerts) == 1:
             raise MachineError("not now")
-        return (programs.Outcome("mail", "failed", 0.1, ""),)
+        return (
+            programs.Outcome("mail", "failed", 0.1, ""),
+            *(programs.Outcome(name, "", 0.1, "") for name in succeeding),
+        )
 
     async def follow(seconds, enough):
         follower = following.Follower(tmp_path / "state", hand_over, logged.append)
@@ -194,8 +198,8 @@ def test_alerter_follows_the_daemon_and_remembers_sent_alerts(tmp_path, monkeypa
         daemon.on("history", {"events": [WENT]})
         daemon.on("history_track", {})
         daemon.handlers["cpg_join"] = join
-        summary = trio.run(follow, 30, lambda follower: "1 alert sent" in follower.summary())
-        assert summary == "monitoring the cluster; 1 alert sent, 2 handler runs failed"
+        summary = trio.run(follow, 30, lambda follower: "2 handler runs failed" in follower.summary())
+        assert summary == f"monitoring the cluster; {sent} sent, 2 handler runs failed"
         assert alerts[0] == alerts[1]
         (alert, _) = alerts
         assert (alert["id"], alert["state"], alert["since"]) == ("silence-4-1.7", "firing", 1e9)

@@ -160,8 +160,9 @@ class Follower:
                     for line in told(outcomes):
                         self._log(line)
                     self._failed += sum(bool(outcome.problem) for outcome in outcomes)
+                    if any(not outcome.problem for outcome in outcomes):
+                        self._sent += 1
                     break
-            self._sent += 1
             with suppress(ValueError):
                 self._waiting.remove(alert)
             self._save()
