@@ -44,7 +44,7 @@ SECTIONS: Final = {
     "system": "Settings of the daemon process.",
     "uidgid": "Users and groups that may use the daemon's sockets, in addition to root and the daemon's own user. "
     "Write one section for each, here or in a file in `uidgid.d` next to corosync.conf.",
-    "readers": "totemd only: users and groups with [read-only access](service.md#who-may-ask-the-daemon), for example "
+    "readers": "totemd only: users and groups with [read-only access](service.md#client-access), for example "
     "for monitoring. corosync accepts and ignores this section.",
 }
 """The introduction of each section, in the order of the page."""
@@ -60,7 +60,9 @@ MEANINGS: Final = {
     "in a ring configured by hand support one",
     "totem.cluster_name": "name of the cluster. The multicast address is derived from it, so it must be unique in the "
     "network",
-    "totem.config_version": "increases with each change. If the nodes' files differ, the highest version wins",
+    "totem.config_version": "version of this file. A managed cluster increments it with each change, and outdated "
+    "nodes fetch the newer file. In a ring configured by hand, a daemon that starts with a lower nonzero version than "
+    "another member's [exits](corosync.md#change-it)",
     "totem.clear_node_high_bit": "clear the highest bit of node ids that are derived from IPv4 addresses",
     "totem.crypto_cipher": "cipher that encrypts and authenticates each packet. `chacha20` is totemd only and not "
     "available with knet. knet also needs `crypto_hash`",
@@ -80,7 +82,7 @@ MEANINGS: Final = {
     "totem.knet_pmtud_interval": KNET + "seconds between path MTU discoveries",
     "totem.knet_mtu": KNET + "fixed datagram size including headers, instead of path MTU discovery",
     "totem.knet_compression_model": KNET + "compression algorithm; it may differ between nodes",
-    "totem.knet_compression_threshold": KNET + "minimum size in bytes of a packet that is compressed",
+    "totem.knet_compression_threshold": KNET + "minimum size in bytes of a packet that is compressed; 0 means 100",
     "totem.knet_compression_level": KNET + "compression level, on the algorithm's own scale",
     "totem.interface.knet_link_priority": KNET + "the working link with the highest priority is used",
     "totem.interface.knet_ping_interval": KNET + "ms between pings",
@@ -317,7 +319,10 @@ def limits_page() -> str:
         (f"UDP {DEFAULT_PORT}", f"the ring; `transport: udp` sends from {DEFAULT_PORT - 1}", "`mcastport`"),
         (
             f"UDP {link_port(DEFAULT_PORT, 1)}, {link_port(DEFAULT_PORT, 2)} ...",
-            "links 1, 2 ... of a managed cluster with [several networks](clusters.md#several-networks)",
+            (
+                "links 1, 2 ... of a managed cluster with [several networks](clusters.md#several-networks); "
+                f"`transport: udp` sends from {link_port(DEFAULT_PORT, 1) - 1}, {link_port(DEFAULT_PORT, 2) - 1} ..."
+            ),
             "`mcastport`",
         ),
         (
@@ -348,7 +353,11 @@ def limits_page() -> str:
     ]
     rows = [(what, limit_text(name), remark) for what, name, remark in LIMITS]
     rows.append(
-        ("Expected votes in a ring with corosync nodes", str(PEER_EXPECTED_VOTES_MAX), "corosync counts in 8 bits")
+        (
+            "Expected votes in a ring with corosync nodes",
+            str(PEER_EXPECTED_VOTES_MAX),
+            "more would need a quorum above 255, which overflows an 8-bit field in corosync",
+        )
     )
     lines += table(("limit", "maximum", "remark"), rows)
     return "\n".join(lines) + "\n"

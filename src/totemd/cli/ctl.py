@@ -234,11 +234,12 @@ one object per line unless --once is given, or {time, error} while the daemon do
         "cli.commands_ring:expected",
         "`cluster expected` without confirmation or time limit",
         "Alias of `totemctl cluster expected` that needs no confirmation and has no time limit: set the expected\n"
-        "votes on all members, until the next reconfiguration.",
+        "votes on all members.",
         """\
 Quorum is more than half of the expected votes. Lowering them lets a partition continue alone: make sure that the other
 nodes are really down, or both sides may have quorum (split brain).
 A value below the configured one has no time limit: the command warns, and `status` shows quorum as forced.
+It lasts until all nodes are back, the daemons restart, or a command or reconfiguration sets the expected votes again.
 `totemctl cluster expected N` explains the consequences first, and expires automatically.
 
 example:
@@ -596,8 +597,8 @@ Runs of seconds, mostly with short timeouts:
   none, loss, partitions, crashes, pauses, interfaces
                        one kind of fault; all: these together
   wills, wills-sealed  all, with last wills of killed daemons
-  links                single knet links fail; knet: all besides;
-                       knet-keys: key changes too
+  links                single knet links fail
+  knet, knet-keys      all, with failing knet links; knet-keys adds key changes
   sealed               all, with an attacker on the wire
   managed              all, while the configuration changes;
                        cluster: sealed and managed

@@ -49,8 +49,9 @@ def _add_changes(actions: Commands) -> None:
         "Add a link while the cluster is running. Give every node's address on the new link.",
         f"""\
 The members first test the link in all directions, by unicast and multicast, on the ports that it will use (two more per
-link: link 1 uses UDP 5406 and 5407). If a test fails, nothing is changed and each failing pair is listed with the
-direction. --force adds the link anyway; it is then used where it works. A node that is not currently a member cannot be
+link: by default, link 1 receives on UDP 5407, and with transport udp sends from 5406).
+If a test fails, nothing is changed and each failing pair is listed with the direction.
+--force adds the link anyway; it is then used where it works. A node that is not currently a member cannot be
 tested, which also requires --force.
 
 {_EXIT}

@@ -60,7 +60,8 @@ def _add_quorum(commands: Commands) -> None:
         "cli.cluster.quorum:expected",
         "temporarily lower the expected votes to regain quorum",
         "Set the expected votes to N on all present members. Without --yes, only show the risk. The change is "
-        "temporary: it is reverted when configured nodes return, when the time expires or when the daemons restart.",
+        "temporary: it is reverted when enough nodes return for a regular quorum, when the time expires or "
+        "when the daemons restart.",
         """\
 Quorum is more than half of the expected votes. Lowering them lets part of the cluster continue alone. Make sure that
 the other nodes are powered off, or both parts may have quorum (split brain).
