@@ -124,8 +124,11 @@ def test_features_without_a_fallback_are_reported(
         let_in(tmp_path, 1, READ)
 
 
-def test_a_command_names_the_standard_module_that_it_lacks() -> None:
-    program = "import sys; sys.modules['_curses'] = None; from totemd.cli.ctl import main; sys.exit(main(['top']))"
+def test_a_command_names_the_standard_module_that_it_lacks(tmp_path: Path) -> None:
+    program = (
+        "import sys; sys.modules['_curses'] = None; sys.stdout.isatty = lambda: True; "
+        f"from totemd.cli.ctl import main; sys.exit(main(['--socket', '{tmp_path}/socket', 'top']))"
+    )
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 1
     assert done.stderr.startswith("totemctl: this command needs Python's optional module _curses")
