@@ -1,12 +1,13 @@
 """Faults planted in production code, to prove that the simulator and its checkers find them.
 
 A mutation rewrites a piece of one function's source; where that piece is no longer found, the mutation has to follow
-the code. `hunt` plays seeds until a checker finds the fault.
+the code. Each mutation has a schedule file that exposes it; `tests/sim/find_schedules.py` finds new ones.
 """
 
 from __future__ import annotations
 
 import inspect
+import re
 import sys
 import textwrap
 from collections.abc import Callable
@@ -68,10 +69,7 @@ import totemd.totem.ordering.plain
 import totemd.totem.ordering.plain_messages
 import totemd.totem.ordering.token
 import totemd.totem.ring
-from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import PRESETS, Faults
-from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import decode_schedule
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -86,7 +84,10 @@ SCHEDULES = Path(__file__).parents[1] / "sim"
 
 @dataclass(frozen=True)
 class Mutation:
-    """A fault, the property that finds it, and within how many seeds (from 0 on) it has to be found."""
+    """A fault, and the properties of which at least one must detect it.
+
+    `seeds`, `faults`, `nodes` and `detector` only guide the search for a new schedule.
+    """
 
     name: str
     where: Any
@@ -101,13 +102,20 @@ class Mutation:
     environment: Callable[[pytest.MonkeyPatch], None] | None = None
     """What makes the fault matter; it is no fault itself."""
     schedule: str = ""
-    """A file in tests/sim that is played instead of generated schedules, for a fault that those seldom show."""
+    """A purpose-written schedule in tests/sim, for a fault that generated schedules seldom expose."""
     detector: bool = True
     """False: play with `silence 0`, for a fault that the failure detector works around."""
 
     @property
+    def path(self) -> Path:
+        """The schedule file that exposes the fault. A generated one is named after the fault."""
+        words = re.findall(r"\w+", self.name.lower().replace("'", ""))
+        stem = "-".join(word for word in words if word not in ("a", "an", "the", "is", "are"))
+        return SCHEDULES / (self.schedule or f"planted/generated/{stem}.txt")
+
+    @property
     def package(self) -> str:
-        """What it is planted in."""
+        """The package that the fault is planted in."""
         module = self.where.__name__ if isinstance(self.where, ModuleType) else self.where.__module__
         parts = str(module).split(".")
         return parts[2] if parts[1] == "services" else "ring" if parts[1] == "totem" else parts[1]
@@ -158,29 +166,6 @@ def planted(mutation: Mutation, *, fault: bool = True) -> Iterator[None]:
         if fault:
             plant(mutation, patch)
         yield
-
-
-def broken(mutation: Mutation, seed: int, *, fault: bool = True) -> set[str]:
-    """The properties that do not hold with the fault, or in its environment alone."""
-    if mutation.schedule:
-        schedule = replace(decode_schedule((SCHEDULES / mutation.schedule).read_text()), seed=seed)
-    else:
-        schedule = generate(seed, mutation.nodes, mutation.faults)
-    if not mutation.detector:
-        schedule = replace(schedule, totem=(*schedule.totem, ("silence", "0")))
-    with planted(mutation, fault=fault):
-        outcome = run_seed(seed, nodes=mutation.nodes, faults=mutation.faults, schedule=schedule)
-    return {violation.property for violation in outcome.violations}
-
-
-def hunt(mutation: Mutation, seeds: int | None = None) -> tuple[int, set[str]] | None:
-    """The first seed that shows the fault by a property that ought to, and breaks nothing without it; and all
-    properties that do not hold there."""
-    for seed in range(mutation.seeds if seeds is None else seeds):
-        found = broken(mutation, seed)
-        if found & set(mutation.finds) and not broken(mutation, seed, fault=False):
-            return seed, found
-    return None
 
 
 def _small_window(patch: pytest.MonkeyPatch) -> None:
@@ -272,7 +257,7 @@ MUTATIONS = (
         faults=HARD,
     ),
     Mutation(
-        "what is delivered here is released, whoever else lacks it",
+        "messages are released before all members have them",
         totem.ordering.delivery,
         "note_received_by_all",
         "min(shown, ordering.high_delivered)",
@@ -303,7 +288,7 @@ MUTATIONS = (
         environment=_small_window,
     ),
     Mutation(
-        "a token that comes twice is taken twice",
+        "a duplicate token is accepted",
         totem.ordering.token,
         "handle_token",
         "if precedes_or_equals(token.token_seq, ordering.my_token_seq):",
@@ -319,7 +304,7 @@ MUTATIONS = (
         ("agreed order", "no gaps", *LOST),
     ),
     Mutation(
-        "a plain visit although messages are missing",
+        "the token's fast path ignores missing messages",
         totem.ordering.plain,
         "visit_plainly",
         "or seq != ordering.aru",
@@ -327,7 +312,7 @@ MUTATIONS = (
         LOST,
     ),
     Mutation(
-        "plain messages are taken although one is missing before them",
+        "the message fast path ignores a gap",
         totem.ordering.plain_messages,
         "take_in_order",
         "number != seq + 1",
@@ -335,7 +320,7 @@ MUTATIONS = (
         LOST,
     ),
     Mutation(
-        "what a plain visit sent is not counted by the token",
+        "fast path messages are not counted by the token",
         totem.ordering.plain,
         "visit_plainly",
         "    seq += sent",
@@ -352,7 +337,7 @@ MUTATIONS = (
     ),
     # The ring: the direct token
     Mutation(
-        "a lent token stays where it was as well",
+        "the lender keeps a lent token",
         totem.lending.direct,
         "_give",
         "lending.parked = lending.holding = False",
@@ -360,7 +345,7 @@ MUTATIONS = (
         ("no exception escapes", "agreed order", *LOST),
     ),
     Mutation(
-        "a loan that comes twice is taken twice",
+        "a duplicate token loan is accepted",
         totem.lending.direct,
         "handle_loan",
         "if precedes_or_equals(loan.token_seq, ordering.my_token_seq):",
@@ -369,7 +354,7 @@ MUTATIONS = (
         seeds=300,
     ),
     Mutation(
-        "what was sent on loan is not counted by the token",
+        "messages sent on loan are not counted by the token",
         totem.lending.direct,
         "handle_loan",
         "    lending.seq = loan.seq",
@@ -404,7 +389,7 @@ MUTATIONS = (
         faults=PRESETS["crashes"],
     ),
     Mutation(
-        "a new ring's number is that of the last one",
+        "a new ring reuses the last ring number",
         totem.membership.commit,
         "propose",
         "membership.token_ring_seq + RING_SEQ_STEP",
@@ -421,7 +406,7 @@ MUTATIONS = (
         detector=False,
     ),
     Mutation(
-        "those who failed are proposed as members",
+        "failed nodes are proposed as members",
         totem.membership.commit,
         "propose",
         "for nodeid in membership.proc if nodeid not in membership.failed",
@@ -429,7 +414,7 @@ MUTATIONS = (
         STUCK,
     ),
     Mutation(
-        "another ring that is heard is not met",
+        "packets of another ring start no merge",
         totem.membership.showing,
         "handle_other_ring",
         "if membership.state not in (State.OPERATIONAL, State.GATHER) or sender in membership.barred:",
@@ -446,7 +431,7 @@ MUTATIONS = (
         schedule="planted/idle-rings.txt",
     ),
     Mutation(
-        "a leave does not count while the ring that is proposed has its sender",
+        "a leave from a member of the proposed ring is ignored",
         totem.membership.gather,
         "_is_stale",
         "return join.ring_seq < min(membership.ring.seq, membership.shown_seqs.get(sender, membership.ring.seq))",
@@ -454,7 +439,7 @@ MUTATIONS = (
         ("leaves at once",),
     ),
     Mutation(
-        "who leaves does not look whether anybody has heard it",
+        "a lost leave message is not repeated",
         totem.membership.farewell.Farewell,
         "_say_or_end",
         "self._times == TIMES",
@@ -482,7 +467,7 @@ MUTATIONS = (
     ),
     # The ring: failure detection
     Mutation(
-        "a stalled daemon is given up like a host that is off",
+        "a stalled daemon is treated as a dead host",
         totem.detector.verdicts,
         "_down_at",
         "if hinted or evidence.gets_patience(core, nodeid):",
@@ -502,7 +487,7 @@ MUTATIONS = (
         nodes=(3, 5),
     ),
     Mutation(
-        "a host that is off is waited for like a stalled daemon",
+        "a dead host is treated as a stalled daemon",
         totem.detector.verdicts,
         "_down_at",
         "if hinted or evidence.gets_patience(core, nodeid):",
@@ -510,6 +495,24 @@ MUTATIONS = (
         ("gone in time",),
         faults=PRESETS["machines"],
         nodes=(3, 5),
+    ),
+    Mutation(
+        "the failure detector is off until the first ring",
+        totem.detector.state.Detector,
+        "__init__",
+        "self.enabled = timeout_s > 0",
+        "self.enabled = False",
+        ("healthy majority",),
+        schedule="planted/cut-off-during-cold-start.txt",
+    ),
+    Mutation(
+        "a disputed gather waits for the consensus timeout",
+        totem.detector.verdicts,
+        "_settle_dispute",
+        "if accuser in membership.memb or accuser not in peers:",
+        "if True:",
+        ("healthy majority",),
+        schedule="planted/disputed-gather.txt",
     ),
     # The ring: the quorum lease
     Mutation(
@@ -709,7 +712,7 @@ MUTATIONS = (
         ("virtual synchrony", *LOST),
     ),
     Mutation(
-        "who lacks old messages says that it has all",
+        "the commit token hides missing old messages",
         totem.membership.commit,
         "_fill_in",
         "CommitEntry(entry.ring, entry.aru, entry.high_delivered, 0)",
@@ -719,7 +722,7 @@ MUTATIONS = (
         faults=HARD,
     ),
     Mutation(
-        "what an attempt recovered stays for the next one",
+        "the recovery window is not cleared between attempts",
         totem.ordering.state.Ordering,
         "begin_recovery",
         "self.recovery_window = Window()",
@@ -729,7 +732,7 @@ MUTATIONS = (
         faults=HARD,
     ),
     Mutation(
-        "what the next ring made safe counts for the old one",
+        "all messages of the old ring count as safe",
         totem.ordering.state.Ordering,
         "save",
         "self.high, self.safe_up_to",
@@ -738,7 +741,7 @@ MUTATIONS = (
         seeds=200,
     ),
     Mutation(
-        "old messages that were sent again are not taken over",
+        "recovered messages are discarded",
         totem.ordering.old_ring,
         "take_over_recovered",
         "if inner is not None and inner.ring == core.membership.old_ring and",
@@ -746,7 +749,7 @@ MUTATIONS = (
         ("virtual synchrony", *LOST),
     ),
     Mutation(
-        "beyond a hole everybody's old messages are delivered",
+        "old messages of all senders are delivered after a gap",
         totem.ordering.old_ring,
         "deliver_in_transitional_configuration",
         "message.system_from in core.membership.deliver_from",
@@ -755,7 +758,7 @@ MUTATIONS = (
         seeds=300,
     ),
     Mutation(
-        "who comes from another ring counts as a transitional member",
+        "a node from another ring is a transitional member",
         totem.membership.recovery,
         "_plan",
         "if nodeid in entries and entries[nodeid].ring == membership.old_ring",
@@ -772,7 +775,7 @@ MUTATIONS = (
         seeds=200,
     ),
     Mutation(
-        "an attempt refers to the last attempt, not to the last installed ring",
+        "a failed attempt counts as the previous ring",
         totem.membership.commit,
         "enter_commit",
         "if not membership.saved:",
@@ -827,7 +830,7 @@ MUTATIONS = (
         seeds=300,
     ),
     Mutation(
-        "each piece in the middle of a large message is its beginning",
+        "middle fragments are cut at the wrong offset",
         groups.packing.Packer,
         "_cut",
         "encode_part(following, number, rest[begin:end])",
@@ -861,7 +864,7 @@ MUTATIONS = (
         ("reasons",),
     ),
     Mutation(
-        "only the last change tells who was lost",
+        "nodes lost in an aborted synchronization are forgotten",
         services.cpg.service.Cpg,
         "sync_init",
         "self._survivors &= frozenset(transitional)",
@@ -888,7 +891,7 @@ MUTATIONS = (
         schedule="planted/programs-die-during-sync.txt",
     ),
     Mutation(
-        "messages that are handed over together have the head of the first size",
+        "a batch reuses the header of another message size",
         services.cpg.service.Cpg,
         "multicast_all",
         "if size != process.head_size:",
@@ -939,7 +942,7 @@ MUTATIONS = (
         ("verdict by votes",),
     ),
     Mutation(
-        "who waits for all waits for ever",
+        "wait_for_all never ends",
         services.votequorum.arithmetic,
         "are_we_quorate",
         "and count.votes != electorate.own.expected_votes",
@@ -947,7 +950,7 @@ MUTATIONS = (
         ("verdict by votes",),
     ),
     Mutation(
-        "only who is asked changes a node's votes",
+        "a vote change applies only on the requesting node",
         services.votequorum.service.VoteQuorum,
         "_reconfigure_delivered",
         "self._adopt(apply_reconfigure(self._electorate, change))",
@@ -965,7 +968,7 @@ MUTATIONS = (
         seeds=400,
     ),
     Mutation(
-        "the votes of a quorum device are forgotten before all files have lost it",
+        "a quorum device's votes are dropped before all nodes agree",
         services.votequorum.rules,
         "apply_settings",
         "if not electorate.agreed:",
@@ -976,7 +979,7 @@ MUTATIONS = (
         nodes=(3, 5),
     ),
     Mutation(
-        "the verdict is not told after synchronization",
+        "quorum is not reported after synchronization",
         services.votequorum.service.VoteQuorum,
         "sync_activate",
         "self._publish()",
@@ -985,7 +988,7 @@ MUTATIONS = (
     ),
     # The node: nodelists that differ
     Mutation(
-        "every node follows its own file",
+        "every node uses its own nodelist",
         totemd.node.nodelist.in_force.Nodelists,
         "_choose",
         "nodes = nodes_to_follow(me, stated)",
@@ -997,7 +1000,7 @@ MUTATIONS = (
     ),
     # changes
     Mutation(
-        "a change is in force although hardly anybody has stored it",
+        "a change commits without a majority",
         services.changes.majorities,
         "can_decide_without_others",
         "2 * present > sum(votes.values())",
@@ -1008,7 +1011,7 @@ MUTATIONS = (
         nodes=(3, 5),
     ),
     Mutation(
-        "who cannot store a change says that it is prepared",
+        "a change counts as prepared after a write error",
         services.changes.attempts.Attempts,
         "_accepted",
         "if error is None:",
@@ -1019,7 +1022,7 @@ MUTATIONS = (
         nodes=(3, 5),
     ),
     Mutation(
-        "after some versions no change is heeded any more",
+        "changes after version 3 are ignored",
         services.changes.service.ReplicatedConfiguration,
         "_may_follow",
         "return in_turn and change.version == self._synchronization.highest + 1",
@@ -1029,7 +1032,7 @@ MUTATIONS = (
     ),
     # The cluster's files
     Mutation(
-        "a change is answered when one copy has stored it",
+        "a write is acknowledged when one replica has stored it",
         totemd.files.core.replica.Replica,
         "_commit",
         "enough = len(copies) // 2",
@@ -1049,7 +1052,7 @@ MUTATIONS = (
         nodes=(3, 5),
     ),
     Mutation(
-        "the oldest files prevail",
+        "the oldest replica wins",
         totemd.files.core.round,
         "decide",
         "newest = max(",
@@ -1059,7 +1062,7 @@ MUTATIONS = (
         nodes=(3, 5),
     ),
     Mutation(
-        "who catches up forgets what is done meanwhile",
+        "operations during a state transfer are lost",
         totemd.files.core.catching_up.Receiver,
         "finish",
         "tuple(self._kept)",
@@ -1069,7 +1072,7 @@ MUTATIONS = (
         nodes=(3, 5),
     ),
     Mutation(
-        "who has stood still counts as up to date",
+        "a stalled replica counts as up to date",
         totemd.files.core.replica.Replica,
         "_go_on",
         "peer.synced = member in decision.synced",
@@ -1161,7 +1164,7 @@ MUTATIONS = (
         nodes=(3, 3),
     ),
     Mutation(
-        "a new round restarts the leases",
+        "a resynchronization restarts the leases",
         totemd.files.core.leases.Leases,
         "round_ended",
         "self._round, self._due,",
@@ -1181,7 +1184,7 @@ MUTATIONS = (
         nodes=(3, 3),
     ),
     Mutation(
-        "who is new is not told the status values",
+        "new members do not get the status values",
         totemd.files.core.notes.Notes,
         "view",
         "if came and self._own:",
@@ -1211,7 +1214,7 @@ MUTATIONS = (
         nodes=(2, 3),
     ),
     Mutation(
-        "a path that carries less than before is not noticed",
+        "a lower path MTU is not detected",
         totemd.knet.link.Link,
         "_unanswered",
         "if size <= self.mtu_bytes:",
@@ -1220,7 +1223,7 @@ MUTATIONS = (
         faults=PRESETS["links"],
     ),
     Mutation(
-        "what comes over two links is taken twice",
+        "duplicates from redundant links are accepted",
         totemd.knet.peer.Peer,
         "take",
         "return self._window.take(counter)",
@@ -1229,49 +1232,3 @@ MUTATIONS = (
         faults=PRESETS["links"],
     ),
 )
-
-
-CHAPTER = Path(__file__).parents[2] / "protocol" / "9-proof.md"
-_HEAD = "| in | planted fault | found by | seeds needed |\n|---|---|---|---|\n"
-
-
-def table(found: dict[str, tuple[int, set[str]] | None]) -> str:
-    """The documentation's table: where, what, which properties found it, after how many seeds."""
-    rows = []
-    for mutation in MUTATIONS:
-        result = found[mutation.name]
-        by = (
-            "nothing"
-            if result is None
-            else ", ".join(name for name in dict.fromkeys(mutation.finds) if name in result[1])
-        )
-        rows.append(f"| {mutation.package} | {mutation.name} | {by} | {0 if result is None else result[0] + 1} |\n")
-    return _HEAD + "".join(rows)
-
-
-def documented() -> dict[str, tuple[str, set[str], int]]:
-    """What the chapter's table says: by name of the fault, the package, the properties, and the seeds needed."""
-    text = CHAPTER.read_text()
-    rows = text[text.index(_HEAD) + len(_HEAD) :].partition("\n\n")[0]
-    cells = [[cell.strip() for cell in row.strip("|").split("|")] for row in rows.splitlines()]
-    return {name: (package, set(by.split(", ")), int(seeds)) for package, name, by, seeds in cells}
-
-
-def find(mutation: Mutation) -> tuple[int, set[str]] | None:
-    """As `hunt`, but the seed of the chapter's table is tried first."""
-    _, properties, seeds = documented().get(mutation.name, ("", set(), 0))
-    if seeds and (by := properties & broken(mutation, seeds - 1)) and not broken(mutation, seeds - 1, fault=False):
-        return seeds - 1, by
-    return hunt(mutation)
-
-
-def write_table() -> None:
-    """Find all mutations and put the result into the chapter."""
-    text = CHAPTER.read_text()
-    before, _, rest = text.partition(_HEAD)
-    found = {mutation.name: find(mutation) for mutation in MUTATIONS}
-    CHAPTER.write_text(before + table(found) + "\n" + rest.partition("\n\n")[2])
-
-
-if __name__ == "__main__":
-    write_table()

@@ -1,8 +1,6 @@
-"""Planted faults are found: the simulator makes happen what brings them out, and the checkers see it.
+"""Each planted fault is detected when its stored schedule is replayed.
 
-The table in protocol/9-proof.md says in which seed each fault showed; that one is tried first. Where it shows there no
-more (the code or the schedules have changed), it has to be found in some other seed, and the table is to be made anew:
-`python tests/lab/mutations.py`.
+A change in the protocol's timing can make a schedule miss its fault. find_schedules.py then finds a new one.
 """
 
 from __future__ import annotations
@@ -10,23 +8,30 @@ from __future__ import annotations
 from collections import Counter
 
 import pytest
+from find_schedules import CHAPTER, detected_at, simulate, stored, with_current_table
 
-from mutations import MUTATIONS, Mutation, documented, find
+from mutations import MUTATIONS, SCHEDULES, Mutation
 from totemd.sim.checkers import ALL
 
-ROWS = documented()
+COMMAND = "PYTHONPATH=tests/lab python tests/sim/find_schedules.py"
 
 
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
 def test_a_planted_fault_is_found(mutation: Mutation) -> None:
-    _, _, seeds = ROWS[mutation.name]
-    assert seeds <= mutation.seeds
-    assert find(mutation) is not None
+    schedule = stored(mutation)
+    assert simulate(mutation, schedule, fault=False).violations == []
+    detected = detected_at(mutation, simulate(mutation, schedule, fault=True)) is not None
+    assert detected, f'{mutation.path.name} no longer exposes the fault; run: {COMMAND} "{mutation.name}"'
 
 
 def test_the_table_has_each_fault_once() -> None:
-    assert list(ROWS) == [mutation.name for mutation in MUTATIONS]
-    assert [row[0] for row in ROWS.values()] == [mutation.package for mutation in MUTATIONS]
+    chapter = CHAPTER.read_text()
+    assert len({mutation.name for mutation in MUTATIONS}) == len(MUTATIONS)
+    assert chapter == with_current_table(chapter), f"the table of planted faults is outdated; run: {COMMAND}"
+
+
+def test_each_stored_schedule_belongs_to_a_fault() -> None:
+    assert set((SCHEDULES / "planted").rglob("*.txt")) <= {mutation.path for mutation in MUTATIONS}
 
 
 def test_mutations_cover_all_packages() -> None:
