@@ -450,7 +450,7 @@ MUTATIONS = (
         "both ends of a broken link are excluded",
         totem.detector.blame,
         "culprits",
-        "found.append(_worse(cut, ring, votes, paths))",
+        "found.append(worse_end(cut, ring, votes, paths))",
         "found.extend(cut)\n        ring.remove(cut[0])",
         ("rest under a cut", "settles"),
         faults=PRESETS["cuts"],
@@ -687,7 +687,7 @@ MUTATIONS = (
     Mutation(
         "the higher id is blamed, whatever the evidence",
         totem.detector.blame,
-        "_worse",
+        "worse_end",
         "others = ring.difference(cut)",
         "return max(cut)",
         ("healthy majority",),
