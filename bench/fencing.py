@@ -24,10 +24,10 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 
-from totemd_lab import pacemaker, sbd
-from totemd_lab.fencing import Failover, Fault, measure_failover, ring_settings
 from totemd_lab.places import LabError
 from totemd_lab.ring import Lab
+from totemd_lab.stack import pacemaker, sbd
+from totemd_lab.stack.fencing import Failover, Fault, measure_failover, ring_settings
 
 SLOW_STOP_S = 60
 FAULTS = {

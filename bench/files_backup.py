@@ -18,7 +18,7 @@ HERE = Path(__file__).parent
 sys.path[:0] = [str(HERE), str(HERE.parent / "tests" / "lab")]
 
 from files_at_size import PATIENCE_S, Store  # noqa: E402
-from totemd.cli.files.times import moment  # noqa: E402
+from totemd.cli.files.times import format_time  # noqa: E402
 from totemd.client import Files, open_files  # noqa: E402
 from totemd_bench.plan import Engine, Options  # noqa: E402
 from totemd_bench.stage import Programs, Ring, Stage, installed, settings_for  # noqa: E402
@@ -102,7 +102,7 @@ def restore_after(run: Run, stores: list[Store], name: str, steps: list[dict[str
     """Make a mistake, and undo it."""
     # --at takes whole seconds.
     time.sleep(1.0)
-    at = moment(time.time_ns())
+    at = format_time(time.time_ns())
     with open_files(stores[1].socket) as files:
         change(files, steps)
     run.check(f"restore after {name}", stores, "restore", "--at", at, "/")

@@ -27,16 +27,16 @@ from typing import Any, Final
 HERE = Path(__file__).parent
 sys.path[:0] = [str(HERE.parent / "tests" / "lab")]
 
-from totemd_lab import faults  # noqa: E402
 from totemd_lab.configuration import RingSettings  # noqa: E402
+from totemd_lab.network import faults
 from totemd_lab.nodes import TotemdNode  # noqa: E402
 from totemd_lab.page import LOOK  # noqa: E402
 from totemd_lab.places import PYTHON, SLOWNESS, Process, run  # noqa: E402
 from totemd_lab.ring import Lab, wait_until  # noqa: E402
 
 FOLLOW: Final = """\
-from totemd.alerts import judging
-judging.START_S, judging.JOIN_S, judging.STEADY_S = 6.0, 2.0, 3.0
+from totemd.alerts import policy
+policy.START_S, policy.JOIN_S, policy.HOLD_DOWN_S = 6.0, 2.0, 3.0
 from totemd.cli.entry import totemctl
 raise SystemExit(totemctl())
 """

@@ -30,8 +30,8 @@ from typing import Final
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 
 from totemd.client.errors import TotemdClientError
-from totemd_lab import link_faults
 from totemd_lab.clients import connect
+from totemd_lab.network import link_faults
 from totemd_lab.nodes import Node
 from totemd_sick import sickness
 from totemd_sick.cluster import RINGS, Cluster, Setup, running_cluster

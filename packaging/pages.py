@@ -24,7 +24,7 @@ from totemd.config.quorum import PEER_EXPECTED_VOTES_MAX
 from totemd.config.reload import KNET_PROTECTION
 from totemd.config.schema import Directive, Reload, Status
 from totemd.config.transport import link_port
-from totemd.daemon.net.host_prober import NOBODYS_PORT
+from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
 from totemd.diagnosis.doctor.network import PORT_DISTANCE
 from totemd.node.reporting.metrics import METRICS, description
 from totemd.web.paths import PORT as PAGE_PORT
@@ -330,7 +330,7 @@ def limits_page() -> str:
             "links 1, 2 ... with `transport: knet`",
             "the link's `mcastport`",
         ),
-        (f"UDP {DEFAULT_PORT + NOBODYS_PORT}", "probes of an unresponsive host; nothing listens", "`mcastport`"),
+        (f"UDP {DEFAULT_PORT + UNUSED_PORT_OFFSET}", "probes of an unresponsive host; nothing listens", "`mcastport`"),
         (f"TCP {JOIN_PORT_DEFAULT}", "joining nodes; open while a ticket is valid", "`join_port`"),
         (
             f"UDP {DEFAULT_PORT + PORT_DISTANCE}",

@@ -15,7 +15,7 @@ from totemd_bench.figures import Figures
 from totemd_bench.plan import Options, token_s
 from totemd_bench.stage import Ring
 from totemd_bench.watch import View, Watchers
-from totemd_lab.faults import heal, lose, silence
+from totemd_lab.network.faults import heal, lose, silence
 from totemd_lab.nodes import Node
 
 FORMED_S: Final = 20.0

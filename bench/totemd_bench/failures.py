@@ -15,7 +15,7 @@ from totemd_bench.figures import Figures
 from totemd_bench.plan import Cell, Options
 from totemd_bench.stage import STAGGER_S, Ring, RingError
 from totemd_bench.watch import View, Watchers
-from totemd_lab.faults import drop_everything_from, heal
+from totemd_lab.network.faults import drop_everything_from, heal
 from totemd_lab.nodes import CorosyncNode, Node
 from totemd_lab.places import Process
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from totemd_bench.plan import Engine, Options
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
-from totemd_lab.faults import drop_multicasts, heal
 from totemd_lab.loads import compile_client
+from totemd_lab.network.faults import drop_multicasts, heal
 from totemd_lab.nodes import CorosyncNode, Node, TotemdNode
 from totemd_lab.places import PRIVATE_MOUNTS, Bridge, Namespace
 from totemd_lab.released import NoHistoryError, install_released

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from totemd_lab import faults, link_faults
 from totemd_lab.clients import connect
+from totemd_lab.network import faults, link_faults
 from totemd_lab.places import SLOWNESS, LabError
 from totemd_sick.cluster import Cluster, Setup, running_cluster
 from totemd_sick.sickness import Sickness

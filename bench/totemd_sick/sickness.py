@@ -5,8 +5,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Final
 
-from totemd_lab import link_faults
-from totemd_lab.relay import Impairment
+from totemd_lab.network import link_faults
+from totemd_lab.network.relay import Impairment
 from totemd_lab.ring import Lab
 
 KINDS: Final = ("loss", "delay", "flapping", "mtu", "stolen")

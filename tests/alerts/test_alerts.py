@@ -16,7 +16,7 @@ import pytest
 import trio
 
 from fake_daemon import FakeDaemon
-from totemd.alerts import following, handing, judging, programs
+from totemd.alerts import delivery, monitor, policy, programs
 from totemd.cli import ctl
 from totemd.errors import MachineError, OperatorError
 
@@ -30,7 +30,7 @@ WENT = {"node": 1, "number": 7, "time": 1e9, "kind": "membership", "nodes": [4],
 def directory(tmp_path, monkeypatch):
     """Whose programs are ours is as good as root here."""
     check = programs.programs
-    monkeypatch.setattr(handing, "programs", lambda directory: check(directory, OWN))
+    monkeypatch.setattr(delivery, "programs", lambda directory: check(directory, OWN))
     path = tmp_path / "alerts.d"
     path.mkdir(mode=0o755)
     return path
@@ -48,7 +48,7 @@ def shell(directory, name, script):
 
 
 def told(directory, alert=None):
-    outcomes = trio.run(handing.run_here, alert or {"sentence": "x"}, None, directory)
+    outcomes = trio.run(delivery.run_here, alert or {"sentence": "x"}, None, directory)
     return {outcome.program: outcome for outcome in outcomes}
 
 
@@ -105,7 +105,7 @@ def test_each_handler_runs_even_if_others_fail(directory, monkeypatch):
     first, *rest = found["works"].output.splitlines()
     assert json.loads(first) == {"sentence": secret}
     assert rest == ["LANG", "PATH", "PWD", "/", "0"]
-    (line,) = [line for line in programs.told(found.values()) if line.startswith("fails")]
+    (line,) = [line for line in programs.outcome_lines(found.values()) if line.startswith("fails")]
     assert line.endswith(": no such\\x1b[31m host")
 
 
@@ -141,7 +141,7 @@ def test_handlers_run_in_a_socket_activated_service(directory, tmp_path):
     async def main():
         async def serve(stream):
             order = b"".join([data async for data in stream])
-            await stream.send_all(await handing.run(order, directory))
+            await stream.send_all(await delivery.run(order, directory))
             await stream.aclose()
 
         path = str(tmp_path / "socket")
@@ -150,23 +150,23 @@ def test_handlers_run_in_a_socket_activated_service(directory, tmp_path):
             listener.listen()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(trio.serve_listeners, serve, [trio.SocketListener(listener)])
-                (outcome,) = await handing.hand_over({"sentence": "é"}, None, path)
+                (outcome,) = await delivery.hand_over({"sentence": "é"}, None, path)
                 assert json.loads(outcome.output) == {"sentence": "é"}
                 with pytest.raises(OperatorError, match="no alert handler bad"):
-                    await handing.hand_over({}, "bad", path)
+                    await delivery.hand_over({}, "bad", path)
                 nursery.cancel_scope.cancel()
         with pytest.raises(MachineError, match="systemctl enable"):
-            await handing.hand_over({}, None, path)
+            await delivery.hand_over({}, None, path)
 
     trio.run(main)
-    assert b"error" in trio.run(handing.run, b"[1", directory)
+    assert b"error" in trio.run(delivery.run, b"[1", directory)
 
 
 @pytest.mark.parametrize(("succeeding", "sent"), [((), "0 alerts"), (("log", "webhook"), "1 alert")])
 def test_alerter_follows_the_daemon_and_remembers_sent_alerts(tmp_path, monkeypatch, succeeding, sent):
-    monkeypatch.setattr(judging, "SETTLE_S", 0.2)
-    monkeypatch.setattr(judging, "JOIN_S", 0.1)
-    monkeypatch.setattr(following, "AGAIN_S", 0.1)
+    monkeypatch.setattr(policy, "SETTLE_S", 0.2)
+    monkeypatch.setattr(policy, "JOIN_S", 0.1)
+    monkeypatch.setattr(monitor, "RECONNECT_S", 0.1)
     alerts, logged = [], []
 
     def join(connection, ident, arguments):
@@ -185,7 +185,7 @@ def test_alerter_follows_the_daemon_and_remembers_sent_alerts(tmp_path, monkeypa
         )
 
     async def follow(seconds, enough):
-        follower = following.Follower(tmp_path / "state", hand_over, logged.append)
+        follower = monitor.AlertMonitor(tmp_path / "state", hand_over, logged.append)
         with trio.move_on_after(seconds):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(follower.run, str(tmp_path / "socket"))

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from totemd.alerts.judging import JOIN_S, LEFT_S, START_S, STEADY_S, Judge
+from totemd.alerts.policy import HOLD_DOWN_S, JOIN_S, LEFT_S, START_S, AlertPolicy
 from totemd.client.records import ClusterWarning, decode_events
 from totemd.ipc.native.events import history_map
 from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
@@ -18,7 +18,7 @@ class Watched(Cluster):
     def __init__(self, *watching):
         super().__init__()
         self.run(START_S - JOIN_S)
-        self.judges = {nodeid: Judge(nodeid) for nodeid in watching or (1, 2, 3)}
+        self.judges = {nodeid: AlertPolicy(nodeid) for nodeid in watching or (1, 2, 3)}
         self.tellers = set()
         self.told = []
         """By whom, state, sentence."""
@@ -32,7 +32,7 @@ class Watched(Cluster):
             for nodeid, judge in self.judges.items():
                 if nodeid in runs:
                     self.tell(nodeid, self.look(nodeid))
-                if nodeid in runs and nodeid not in self.tellers and judge.may_tell(self.now):
+                if nodeid in runs and nodeid not in self.tellers and judge.may_send_alerts(self.now):
                     self.tellers.add(nodeid)
                     self.group_changed()
             self.tellers &= runs & self.judges.keys()
@@ -41,7 +41,7 @@ class Watched(Cluster):
     def group_changed(self):
         for nodeid, judge in self.judges.items():
             together = {member.nodeid for member in self.seen(nodeid)[0].members} if nodeid in self.tellers else set()
-            self.tell(nodeid, judge.hear_tellers(self.tellers & together, self.now))
+            self.tell(nodeid, judge.set_monitors(self.tellers & together, self.now))
 
     def tell(self, nodeid, alerts):
         self.told += [(nodeid, alert.state, alert.found[0].sentence) for alert in alerts]
@@ -72,7 +72,7 @@ def test_a_partition_is_one_alert_on_each_side(cluster):
         (3, "firing", f"there is no quorum (1 of 3 votes present, 2 needed): {alone}"),
     ]
     NETWORK_ACTIONS["heal"](cluster.network)
-    cluster.watch(STEADY_S + 20.0)
+    cluster.watch(HOLD_DOWN_S + 20.0)
     back = "node 3 is back; its network had been cut: its daemon kept running alone"
     assert sorted(cluster.take()) == [(1, "resolved", back), (3, "resolved", f"there is quorum again; {back}")]
 
@@ -116,7 +116,7 @@ def test_another_node_takes_over_alerting_from_a_failed_one(cluster):
     assert any("there is no quorum" in sentence for sentence in sentences)
     cluster.start(1)
     cluster.start(2)
-    cluster.watch(START_S + STEADY_S + 20.0)
+    cluster.watch(START_S + HOLD_DOWN_S + 20.0)
     assert {state for _, state, _ in cluster.take()} == {"resolved"}
 
 
@@ -164,7 +164,7 @@ def test_a_restart_repeats_nothing_and_loses_nothing(cluster):
     state = json.loads(json.dumps(cluster.judges[1].state()))
 
     def restart():
-        cluster.judges = {1: Judge(1)}
+        cluster.judges = {1: AlertPolicy(1)}
         cluster.judges[1].restore(state)
 
     restart()
@@ -173,7 +173,7 @@ def test_a_restart_repeats_nothing_and_loses_nothing(cluster):
     cluster.start(3)
     cluster.run(60.0)
     restart()
-    cluster.watch(STEADY_S + 5.0)
+    cluster.watch(HOLD_DOWN_S + 5.0)
     assert [(teller, state) for teller, state, _ in cluster.take()] == [(1, "resolved")]
 
 
@@ -182,12 +182,12 @@ def test_a_late_joiner_does_not_repeat_old_alerts():
     cluster.crash(3)
     cluster.watch(10.0)
     assert len(cluster.take()) == 1
-    cluster.judges[1] = Judge(1)
+    cluster.judges[1] = AlertPolicy(1)
     cluster.watch(30.0)
     assert cluster.tellers == {1, 2}
     assert cluster.take() == []
     cluster.start(3)
-    cluster.watch(STEADY_S + 20.0)
+    cluster.watch(HOLD_DOWN_S + 20.0)
     assert [(teller, state) for teller, state, _ in cluster.take()] == [(2, "resolved")]
 
 

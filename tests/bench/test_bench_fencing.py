@@ -3,8 +3,8 @@
 import pytest
 
 from fencing import Case, problem
-from totemd_lab.fencing import Failover
 from totemd_lab.places import LabError
+from totemd_lab.stack.fencing import Failover
 
 TOTEMD, COROSYNC = Case("cut", "long", "totemd"), Case("cut", "long", "corosync")
 

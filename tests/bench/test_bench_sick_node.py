@@ -2,7 +2,7 @@
 
 import pytest
 
-from totemd_lab.relay import Impairment
+from totemd_lab.network.relay import Impairment
 from totemd_sick.cases import SickNode
 from totemd_sick.cluster import RINGS
 from totemd_sick.plan import sweep

@@ -63,7 +63,7 @@ def test_checks_whether_quorum_survives_without_this_node(
     tool(tools, "corosync-quorumtool", QUORUM.format(total=total, own=own, flags=flags))
     found = votes()
     assert found is not None
-    assert (found.total, found.own, found.quorate, found.spares_this_node) == (total, own, True, spared)
+    assert (found.total, found.own, found.quorate, found.others_keep_quorum) == (total, own, True, spared)
     if not spared:
         with pytest.raises(CommandError, match="would lose quorum without this node"):
             _check_safe_to_stop(found, None)

@@ -443,9 +443,9 @@ def test_the_firewall(filters: list[str] | None, verdict: str, said: str, monkey
 
 def test_unsynchronized_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     for kept, verdict in ((True, "ok"), (False, "advice"), (None, "unknown")):
-        monkeypatch.setattr(doctor_checks, "clock_is_kept", lambda kept=kept: kept)
+        monkeypatch.setattr(doctor_checks, "clock_is_synchronized", lambda kept=kept: kept)
         assert verdicts(list(doctor_checks.check_clock())) == {"clock": verdict}
-    assert doctor_machine.clock_is_kept() in (True, False, None)
+    assert doctor_machine.clock_is_synchronized() in (True, False, None)
 
 
 def ring_of(age_s: float) -> Status:

@@ -11,7 +11,7 @@ import pytest
 from totemd.cli.secret_words import without_secrets
 from worlds.joining_world import World
 
-JOIN = "from totemd.cli.secret_words import secret_word\nimport sys, time\n"
+JOIN = "from totemd.cli.secret_words import read_secret\nimport sys, time\n"
 
 
 def started(code: str, *words: str, **more: int) -> subprocess.Popen[str]:
@@ -23,7 +23,7 @@ def started(code: str, *words: str, **more: int) -> subprocess.Popen[str]:
 
 def test_a_secret_argument_is_masked_in_the_process_list() -> None:
     ticket = World().issue().to_text()
-    code = "print(secret_word(sys.argv[2], 'Ticket', 99) == sys.argv[2], flush=True); time.sleep(60)"
+    code = "print(read_secret(sys.argv[2], 'Ticket', 99) == sys.argv[2], flush=True); time.sleep(60)"
     with started(code, "join", ticket, "--timeout") as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "True\n"
@@ -34,14 +34,16 @@ def test_a_secret_argument_is_masked_in_the_process_list() -> None:
 
 def test_standard_input_is_read_if_it_is_no_terminal() -> None:
     for given in ("None", "'-'"):
-        with started(f"print(secret_word({given}, 'Ticket', 99))") as process:
+        with started(f"print(read_secret({given}, 'Ticket', 99))") as process:
             assert process.communicate("totemd1-AAAA\n", timeout=30)[0].split() == ["totemd1-AAAA"]
 
 
 def test_a_pipe_is_read_only_as_far_as_the_secret() -> None:
     """The command at the other end may wait for this one, and keep the pipe open."""
     ticket = World().issue()
-    code = "from totemd.managed.ticket import parse_ticket as p\nprint(p(secret_word('-', 'Ticket', 4096, p)).ident)"
+    code = (
+        "from totemd.managed.join.ticket import parse_ticket as p\nprint(p(read_secret('-', 'Ticket', 4096, p)).ident)"
+    )
     with started(code) as process:
         assert process.stdin is not None
         assert process.stdout is not None
@@ -62,7 +64,7 @@ def test_binary_input_is_rejected(tmp_path: Path, words: tuple[str, ...]) -> Non
 
 def test_a_terminal_prompts_without_echo() -> None:
     ours, theirs = pty.openpty()
-    with started("print(secret_word(None, 'Ticket', 99))", stdin=theirs, stderr=theirs) as process:
+    with started("print(read_secret(None, 'Ticket', 99))", stdin=theirs, stderr=theirs) as process:
         os.close(theirs)
         seen = b""
         while b"input is hidden): " not in seen:

@@ -7,15 +7,15 @@ from typing import cast
 import pytest
 
 from totemd.cli.daemon import main
-from totemd.cli.machine_configuration import read_configuration
+from totemd.cli.host_configuration import read_configuration
 from totemd.config.model import Configuration
 from totemd.daemon.managed.configuration_files import committed_change
 from totemd.daemon.managed.invitations import Invitations
-from totemd.daemon.managed.join_server import Carry
+from totemd.daemon.managed.join_server import ProposeJoinChange
 from totemd.daemon.managed.tasks import Managed
 from totemd.managed.change import Change
+from totemd.managed.editing.nodelist import ListedNode, new_cluster
 from totemd.managed.identity import Identity, new_identity
-from totemd.managed.nodelist_text import ListedNode, new_cluster
 from totemd.managed.text import with_version
 
 CLUSTER_ID = bytes(range(16))
@@ -154,7 +154,7 @@ def test_unreadable_tickets_are_invalidated(tmp_path: Path, content: bytes | Non
         tmp_path,
         where=lambda: ("127.0.0.1", 5406),
         new_sponsor=lambda tickets, fingerprint: pytest.fail("nobody came"),
-        carry=cast("Carry", None),
+        carry=cast("ProposeJoinChange", None),
         log=lambda level, text: logged.append(text),
     )
     assert invitations.tickets.open_until(0) == 0

@@ -4,7 +4,7 @@ from math import inf
 
 import pytest
 
-from totemd.daemon.batching import BATCH_S, LASTS_S, Batching
+from totemd.daemon.batching import BATCH_S, BATCHING_DURATION_S, Batching
 
 
 class Machine:
@@ -38,7 +38,7 @@ def test_batching_stops_at_once_when_idle_and_later_without_contention():
     machine = Machine()
     assert not machine.run(0.1, waits=0.5, busy=True)
     assert machine.run(0.001, waits=0.5, busy=False)
-    assert not machine.run(LASTS_S - 0.1, waits=0, busy=True)
+    assert not machine.run(BATCHING_DURATION_S - 0.1, waits=0, busy=True)
     assert machine.run(0.2, waits=0, busy=True)
 
 

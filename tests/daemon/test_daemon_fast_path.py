@@ -17,7 +17,7 @@ from lone_library import FLAGS, lone_library
 from probes.qb_raw import join_request
 from totemd.daemon.clients.qb_connection import MemoryChannel
 from totemd.daemon.clients.qb_memory import PAGE_SIZE, SharedMemory
-from totemd.daemon.fast_path import ShortWay
+from totemd.daemon.fast_path import CFastPath
 from totemd.daemon.net.segments import can_segment, coalesce, send_together
 from totemd.ipc.libqb.ring import RingReader
 from totemd.ipc.libqb.services import QB_SERVICES
@@ -156,9 +156,9 @@ class Group:
         for client in self.clients:
             client.heard()
         self.line = Line()
-        self.way_of_token = None
+        self.token_route = None
         self.transport = self._transport()
-        self.way = ShortWay(self._take, self.node, self.transport, self.line.epoll, 0.0)
+        self.way = CFastPath(self._take, self.node, self.transport, self.line.epoll, 0.0)
 
     def _take(self, *arguments):
         # It comes from here, and one at a time, so that nobody waits for more.
@@ -171,13 +171,13 @@ class Group:
             is_bare=True,
             data_descriptor=self.line.receiver.fileno(),
             receive_errors=Counter(),
-            way_of_token=lambda sender, target: self.way_of_token,
+            token_route=lambda sender, target: self.token_route,
             gone=b"",
         )
 
     def following(self, *messages):
         """A datagram with the next messages, and where it is from."""
-        known = self.node.alike.next_known()
+        known = self.node.alike.next_template()
         number = (self.node.ring.core.ordering.aru + 1).to_bytes(4, "little")
         head = known.datagram[55 : known.data_at]
         packet = encode_group_packet(0, 0, [head + message for message in messages])
@@ -197,7 +197,7 @@ def group():
 
 def test_clients_get_the_same_events_on_fast_and_slow_path(group):
     random, sent, heard = Random(1), [], []
-    size = group.node.alike.next_known().head.size
+    size = group.node.alike.next_template().head.size
     for number in range(300):
         messages = [random.randbytes(size) for _ in range(random.choice((1, 1, 4)))]
         sent += messages
@@ -233,7 +233,7 @@ def without_stream(client):
 def test_a_dead_client_is_detected_without_affecting_others(group, spoil):
     spoiled, whole = group.clients
     spoil(spoiled)
-    data = bytes(group.node.alike.next_known().head.size)
+    data = bytes(group.node.alike.next_template().head.size)
     group.send(data, data)
     assert len(whole.heard()[0]) == 2
     assert spoiled.watched or spoiled.unannounced or spoiled.session.closing
@@ -256,10 +256,10 @@ def test_fast_path_forwards_the_token_before_the_node_processes_it(group):
     core.emit = emit
     group.line.epoll.register(before.receiver.fileno(), select.EPOLLIN)
     source, port = group.following(b"")[1], behind.receiver.getsockname()[1]
-    group.way_of_token = before.receiver.fileno(), before.sender.fileno(), source, HOME, port
+    group.token_route = before.receiver.fileno(), before.sender.fileno(), source, HOME, port
     seq, number, ring = core.ordering.aru + 1, core.ordering.my_token_seq + 1, core.membership.ring
     before.send(pack_plain_token(1, DIRECT_LAP, seq, number, seq - 1, 0, ring.rep, ring.seq, 0, 1, 0))
-    group.line.send(group.following(bytes(group.node.alike.next_known().head.size))[0])
+    group.line.send(group.following(bytes(group.node.alike.next_template().head.size))[0])
     assert group.way.wait(5.0, lambda: group.world.now + 3) == []
     assert (group.way.taken, core.ordering.aru, core.ordering.my_token_seq) == (2, seq, number)
     assert 2 < core.ordering.token_seen_at - group.world.now < 3

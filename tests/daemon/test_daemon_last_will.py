@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from totemd.daemon.crash_notifier import PORT_S, REPEATED_S
-from totemd.daemon.last_will import PROGRAM, Keeper, Words
+from totemd.daemon.last_will import PROGRAM, CrashNotice, CrashNotifier
 
 ADDRESS = f"127.{1 + os.getpid() % 200}.9.1"
 SOON_S = 5.0
@@ -33,7 +33,7 @@ def ring() -> Iterator[tuple[socket.socket, socket.socket]]:
         yield own, other
 
 
-def wait_end(keeper: Keeper) -> int:
+def wait_end(keeper: CrashNotifier) -> int:
     """The exit status of the process."""
     until = time.monotonic() + SOON_S
     while not (found := os.waitpid(keeper._pid, os.WNOHANG))[0]:
@@ -48,9 +48,9 @@ def test_will_is_sent_from_the_daemon_port_after_the_daemon_exits(
 ) -> None:
     own, other = ring
     source = own.getsockname()
-    keeper = Keeper()
-    keeper.hand_over([Words(own, [other.getsockname()], [b"former"])], repeat=True)
-    keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=repeat)
+    keeper = CrashNotifier()
+    keeper.hand_over([CrashNotice(own, [other.getsockname()], [b"former"])], repeat=True)
+    keeper.hand_over([CrashNotice(own, [other.getsockname()], [b"will"])], repeat=repeat)
     other.settimeout(0.05)
     with pytest.raises(TimeoutError):
         other.recv(100)
@@ -70,11 +70,11 @@ def test_a_link_without_its_address_does_not_block_the_others(
     ring: tuple[socket.socket, socket.socket],
 ) -> None:
     own, other = ring
-    keeper = Keeper()
+    keeper = CrashNotifier()
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as away:
         away.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
         away.bind(("192.0.2.1", 5405))
-        words = [Words(each, [other.getsockname()], [b"will"]) for each in (away, own)]
+        words = [CrashNotice(each, [other.getsockname()], [b"will"]) for each in (away, own)]
         keeper.hand_over(words, repeat=False)
     own.close()
     keeper.channel.close()
@@ -84,8 +84,8 @@ def test_a_link_without_its_address_does_not_block_the_others(
 
 def test_a_revoked_will_is_not_sent(ring: tuple[socket.socket, socket.socket]) -> None:
     own, other = ring
-    keeper = Keeper()
-    keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=True)
+    keeper = CrashNotifier()
+    keeper.hand_over([CrashNotice(own, [other.getsockname()], [b"will"])], repeat=True)
     keeper.hand_over([], repeat=True)
     own.close()
     keeper.channel.close()
@@ -97,8 +97,8 @@ def test_a_revoked_will_is_not_sent(ring: tuple[socket.socket, socket.socket]) -
 
 def test_will_is_not_sent_if_another_daemon_has_the_port(ring: tuple[socket.socket, socket.socket]) -> None:
     own, other = ring
-    keeper = Keeper()
-    keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=True)
+    keeper = CrashNotifier()
+    keeper.hand_over([CrashNotice(own, [other.getsockname()], [b"will"])], repeat=True)
     began = time.monotonic()
     keeper.channel.close()
     assert wait_end(keeper) == 0
@@ -111,11 +111,11 @@ def test_will_is_not_sent_if_another_daemon_has_the_port(ring: tuple[socket.sock
 def test_crash_notifier_ignores_signals(ring: tuple[socket.socket, socket.socket]) -> None:
     """Neither a terminal's, nor those that a service manager sends to all processes of a unit."""
     own, other = ring
-    keeper = Keeper()
+    keeper = CrashNotifier()
     assert os.getpgid(keeper._pid) == keeper._pid
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGABRT, signal.SIGQUIT, signal.SIGTSTP):
         os.kill(keeper._pid, number)
-    keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=False)
+    keeper.hand_over([CrashNotice(own, [other.getsockname()], [b"will"])], repeat=False)
     own.close()
     keeper.channel.close()
     assert other.recv(100) == b"will"
@@ -124,13 +124,13 @@ def test_crash_notifier_ignores_signals(ring: tuple[socket.socket, socket.socket
 
 def test_a_killed_crash_notifier_is_replaced(ring: tuple[socket.socket, socket.socket]) -> None:
     own, other = ring
-    keeper = Keeper()
+    keeper = CrashNotifier()
     os.kill(keeper._pid, signal.SIGKILL)
     keeper.channel.setblocking(True)
     assert keeper.channel.recv(1) == b""
-    keeper.hand_over([Words(own, [other.getsockname()], [b"lost"])], repeat=False)
-    keeper.begin_anew()
-    keeper.hand_over([Words(own, [other.getsockname()], [b"will"])], repeat=False)
+    keeper.hand_over([CrashNotice(own, [other.getsockname()], [b"lost"])], repeat=False)
+    keeper.respawn()
+    keeper.hand_over([CrashNotice(own, [other.getsockname()], [b"will"])], repeat=False)
     own.close()
     keeper.channel.close()
     assert other.recv(100) == b"will"
@@ -139,7 +139,7 @@ def test_a_killed_crash_notifier_is_replaced(ring: tuple[socket.socket, socket.s
 
 def test_failure_to_spawn_the_crash_notifier_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", "/nowhere/python")
-    keeper = Keeper()
+    keeper = CrashNotifier()
     assert keeper.hindrance is not None
     assert "No such file" in keeper.hindrance
     keeper.channel.close()
@@ -147,9 +147,9 @@ def test_failure_to_spawn_the_crash_notifier_is_reported(monkeypatch: pytest.Mon
 
 DAEMON = """
 import os, signal, sys, time
-from totemd.daemon.last_will import Keeper
+from totemd.daemon.last_will import CrashNotifier
 assert os.getpid() == 1
-keeper = Keeper()
+keeper = CrashNotifier()
 assert os.getpid() != 1
 if not os.fork():
     # An orphan, soon.

@@ -20,7 +20,7 @@ import trio
 from totemd.config import Configuration
 from totemd.config.model import LoggingSettings
 from totemd.daemon import main as daemon_module
-from totemd.daemon.last_will import Keeper
+from totemd.daemon.last_will import CrashNotifier
 from totemd.daemon.main import Daemon
 from totemd.errors import ConfigError, MachineError
 from totemd.host.logs import Logger
@@ -51,7 +51,7 @@ class World:
         )
         self.configuration = replace(self.configuration, logging=self._logger._settings)
 
-    def make(self, keeper: Keeper | None = None) -> Daemon:
+    def make(self, keeper: CrashNotifier | None = None) -> Daemon:
         return Daemon(
             self.configuration,
             state_dir=self.path / "state",
@@ -108,7 +108,7 @@ class Running:
         return self.status
 
 
-async def start(world: World, nursery: trio.Nursery, keeper: Keeper | None = None) -> Running:
+async def start(world: World, nursery: trio.Nursery, keeper: CrashNotifier | None = None) -> Running:
     running = Running(world.make(keeper))
     nursery.start_soon(running.run)
     await operational(running.daemon)
@@ -417,8 +417,8 @@ async def test_crash_notifier_spawn_failure_is_logged_once(
         raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
 
     monkeypatch.setattr(os, "posix_spawn", refuse)
-    monkeypatch.setattr(daemon_module, "KEEPER_AGAIN_S", 0.01)
-    running = await start(world, nursery, keeper=Keeper())
+    monkeypatch.setattr(daemon_module, "NOTIFIER_RESTART_S", 0.01)
+    running = await start(world, nursery, keeper=CrashNotifier())
     await told_once(world, running, "cannot start the crash notifier", lambda: tried >= 5)
 
 
@@ -461,7 +461,7 @@ async def test_a_link_whose_port_is_taken_is_opened_when_that_is_free(
     world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Though nothing happens to the machine's addresses."""
-    monkeypatch.setattr(daemon_module, "LOOK_AGAIN_S", 0.05)
+    monkeypatch.setattr(daemon_module, "INTERFACE_CHECK_S", 0.05)
     port = world.configuration.transport.port
     more = f"{ADDRESS}\nring1_addr: {ADDRESS}"
     one, two = (
@@ -493,7 +493,7 @@ async def test_a_link_whose_port_is_taken_is_opened_when_that_is_free(
 class NewStart:
     """Of a managed cluster: the configuration in force is not the committed one."""
 
-    needs_new_start = True
+    needs_restart = True
     busy = False
 
 

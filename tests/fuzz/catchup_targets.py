@@ -10,7 +10,7 @@ from chunking import chunk, chunks
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.managed.catchup import BURST_PIECES, FETCH, NONCE_SIZE, NOTHING, PIECE, PIECES_PER_S, CatchUp
-from totemd.managed.handover import PARCEL_SIZE_MAX, Handover, unwrap, wrap
+from totemd.managed.catchup_payload import PARCEL_SIZE_MAX, Handover, unwrap, wrap
 from totemd.managed.identity import Identity, new_identity
 
 CLUSTER_ID: Final = bytes(range(16))

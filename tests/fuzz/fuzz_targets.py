@@ -77,7 +77,7 @@ _ENCODERS: Final[dict[type, Callable[..., bytes]]] = {
     packets.TokenTaken: packets.encode_token_taken,
     packets.Alive: packets.encode_alive,
     packets.Beat: packets.encode_beat,
-    packets.Whisper: packets.encode_whisper,
+    packets.UnorderedUnicast: packets.encode_unordered_unicast,
     heartbeat.Heartbeat: packets.encode_heartbeat,
     heartbeat.Probe: packets.encode_probe,
 }

@@ -11,7 +11,10 @@ import msgpack
 from chunking import chunk, chunks
 from totemd.errors import BadPacket
 from totemd.managed.identity import BadIdentity, Identity
-from totemd.managed.join_messages import (
+from totemd.managed.join.authentication import Prover
+from totemd.managed.join.issued_tickets import Tickets
+from totemd.managed.join.joiner import Joiner, Propose, Send
+from totemd.managed.join.messages import (
     Message,
     Proof,
     Prove,
@@ -23,11 +26,17 @@ from totemd.managed.join_messages import (
     decode,
     encode,
 )
-from totemd.managed.joining import Joiner, Propose, Send
-from totemd.managed.probe import ASK_ALONE, ASK_GROUP, Probe, ProbeOrder, Prober, Responder, probe_key, targets
-from totemd.managed.proving import Prover
-from totemd.managed.ticket import BadTicket, Ticket, parse_ticket
-from totemd.managed.tickets import Tickets
+from totemd.managed.join.probe import (
+    ASK_MULTICAST,
+    ASK_UNICAST,
+    Probe,
+    ProbeOrder,
+    Prober,
+    Responder,
+    probe_key,
+    targets,
+)
+from totemd.managed.join.ticket import BadTicket, Ticket, parse_ticket
 from worlds.joining_world import FINGERPRINT, World, hello_of, identity, listed, report_of
 
 TO_MEMBER: Final = 0
@@ -149,8 +158,8 @@ def ticket_seeds() -> dict[str, bytes]:
 def probe_seeds() -> dict[str, bytes]:
     """Questions, and an answer."""
     key = _order().key
-    alone = Probe(ASK_ALONE, 0, b"p" * 16, 1, OWN).to_bytes(key, 100)
-    group = Probe(ASK_GROUP, 0, b"p" * 16, 0, OWN).to_bytes(key, 100)
+    alone = Probe(ASK_UNICAST, 0, b"p" * 16, 1, OWN).to_bytes(key, 100)
+    group = Probe(ASK_MULTICAST, 0, b"p" * 16, 0, OWN).to_bytes(key, 100)
     answer = Responder(1, CLUSTER, lambda: [SECRET]).answer(alone, 0.0)
     assert answer is not None
     return {"asked": chunk(0, alone) + chunk(0, group), "answered": chunk(0, answer[1])}

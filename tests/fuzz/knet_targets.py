@@ -13,7 +13,7 @@ from totemd.config.model import Configuration, KnetSettings, LinkMode
 from totemd.errors import BadPacket
 from totemd.knet import Knet
 from totemd.knet.cipher import CIPHERS, HASHES, OPEN, Protection, make_cipher
-from totemd.knet.compression import MODELS, Expander, load, usual_level
+from totemd.knet.compression import MODELS, Expander, clamp_level, load
 from totemd.knet.link import Link
 from totemd.knet.packets import (
     FRAGMENTS_MAX,
@@ -82,7 +82,7 @@ def knet_fragments(data: bytes) -> None:
             peer.take(number)
             assert not peer.take(number)
         elif kind % 4 == BEGINS:
-            peer.begins_anew()
+            peer.note_restart()
         elif kind % 4 == SAYS:
             peer.has_sent(number)
         elif len(piece) >= 4:
@@ -109,7 +109,7 @@ def knet_compression(data: bytes) -> None:
     if model:
         with contextlib.suppress(ImportError):
             name = MODELS[model]
-            assert Expander().expand(load(name).compress(data, usual_level(name, 0)), model) == data
+            assert Expander().expand(load(name).compress(data, clamp_level(name, 0)), model) == data
 
 
 RAW, MEMBER, ANSWER, WAIT, SEND, CARRIES, REKEY, CONFIGURE = range(8)
@@ -272,10 +272,10 @@ def compression_seeds() -> dict[str, bytes]:
     seeds = {"none": b"\0nothing"}
     for number, name in enumerate(MODELS[1:], 1):
         with contextlib.suppress(ImportError):
-            made = load(name).compress(b"the ring's packet " * 20, usual_level(name, 0))
+            made = load(name).compress(b"the ring's packet " * 20, clamp_level(name, 0))
             seeds[name] = bytes((number,)) + made
             seeds[f"{name}, cut off"] = bytes((number,)) + made[:-3]
-            seeds[f"{name}, long"] = bytes((number,)) + load(name).compress(bytes(70000), usual_level(name, 0))
+            seeds[f"{name}, long"] = bytes((number,)) + load(name).compress(bytes(70000), clamp_level(name, 0))
     return seeds
 
 

@@ -239,7 +239,7 @@ def _go_on(host: Host, now: float) -> float:
 
 
 def _flush(host: Host, sessions: list[QbSession]) -> None:
-    host.node.qb.tell_flow()
+    host.node.qb.update_flow_control()
     for session in list(host.node.qb.with_work):
         if session.flush():
             del host.node.qb.with_work[session]

@@ -12,7 +12,7 @@ import pytest
 from totemd.daemon.clients import qb_memory
 from totemd.daemon.clients.qb_memory import SharedMemory
 from totemd.errors import MachineError
-from totemd.host.access_lists import ATTRIBUTE, READ, WRITE, let_in
+from totemd.host.access_lists import ATTRIBUTE, READ, WRITE, allow_user
 from totemd.ipc.native.ports import Credentials
 
 CLIENT_UID = 64123
@@ -31,7 +31,7 @@ def file() -> Iterator[Path]:
 
 
 def test_the_kernel_accepts_the_acl(file: Path) -> None:
-    let_in(file, CLIENT_UID, READ | WRITE)
+    allow_user(file, CLIENT_UID, READ | WRITE)
     listed = os.getxattr(file, ATTRIBUTE)
     assert CLIENT_UID.to_bytes(4, "little") in listed
     # With a list the group's bits are the mask: what anybody but the owner and others may have at most.
@@ -41,7 +41,7 @@ def test_the_kernel_accepts_the_acl(file: Path) -> None:
 def test_only_the_client_has_access(file: Path) -> None:
     if os.geteuid() != 0:
         pytest.skip("needs root to be somebody else")
-    let_in(file, CLIENT_UID, READ | WRITE)
+    allow_user(file, CLIENT_UID, READ | WRITE)
     assert _can_write(file, CLIENT_UID)
     assert not _can_write(file, OTHER_UID)
 

@@ -4,7 +4,7 @@ import pytest
 
 from totemd.errors import AddressAway, ConfigError
 from totemd.host import address_wait
-from totemd.host.address_wait import once_at_home
+from totemd.host.address_wait import wait_for_own_address
 from totemd.host.addresses import may_bind
 
 
@@ -15,7 +15,7 @@ def test_addresses_of_this_machine() -> None:
 
 def test_waits_until_the_address_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
     """What is looked for may change meanwhile: somebody corrects the file."""
-    monkeypatch.setattr(address_wait, "LOOK_S", 0.01)
+    monkeypatch.setattr(address_wait, "POLL_INTERVAL_S", 0.01)
     looks = iter(("198.51.100.1", "198.51.100.1", None, "127.0.0.1"))
     told: list[str] = []
 
@@ -25,7 +25,7 @@ def test_waits_until_the_address_is_there(monkeypatch: pytest.MonkeyPatch) -> No
             raise AddressAway(ConfigError("no interface has it"), "198.51.100.2")
         return address, f"found {address}"
 
-    assert once_at_home(find, told.append) == "found 127.0.0.1"
+    assert wait_for_own_address(find, told.append) == "found 127.0.0.1"
     assert [text.partition(", ")[0] for text in told] == [
         "waiting for this node's address 198.51.100.1",
         "waiting for this node's address 198.51.100.2",
@@ -34,16 +34,16 @@ def test_waits_until_the_address_is_there(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_an_available_address_is_not_logged() -> None:
-    assert once_at_home(lambda: ("127.0.0.1", 7), pytest.fail) == 7
+    assert wait_for_own_address(lambda: ("127.0.0.1", 7), pytest.fail) == 7
 
 
 def test_the_service_manager_is_not_kept_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(address_wait, "LOOK_S", 0.01)
+    monkeypatch.setattr(address_wait, "POLL_INTERVAL_S", 0.01)
     notices: list[tuple[str, ...]] = []
     monkeypatch.setattr(address_wait, "notify_service_manager", lambda *words, wait_s: notices.append(words))
     for boot_s in (3600.0, 0.0):
         monkeypatch.setattr(address_wait, "BOOT_S", boot_s)
         looks = iter((("198.51.100.1", 0), ("127.0.0.1", 0)))
-        once_at_home(looks.__next__, lambda text: None)
+        wait_for_own_address(looks.__next__, lambda text: None)
     status = "STATUS=waiting for the address 198.51.100.1"
     assert notices == [(status, "WATCHDOG=1"), (status, "WATCHDOG=1", "READY=1")]

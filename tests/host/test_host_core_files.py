@@ -46,7 +46,7 @@ def directory(tmp_path: Path) -> Path:
 
 
 def test_no_core_dump_when_disabled(directory: Path) -> None:
-    words = f"from totemd.host.core_files import *; keep_memory_secret(); {ABORT}"
+    words = f"from totemd.host.core_files import *; disable_core_dumps(); {ABORT}"
     assert ended(directory, "-c", words) == (False, "")
 
 

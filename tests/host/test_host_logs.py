@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd.config.model import SYSLOG_FACILITIES, LoggingSettings, LogPlaces
+from totemd.config.model import SYSLOG_FACILITIES, LogDestinations, LoggingSettings
 from totemd.host import logs
 from totemd.host.logs import DIFFERENT_PER_PERIOD, LEVELS, REPEATS_PER_PERIOD, Logger
 
@@ -92,7 +92,10 @@ def test_a_subsystem_may_have_a_file_of_its_own(log_file: Path, capfd: pytest.Ca
         for subsystem in ("CPG", "QUORUM", "MAIN"):
             logger.log("err", subsystem, "news")
 
-    places = (("CPG", LogPlaces(True, False, True, str(own))), ("QUORUM", LogPlaces(True, False, False, None)))
+    places = (
+        ("CPG", LogDestinations(True, False, True, str(own))),
+        ("QUORUM", LogDestinations(True, False, False, None)),
+    )
     assert written(log_file, log, places=places) == ["err     [MAIN  ] news"]
     assert own.read_text() == "err     [CPG   ] news\n"
     assert capfd.readouterr().err.splitlines() == ["err     [CPG   ] news", "err     [QUORUM] news"]

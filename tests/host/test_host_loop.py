@@ -41,7 +41,7 @@ class Bare:
         lending, membership = SimpleNamespace(wanted=False, parked=False), SimpleNamespace(merge_deadline=inf)
         self.ring = SimpleNamespace(core=SimpleNamespace(lending=lending, membership=membership))
         self.api = self
-        self.backlog = SimpleNamespace(too_much=False)
+        self.backlog = SimpleNamespace(over_limit=False)
         self.on_token: Callable[[], None] = lambda: None
         self.on_client: Callable[[], None] = lambda: None
         self.stall_lines: list[str] = []

@@ -17,10 +17,10 @@ import optional_features
 from totemd.cli.developer.demo_cluster import Cluster
 from totemd.client import open_files
 from totemd.config.model import SystemSettings
-from totemd.daemon.clients.qb_memory import check_machine
+from totemd.daemon.clients.qb_memory import check_semaphore_support
 from totemd.errors import TotemdError
 from totemd.host import portability
-from totemd.host.access_lists import READ, let_in
+from totemd.host.access_lists import READ, allow_user
 from totemd.host.portability import Wakeup, anonymous_file, write_durably
 from totemd.host.scheduling import at_this_priority, raise_priority
 from totemd_lab.requirements import require_mounts
@@ -75,7 +75,7 @@ def test_an_anonymous_file_is_empty_and_has_no_name(
         assert (os.fstat(file.fileno()).st_nlink, file.read(), os.get_inheritable(file.fileno())) == (0, b"", False)
         file.write(b"text")
         assert os.pread(file.fileno(), 9, 0) == b"text"
-    check_machine()
+    check_semaphore_support()
 
 
 def test_a_durable_write_is_synchronized(features: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -121,7 +121,7 @@ def test_features_without_a_fallback_are_reported(
     assert nice == [-20]
     assert at_this_priority(print) is print
     with pytest.raises(OSError, match=r"cannot set extended attributes|not implemented"):
-        let_in(tmp_path, 1, READ)
+        allow_user(tmp_path, 1, READ)
 
 
 def test_a_command_names_the_standard_module_that_it_lacks(tmp_path: Path) -> None:

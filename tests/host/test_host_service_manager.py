@@ -13,10 +13,10 @@ import trio.testing
 from totemd.host import service_manager
 from totemd.host.service_manager import (
     FIRST_RING_S,
-    keep_informed,
     notify_service_manager,
+    notify_when_ready,
     one_line,
-    tell_ready,
+    send_watchdog_and_status,
     watchdog_period_s,
 )
 
@@ -48,7 +48,7 @@ def test_ready_waits_for_the_first_ring_but_not_for_ever(monkeypatch, served_at,
     )
     clock = trio.testing.MockClock(autojump_threshold=0)
     served, ended = lambda: clock.current_time() >= served_at, lambda: clock.current_time() >= ended_at
-    trio.run(tell_ready, served, ended, clock=clock)
+    trio.run(notify_when_ready, served, ended, clock=clock)
     assert told == [("READY=1", pytest.approx(told_at, abs=0.05))]
 
 
@@ -92,7 +92,7 @@ async def test_status_is_sent_on_change_and_watchdog_pings_on_time(
     monkeypatch.setattr(service_manager, "notify_service_manager", note)
     began = trio.current_time()
     with trio.move_on_after(30):
-        await keep_informed(lambda: "alone" if trio.current_time() < began + 10 else "two\nREADY=1")
+        await send_watchdog_and_status(lambda: "alone" if trio.current_time() < began + 10 else "two\nREADY=1")
     assert [one for _, assignments in told for one in assignments if one.startswith("STATUS=")] == [
         "STATUS=alone",
         "STATUS=two READY=1",
@@ -110,7 +110,7 @@ async def test_nothing_is_sent_without_a_notify_socket(monkeypatch: pytest.Monke
         raise AssertionError("not needed")
 
     with trio.fail_after(30):
-        await keep_informed(summary)
+        await send_watchdog_and_status(summary)
 
 
 def test_a_status_is_one_short_line() -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from store_process import stores
 from totemd_lab.configuration import RingSettings
-from totemd_lab.faults import heal, partition
+from totemd_lab.network.faults import heal, partition
 from totemd_lab.ring import wait_until
 
 ROOT = Path(__file__).parents[2]

@@ -34,7 +34,17 @@ def flood(lab: Lab, place: Place, address: str, kind: str, count: int, rate_per_
     targets = [node.member.address for node in lab.nodes if node.member.address != address]
     assert lab.settings.mcast_address is not None
     where = [lab.settings.mcast_address, str(lab.settings.port), address]
-    argv = [sys.executable, "-m", "totemd_lab.flood", kind, str(count), str(rate_per_s), str(SEED), *where, *targets]
+    argv = [
+        sys.executable,
+        "-m",
+        "totemd_lab.network.flood",
+        kind,
+        str(count),
+        str(rate_per_s),
+        str(SEED),
+        *where,
+        *targets,
+    ]
     return Process(place, argv, lab.directory / f"flood-{kind}", {"PYTHONPATH": str(SOURCE.parent)})
 
 

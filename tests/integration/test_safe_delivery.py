@@ -5,7 +5,7 @@ import pytest
 from totemd.client import blocking
 from totemd_lab.clients import connect, deliveries, wait_members
 from totemd_lab.configuration import RingSettings
-from totemd_lab.faults import drop_messages, heal
+from totemd_lab.network.faults import drop_messages, heal
 from totemd_lab.ring import LabMaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
 

@@ -13,10 +13,10 @@ from totemd_lab import native
 from totemd_lab.clients import connect, deliveries, wait_members
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import SOURCE
+from totemd_lab.network.wire import frames, payloads
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import Process
 from totemd_lab.ring import Lab, LabMaker, wait_until
-from totemd_lab.wire import frames, payloads
 
 pytestmark = [pytest.mark.root]
 
@@ -42,7 +42,7 @@ def settings(key: Path, transport: str) -> RingSettings:
 
 
 def tool(lab: Lab, node: Node, name: str, *words: object) -> Process:
-    argv = [sys.executable, "-m", "totemd_lab.wire", *map(str, words)]
+    argv = [sys.executable, "-m", "totemd_lab.network.wire", *map(str, words)]
     return Process(node.place, argv, lab.directory / name, {"PYTHONPATH": str(SOURCE.parent)})
 
 
@@ -108,7 +108,19 @@ def flood(lab: Lab, file: Path) -> None:
     place, address = lab.add_stranger()
     group = [lab.settings.mcast_address] if lab.settings.transport == "udp" else []
     targets = [*group, *(node.member.address for node in lab.nodes)]
-    argv = [sys.executable, "-m", "totemd_lab.wire", "flood", file, FLOOD, RATE_PER_S, 1, address, 5405, *targets]
+    argv = [
+        sys.executable,
+        "-m",
+        "totemd_lab.network.wire",
+        "flood",
+        file,
+        FLOOD,
+        RATE_PER_S,
+        1,
+        address,
+        5405,
+        *targets,
+    ]
     process = Process(place, [*map(str, argv)], lab.directory / "flood", {"PYTHONPATH": str(SOURCE.parent)})
     talk(lab, 100)
     assert process.wait(300) == 0, process.output.read_text()

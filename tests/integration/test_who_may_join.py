@@ -11,9 +11,9 @@ import pytest
 from raw_joiner import RawJoiner
 from totemd.cli.cluster.probing import probe
 from totemd.managed.identity import Identity, new_identity
-from totemd.managed.join_messages import Refused, Report, Reservation, Stored
-from totemd.managed.probe import ProbeOrder
-from totemd.managed.ticket import Ticket, parse_ticket
+from totemd.managed.join.messages import Refused, Report, Reservation, Stored
+from totemd.managed.join.probe import ProbeOrder
+from totemd.managed.join.ticket import Ticket, parse_ticket
 from totemd.seal.keys import KeyRing
 from totemd_lab.machines import Machine, Machines, settled, ticket, wait_until
 

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from totemd.errors import BadPacket
-from totemd.knet.compression import MODELS, Expander, load, usual_level
+from totemd.knet.compression import MODELS, Expander, clamp_level, load
 from totemd.knet.packets import PACKET_SIZE_MAX
 from worlds.knet_paths import Network, packet
 
@@ -25,7 +25,7 @@ def model(request):
 @settings(max_examples=30)
 def test_compression_round_trips(model, part, times, level):
     data = part * times
-    compressed = load(model).compress(data, usual_level(model, level))
+    compressed = load(model).compress(data, clamp_level(model, level))
     assert Expander().expand(compressed, MODELS.index(model)) == data
 
 
@@ -46,7 +46,7 @@ def test_incompressible_data_is_sent_uncompressed(model):
 
 def test_oversized_or_truncated_data_is_dropped(model):
     number, compression, expander = MODELS.index(model), load(model), Expander()
-    level = usual_level(model, 0)
+    level = clamp_level(model, 0)
     most = compression.compress(bytes(PACKET_SIZE_MAX), level)
     assert expander.expand(most, number) == bytes(PACKET_SIZE_MAX)
     for size in (PACKET_SIZE_MAX + 1, 50_000_000):

@@ -53,7 +53,7 @@ def test_an_announced_restart_loses_nothing(before, start):
     peer = Peer(2)
     for step in range(20):
         peer.take(after(before, step))
-    peer.begins_anew()
+    peer.note_restart()
     assert all(peer.take(start + step) for step in range(20))
 
 
@@ -105,7 +105,7 @@ def test_fragments_of_two_messages_are_never_mixed():
     """A node was killed while it sent number 7, and later sends another one."""
     peer = Peer(2)
     assert peer.add_fragment(7, 2, 1, b"old") is None
-    peer.begins_anew()
+    peer.note_restart()
     assert peer.add_fragment(7, 2, 2, b"new") is None
     assert peer.add_fragment(7, 2, 1, b"the ") == b"the new"
     assert peer.add_fragment(8, 2, 1, b"old") is None

@@ -25,7 +25,7 @@ def test_a_node_without_a_key_drops_encrypted_pings(cipher: str) -> None:
     """It can take anything for clear, and would answer."""
     mine, theirs = knet(1, OPEN), knet(2, Protection(cipher, "sha1", bytes(128)))
     strange: list[bytes] = []
-    mine.on_strange = lambda data, source, number: strange.append(data)
+    mine.on_undecodable = lambda data, source, number: strange.append(data)
     theirs.handle_timer(0.0)
     sent = [data for _, data in theirs.outbox]
     assert sent

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from totemd.cli.daemon import main
-from totemd.daemon.managed.configuration_effects import ConfigurationKeeper
+from totemd.daemon.managed.configuration_effects import ConfigurationWriter
 from totemd.daemon.managed.configuration_files import ConfigurationFiles
 
 STEP = os.environ.get("CRASH_AT", "")
@@ -45,7 +45,7 @@ wrapped("open", lambda configuration: "", lambda configuration: "opened")
 wrapped("store", lambda name, data: f"store {name}", lambda name, data: f"stored {name}")
 wrapped("write", lambda text, keys: "write", lambda text, keys: "written")
 wrapped("write_keys", lambda keys: "write", lambda keys: "keys")
-wrapped("_checked", lambda text: "check", lambda text: "checked", ConfigurationKeeper)
+wrapped("_checked", lambda text: "check", lambda text: "checked", ConfigurationWriter)
 
 if __name__ == "__main__":
     sys.exit(main())

@@ -14,8 +14,8 @@ from typing import Any, Self
 
 from totemd.client import blocking
 from totemd.client.errors import TotemdClientError
+from totemd.managed.editing.nodelist import ListedNode, add_node, new_cluster
 from totemd.managed.identity import Identity, new_identity
-from totemd.managed.nodelist_text import ListedNode, add_node, new_cluster
 from totemd.seal.keys import KeyRing, new_key
 from totemd_lab import copies
 from totemd_lab.ring import free_udp_port, wait_until

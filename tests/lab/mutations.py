@@ -20,12 +20,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-import totemd.files.core.catching_up
 import totemd.files.core.extensions
 import totemd.files.core.leases
 import totemd.files.core.notes
 import totemd.files.core.replica
 import totemd.files.core.round
+import totemd.files.core.state_transfer
 import totemd.groups.layer
 import totemd.groups.packing
 import totemd.groups.reassembly
@@ -59,14 +59,14 @@ import totemd.totem.membership.farewell
 import totemd.totem.membership.gather
 import totemd.totem.membership.install
 import totemd.totem.membership.last_will
+import totemd.totem.membership.merging
 import totemd.totem.membership.recovery
-import totemd.totem.membership.showing
 import totemd.totem.membership.state
 import totemd.totem.membership.stored_number
 import totemd.totem.ordering.delivery
+import totemd.totem.ordering.fast_messages
+import totemd.totem.ordering.fast_token
 import totemd.totem.ordering.old_ring
-import totemd.totem.ordering.plain
-import totemd.totem.ordering.plain_messages
 import totemd.totem.ordering.token
 import totemd.totem.ring
 from totemd.sim.schedules.faults import PRESETS, Faults
@@ -267,7 +267,7 @@ MUTATIONS = (
     Mutation(
         "the token's aru is never lowered",
         totem.lending.resting,
-        "show_aru",
+        "update_token_aru",
         "if precedes(core.ordering.aru, aru) or aru_addr",
         "if aru_addr",
         ("safe delivery", *LOST),
@@ -306,7 +306,7 @@ MUTATIONS = (
     Mutation(
         "the token's fast path ignores missing messages",
         totem.ordering.plain,
-        "visit_plainly",
+        "handle_token_fast",
         "or seq != ordering.aru",
         "or seq < ordering.aru",
         LOST,
@@ -322,7 +322,7 @@ MUTATIONS = (
     Mutation(
         "fast path messages are not counted by the token",
         totem.ordering.plain,
-        "visit_plainly",
+        "handle_token_fast",
         "    seq += sent",
         "    seq += 0",
         ("agreed order", "no gaps", *LOST),
@@ -434,7 +434,7 @@ MUTATIONS = (
         "a leave from a member of the proposed ring is ignored",
         totem.membership.gather,
         "_is_stale",
-        "return join.ring_seq < min(membership.ring.seq, membership.shown_seqs.get(sender, membership.ring.seq))",
+        "return join.ring_seq < min(membership.ring.seq, membership.join_ring_seqs.get(sender, membership.ring.seq))",
         "return True",
         ("leaves at once",),
     ),
@@ -1063,7 +1063,7 @@ MUTATIONS = (
     ),
     Mutation(
         "operations during a state transfer are lost",
-        totemd.files.core.catching_up.Receiver,
+        totemd.files.core.state_transfer.Receiver,
         "finish",
         "tuple(self._buffered)",
         "()",
@@ -1206,7 +1206,7 @@ MUTATIONS = (
     Mutation(
         "the first link is used whether it works or not",
         totemd.knet.choice,
-        "choose_ways",
+        "choose_links",
         "[link for link in links if link.up]",
         "list(links)[:1]",
         ("links carry the ring", "all links cut"),

@@ -4,9 +4,9 @@ import socket
 import ssl
 
 from totemd.managed.identity import Identity
-from totemd.managed.join_messages import Hello, Message, Proof, Prove, decode, encode
-from totemd.managed.proving import Prover
-from totemd.managed.ticket import Ticket
+from totemd.managed.join.authentication import Prover
+from totemd.managed.join.messages import Hello, Message, Proof, Prove, decode, encode
+from totemd.managed.join.ticket import Ticket
 
 
 class RawJoiner:

@@ -4,7 +4,7 @@ import pytest
 
 from totemd.config.model import Configuration, TransportKind
 from totemd.errors import OperatorError
-from totemd.managed.adopted_text import AdoptedNode, adopted_text
+from totemd.managed.editing.conversion import AdoptedNode, adopted_text
 from worlds.joining_world import identity, loaded
 
 CLUSTER_ID = bytes(range(16))

@@ -10,14 +10,14 @@ from hypothesis import strategies as st
 from totemd.errors import BadPacket, OperatorError
 from totemd.ids import NodeId
 from totemd.managed.adoption import (
-    Card,
     Go,
-    Here,
     Leader,
+    LeaderAnnouncement,
     Message,
     Offer,
+    OfferRejected,
     Ready,
-    Unfit,
+    Registration,
     WrongCode,
     code_of,
     decode,
@@ -31,13 +31,13 @@ SECRET, OTHER = bytes(range(16)), bytes(16)
 KEYS = b"a key ring"
 
 
-def card(number: int) -> Card:
+def card(number: int) -> Registration:
     owner = identity(number)
-    return Card(f"n{number}", owner.uuid, owner.public_key, "1.0", bytes(16))
+    return Registration(f"n{number}", owner.uuid, owner.public_key, "1.0", bytes(16))
 
 
 def leader() -> Leader:
-    def compose(cards: Mapping[NodeId, Card]) -> str:
+    def compose(cards: Mapping[NodeId, Registration]) -> str:
         return " ".join(sorted(card.name for card in cards.values()))
 
     return Leader(frozenset((1, 2, 3)), 1, card(1), identity(1), KEYS, compose, Random(1).randbytes)
@@ -55,18 +55,18 @@ def test_a_code_is_read_as_it_was_printed() -> None:
 @pytest.mark.parametrize(
     "message",
     [
-        Here(bytes(16)),
+        LeaderAnnouncement(bytes(16)),
         card(2),
         Offer(OTHER, identity(1).public_key, "text", {1: bytes(60)}),
         Ready(OTHER),
-        Unfit(OTHER, "why"),
+        OfferRejected(OTHER, "why"),
         Go(OTHER),
     ],
 )
 def test_only_messages_with_the_right_code_are_accepted(message: Message) -> None:
     data = encode(SECRET, 7, message)
     assert decode(SECRET, 7, data) == message
-    if isinstance(message, Here):
+    if isinstance(message, LeaderAnnouncement):
         with pytest.raises(WrongCode):
             decode(OTHER, 7, data)
     else:
@@ -114,5 +114,5 @@ def test_only_acks_of_the_current_offer_count() -> None:
     for number in (1, 2, 3):
         one.receive(number, Ready(first.ident))
     assert not one.complete
-    one.receive(2, Unfit(second.ident, "the disk is full"))
+    one.receive(2, OfferRejected(second.ident, "the disk is full"))
     assert one.unfit == {2: "the disk is full"}

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from totemd.errors import BadPacket
 from totemd.managed.catchup import BURST_PIECES, NOTHING, PIECE, PIECE_SIZE, CatchUp
-from totemd.managed.handover import PARCEL_SIZE_MAX, Handover, unwrap, wrap
+from totemd.managed.catchup_payload import PARCEL_SIZE_MAX, Handover, unwrap, wrap
 from totemd.managed.identity import Identity, new_identity
 
 CLUSTER = bytes(range(16))

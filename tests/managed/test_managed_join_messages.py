@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from totemd.errors import BadPacket
-from totemd.managed.join_messages import (
+from totemd.managed.join.messages import (
     Hello,
     Message,
     Proof,
@@ -21,7 +21,7 @@ from totemd.managed.join_messages import (
     decode,
     encode,
 )
-from totemd.managed.probe import ProbeOrder, Target
+from totemd.managed.join.probe import ProbeOrder, Target
 
 HELLO = Hello(1, b"s" * 32, "sea", "ling", b"u" * 16, b"k" * 32, "192.0.2.2", 1, None, 2)
 ORDER = ProbeOrder(b"p" * 16, b"k" * 32, 5405, "239.192.1.1", 1, 1452, (Target(1, "hake", "192.0.2.1"),))

@@ -10,9 +10,13 @@ import pytest
 from totemd.errors import BadPacket
 from totemd.managed.boxes import open_box
 from totemd.managed.change import Change
-from totemd.managed.completing import Completing, Completion, Overtaken
+from totemd.managed.completion import AlreadyCompleted, Completion, CompletionPlanner
+from totemd.managed.editing.nodelist import add_node, mark_leaving, remove_node
 from totemd.managed.identity import Identity
-from totemd.managed.join_messages import (
+from totemd.managed.join.authentication import Prover
+from totemd.managed.join.issued_tickets import ABORTED_MAX, Tickets, TicketUse
+from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Fail, Finish, Joiner, Probe, Propose, Send, Store
+from totemd.managed.join.messages import (
     LENGTH_SIZE,
     Hello,
     Proof,
@@ -24,14 +28,10 @@ from totemd.managed.join_messages import (
     decode,
     encode,
 )
-from totemd.managed.joining import PATIENCE_S, Fail, Finish, Joiner, Probe, Propose, Send, Store
-from totemd.managed.nodelist_text import add_node, mark_leaving, remove_node
-from totemd.managed.probe import ASK_ALONE
-from totemd.managed.proving import Prover
-from totemd.managed.sponsor import Sponsor
-from totemd.managed.standing import joining_votes
-from totemd.managed.ticket import Ticket
-from totemd.managed.tickets import ABORTED_MAX, Tickets, TicketUse
+from totemd.managed.join.probe import ASK_UNICAST
+from totemd.managed.join.sponsor import Sponsor
+from totemd.managed.join.ticket import Ticket
+from totemd.managed.node_status import joining_votes
 from worlds.joining_world import (
     FINGERPRINT,
     KEYS,
@@ -71,7 +71,7 @@ def refusal(talk: Conversation) -> Fail:
 def test_a_join_from_end_to_end() -> None:
     world = World()
     talk = conversation(world, world.issue(votes=3), votes=3)
-    assert talk.run() == Finish(2, PATIENCE_S)
+    assert talk.run() == Finish(2, JOIN_TIMEOUT_S)
     node = world.configuration.node(2)
     assert node is not None
     assert (node.name, node.quorum_votes, joining_votes(world.configuration, node)) == ("n2", 0, 3)
@@ -85,7 +85,7 @@ def test_a_joiner_gets_its_votes_once_it_is_a_member() -> None:
     """One vote at a time: then every majority before has a node in common with every majority after."""
     world = World()
     conversation(world, world.issue(votes=3), votes=3).run()
-    completing = Completing(1)
+    completing = CompletionPlanner(1)
     for now, votes, wanted in ((10.0, 1, 3), (20.0, 2, 3), (30.0, 3, None)):
         completing.update(world.configuration, (1, 2), True, now)
         due = completing.decide(now)
@@ -103,7 +103,7 @@ def test_repeated_rejections_back_off() -> None:
     """Until something changes: each try leaves a line in the history."""
     world = World()
     conversation(world, world.issue(), votes=1).run()
-    completing, times, now = Completing(1), [], 0.0
+    completing, times, now = CompletionPlanner(1), [], 0.0
     for _ in range(9):
         completing.update(world.configuration, (1, 2), True, now)
         now = max(now, completing.next_deadline())
@@ -119,7 +119,7 @@ def test_two_node_ends_with_the_vote_of_the_third_node() -> None:
     for number, members in ((2, (1, 2)), (3, (1, 3))):
         conversation(world, world.issue(number), number).run()
         assert world.configuration.quorum.two_node == (number == 3)
-        completing = Completing(1)
+        completing = CompletionPlanner(1)
         completing.update(world.configuration, members, True, 0.0)
         due = completing.decide(0.0)
         assert due is not None
@@ -148,7 +148,7 @@ def test_a_step_completed_by_another_change_is_not_repeated() -> None:
         (last, counted),
         (Completion("leave", 2, "n2"), counted),
     ):
-        with pytest.raises(Overtaken, match="node 2"):
+        with pytest.raises(AlreadyCompleted, match="node 2"):
             due.edit(text, 5)
     assert [node.nodeid for node in loaded(abort.edit(joining, 3)).nodes] == [1]
 
@@ -157,7 +157,7 @@ def test_a_voting_node_stays_listed_however_long_it_is_offline() -> None:
     world = World()
     conversation(world, world.issue(votes=2), votes=2).run()
     world.text = Completion("count", 2, "n2", 1, joins=True).edit(world.text, 3)
-    completing = Completing(1)
+    completing = CompletionPlanner(1)
     completing.update(world.configuration, (1,), True, 0.0)
     assert completing.next_deadline() == inf
 
@@ -165,7 +165,7 @@ def test_a_voting_node_stays_listed_however_long_it_is_offline() -> None:
 def test_a_node_without_votes_is_counted_as_one() -> None:
     world = World()
     conversation(world, world.issue(), votes=0).run()
-    completing = Completing(1)
+    completing = CompletionPlanner(1)
     completing.update(world.configuration, (1, 2), True, 10.0)
     due = completing.decide(10.0)
     assert due is not None
@@ -180,10 +180,10 @@ def test_r05_joins_one_after_the_other() -> None:
     world = World()
     for number in range(2, 33):
         talk = conversation(world, world.issue(number), number)
-        assert talk.run() == Finish(number, PATIENCE_S)
+        assert talk.run() == Finish(number, JOIN_TIMEOUT_S)
         assert talk.disk.reservation is not None
         assert Change.decode(talk.disk.reservation.record).text == world.text
-        completing = Completing(1)
+        completing = CompletionPlanner(1)
         completing.update(world.configuration, tuple(range(1, number + 1)), True, 0.0)
         due = completing.decide(0.0)
         assert due is not None
@@ -220,7 +220,7 @@ def test_r06_interrupted_at_every_step_then_retried(step: int, dies: str) -> Non
     else:
         world.restart()
     again = Conversation(world, joiner(ticket), talk.disk)
-    assert again.run() == Finish(2, PATIENCE_S)
+    assert again.run() == Finish(2, JOIN_TIMEOUT_S)
     assert [node.nodeid for node in world.configuration.nodes] == [1, 2]
     assert world.configuration.quorum.expected_votes == 1
     assert world.configuration.removed == ()
@@ -237,10 +237,10 @@ def test_r06_an_abandoned_join_leaves_nothing(step: int) -> None:
     with pytest.raises(Cut):
         talk.run()
     world.restart()
-    completing = Completing(1)
+    completing = CompletionPlanner(1)
     completing.update(world.configuration, (1,), True, 0.0)
-    assert completing.decide(PATIENCE_S - 1) is None
-    due = completing.decide(PATIENCE_S + 0.0)
+    assert completing.decide(JOIN_TIMEOUT_S - 1) is None
+    due = completing.decide(JOIN_TIMEOUT_S + 0.0)
     if due is not None:
         assert due.kind == "abort-join"
         world.commit(due.kind, due.edit(world.text, 99))
@@ -260,7 +260,7 @@ def test_a_ticket_is_for_one_node() -> None:
         ("n3 (192.0.2.3)", "was refused (used)", 0),
     ]
     # The same node may come again, and is told the same.
-    assert conversation(world, ticket).run() == Finish(2, PATIENCE_S)
+    assert conversation(world, ticket).run() == Finish(2, JOIN_TIMEOUT_S)
     assert world.changes == ["join"]
 
 
@@ -300,14 +300,14 @@ def test_a_rejected_change_is_reported() -> None:
 def test_ids_are_the_lowest_never_used() -> None:
     world = World()
     world.text = remove_node(add_node(add_node(world.text, listed(2)), listed(4)), 2, 9)
-    assert conversation(world, world.issue(), 5).run() == Finish(3, PATIENCE_S)
+    assert conversation(world, world.issue(), 5).run() == Finish(3, JOIN_TIMEOUT_S)
 
 
 def test_no_id_is_the_name_of_another_node() -> None:
     """Else the daemon of the one would take itself for the other, and refuse the change."""
     world = World()
     world.text = add_node(world.text, replace(listed(3), name="2"))
-    assert conversation(world, world.issue(), 5).run() == Finish(4, PATIENCE_S)
+    assert conversation(world, world.issue(), 5).run() == Finish(4, JOIN_TIMEOUT_S)
 
 
 @pytest.mark.parametrize(
@@ -359,7 +359,7 @@ def test_a_pending_abort_completes_before_the_retry() -> None:
     assert refusal(conversation(world, ticket)).code == "busy"
     world.carry(talk.sponsor, undo.kind)
     assert world.changes == ["join", "abort-join"]
-    assert conversation(world, ticket).run() == Finish(2, PATIENCE_S)
+    assert conversation(world, ticket).run() == Finish(2, JOIN_TIMEOUT_S)
 
 
 def _greeted(world: World, ticket: Ticket, number: int) -> Sponsor:
@@ -407,7 +407,7 @@ def test_concurrent_joins_with_one_ticket_admit_one_node() -> None:
 def test_a_success_report_needs_proofs() -> None:
     world = World()
     before, ticket = world.text, world.issue()
-    for proofs in ((), proofs_for(listed(3).address), ((1, ASK_ALONE, bytes(16)),)):
+    for proofs in ((), proofs_for(listed(3).address), ((1, ASK_UNICAST, bytes(16)),)):
         sponsor = _greeted(world, ticket, 2)
         assert _code(sponsor.receive(Report((), proofs))) == "unreachable"
         sponsor.disconnected()
@@ -512,13 +512,13 @@ def test_two_that_join_at_once_get_two_ids() -> None:
     one.cut_at = 4  # behind its report's probes, before its change
     with pytest.raises(Cut):
         one.run()
-    assert two.run() == Finish(2, PATIENCE_S)
+    assert two.run() == Finish(2, JOIN_TIMEOUT_S)
     # As long as its first try is not over it is told to come again.
     again = conversation(world, world.issue(3), 2).run()
     assert isinstance(again, Fail)
     assert (again.code, again.again) == ("busy", True)
     assert one.sponsor.disconnected() == []
-    assert conversation(world, world.issue(4), 2).run() == Finish(3, PATIENCE_S)
+    assert conversation(world, world.issue(4), 2).run() == Finish(3, JOIN_TIMEOUT_S)
     assert {node.name for node in world.configuration.nodes} == {"n1", "n2", "n3"}
 
 
@@ -528,12 +528,12 @@ def test_only_the_lowest_voting_member_completes_a_join() -> None:
     configuration = world.configuration
     deciders = []
     for me in (1, 2, 3):
-        completing = Completing(me)
+        completing = CompletionPlanner(me)
         completing.update(configuration, (1, 2, 3), True, 0.0)
         deciders.append(completing.decide(0.0) is not None)
     assert deciders == [True, False, False]
     # Without 1 it is 2's turn; a component without quorum does nothing.
-    completing = Completing(2)
+    completing = CompletionPlanner(2)
     completing.update(configuration, (2, 3), False, 0.0)
     assert completing.decide(0.0) is None
     completing.update(configuration, (2, 3), True, 0.0)
@@ -549,7 +549,7 @@ def test_leaving_in_two_steps() -> None:
     world.text = add_node(world.text, listed(2))
     world.commit("leave", mark_leaving(world.text, 2))
     assert world.configuration.quorum.expected_votes == 1
-    completing = Completing(1)
+    completing = CompletionPlanner(1)
     completing.update(world.configuration, (1, 2), True, 0.0)
     assert completing.decide(1e9) is None
     completing.update(world.configuration, (1,), True, 5.0)
@@ -560,7 +560,7 @@ def test_leaving_in_two_steps() -> None:
     assert [(tomb.nodeid, tomb.version) for tomb in world.configuration.removed] == [(2, 7)]
     assert [node.nodeid for node in world.configuration.nodes] == [1]
     # The one that leaves does not act, even if it is the lowest.
-    completing = Completing(2)
+    completing = CompletionPlanner(2)
     text = mark_leaving(add_node(add_node(new_text(), listed(2)), listed(3)), 2)
     completing.update(loaded(text), (2, 3), True, 0.0)
     assert completing.next_deadline() == inf

@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from totemd.errors import OperatorError
-from totemd.managed.join_messages import Hello, Refused, decode, encode
-from totemd.managed.joining import PATIENCE_S, Fail, Finish, Joiner, Send
-from totemd.managed.link_changes import check_removable, plan_link, without_link
-from totemd.managed.link_trial import Heard, Participant, Trial, TriedLink, trial_problems
-from totemd.managed.own_links import choose_links
+from totemd.managed.editing.links import check_removable, plan_link, without_link
+from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Fail, Finish, Joiner, Send
+from totemd.managed.join.link_addresses import choose_links
+from totemd.managed.join.messages import Hello, Refused, decode, encode
+from totemd.managed.link_trial import Participant, Trial, TrialResult, TriedLink, trial_problems
 from worlds.joining_world import (
     CLUSTER_ID,
     Conversation,
@@ -35,7 +35,7 @@ def conversation(world, *links):
 
 def test_a_newcomer_is_listed_with_its_address_on_each_network():
     world = World(cluster(FIRST, (3, "203.0.113.1")))
-    assert conversation(world, SECOND, (3, "203.0.113.2")).run() == Finish(2, PATIENCE_S)
+    assert conversation(world, SECOND, (3, "203.0.113.2")).run() == Finish(2, JOIN_TIMEOUT_S)
     assert world.configuration.node(2).links == ((0, "192.0.2.2"), SECOND, (3, "203.0.113.2"))
 
 
@@ -229,5 +229,5 @@ def test_a_node_with_another_key_fails_the_trial():
 
 
 def test_members_that_could_not_take_part_are_named():
-    heard = {1: Heard(frozenset({2}), frozenset({2})), 2: Heard(problem="the address is not up")}
+    heard = {1: TrialResult(frozenset({2}), frozenset({2})), 2: TrialResult(problem="the address is not up")}
     assert trial_problems(TRIAL, heard, NETWORK, str) == ["2: the address is not up", "3 has not answered"]

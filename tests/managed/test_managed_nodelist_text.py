@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from totemd.config.model import Configuration
 from totemd.config.parser import Section, parse
 from totemd.errors import OperatorError
-from totemd.managed.nodelist_text import (
+from totemd.managed.editing.nodelist import (
     ListedNode,
     add_node,
     check_cluster_name,

@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from totemd.managed.probe import (
+from totemd.managed.join.probe import (
     ANSWER,
     ANSWERS_PER_S,
-    ASK_ALONE,
     ASK_ECHO,
-    ASK_GROUP,
+    ASK_MULTICAST,
+    ASK_UNICAST,
     PROBE_SIZE_MIN,
     Probe,
     ProbeOrder,
@@ -67,7 +67,7 @@ def test_all_paths_are_proven_in_one_round() -> None:
 def test_replies_carry_proofs_that_only_members_can_compute() -> None:
     prober = Prober(order(), OWN)
     deliver(prober, responders(), set())
-    ways = [(nodeid, asked) for nodeid, _, _ in NODES for asked in (ASK_ALONE, ASK_GROUP, ASK_ECHO)]
+    ways = [(nodeid, asked) for nodeid, _, _ in NODES for asked in (ASK_UNICAST, ASK_MULTICAST, ASK_ECHO)]
     right = {(*way, answer_proof(SECRET, CLUSTER, b"p" * 16, way, OWN)) for way in ways}
     assert set(prober.proofs()) == right
     assert len({proof for _, _, proof in right}) == len(ways)
@@ -80,7 +80,7 @@ def test_replies_carry_proofs_that_only_members_can_compute() -> None:
 def test_older_members_reply_without_proofs() -> None:
     prober = Prober(order(), OWN)
     for nodeid, _, _ in NODES:
-        for asked in (ASK_ALONE, ASK_GROUP, ASK_ECHO):
+        for asked in (ASK_UNICAST, ASK_MULTICAST, ASK_ECHO):
             prober.receive(Probe(ANSWER, asked, b"p" * 16, nodeid, OWN).to_bytes(order().key, 1452))
     assert prober.complete
     assert {proof for _, _, proof in prober.proofs()} == {bytes(16)}
@@ -138,30 +138,30 @@ def test_answers_go_to_the_joiner_alone() -> None:
     """Not to where a datagram came from: nobody can have answers sent to somebody else's address."""
     key = order().key
     responder = responders()["192.0.2.1"]
-    assert responder.answer(Probe(ASK_ALONE, 0, b"p" * 16, 1, OWN).to_bytes(key, 100), 0.0) is not None
-    answered = responder.answer(Probe(ASK_GROUP, 0, b"p" * 16, 0, OWN).to_bytes(key, 100), 0.0)
+    assert responder.answer(Probe(ASK_UNICAST, 0, b"p" * 16, 1, OWN).to_bytes(key, 100), 0.0) is not None
+    answered = responder.answer(Probe(ASK_MULTICAST, 0, b"p" * 16, 0, OWN).to_bytes(key, 100), 0.0)
     assert answered is not None
     assert answered[0] == OWN
     answered = responder.answer(Probe(ASK_ECHO, 0, b"p" * 16, 1, OWN).to_bytes(key, 100), 0.0)
     assert answered is not None
     assert answered[0] is None
     # What is for another member, or is an answer itself, is not answered: no two members can be set on each other.
-    assert responder.answer(Probe(ASK_ALONE, 0, b"p" * 16, 2, OWN).to_bytes(key, 100), 0.0) is None
-    assert responder.answer(Probe(ANSWER, ASK_ALONE, b"p" * 16, 1, OWN).to_bytes(key, 100), 0.0) is None
+    assert responder.answer(Probe(ASK_UNICAST, 0, b"p" * 16, 2, OWN).to_bytes(key, 100), 0.0) is None
+    assert responder.answer(Probe(ANSWER, ASK_UNICAST, b"p" * 16, 1, OWN).to_bytes(key, 100), 0.0) is None
 
 
 def test_answers_to_another_probe_or_address_prove_nothing() -> None:
     other = b"q" * 16
     for probe_id, address in ((other, OWN), (b"p" * 16, "192.0.2.8")):
         prober = Prober(order(), OWN)
-        answer = Probe(ANSWER, ASK_ALONE, probe_id, 1, address)
+        answer = Probe(ANSWER, ASK_UNICAST, probe_id, 1, address)
         prober.receive(answer.to_bytes(probe_key(SECRET, CLUSTER, probe_id), 100))
         assert len(prober.problems()) == len(NODES)
         assert len(prober.due()) == 2 * len(NODES) + 1
 
 
 def test_every_flipped_bit_is_noticed() -> None:
-    data = Probe(ASK_ALONE, 0, b"p" * 16, 1, OWN).to_bytes(order().key, PROBE_SIZE_MIN)
+    data = Probe(ASK_UNICAST, 0, b"p" * 16, 1, OWN).to_bytes(order().key, PROBE_SIZE_MIN)
     responder = Responder(1, CLUSTER, lambda: [SECRET])
     for bit in range(8 * len(data)):
         changed = bytearray(data)
@@ -186,17 +186,17 @@ def test_flood_processing_is_rate_limited() -> None:
         return iter([SECRET])
 
     responder = Responder(1, CLUSTER, secrets)
-    forged = Probe(ASK_ALONE, 0, b"p" * 16, 1, OWN).to_bytes(b"k" * 32, 1400)
+    forged = Probe(ASK_UNICAST, 0, b"p" * 16, 1, OWN).to_bytes(b"k" * 32, 1400)
     for number in range(20_000):
         assert responder.answer(forged, number / 20_000) is None
     assert len(looked) <= 2 * ANSWERS_PER_S + 1
-    good = Probe(ASK_ALONE, 0, b"p" * 16, 1, OWN).to_bytes(order().key, 1400)
+    good = Probe(ASK_UNICAST, 0, b"p" * 16, 1, OWN).to_bytes(order().key, 1400)
     assert responder.answer(good, 2.0) is not None
 
 
 def test_ipv6() -> None:
     key = order().key
-    data = Probe(ASK_ALONE, 0, b"p" * 16, 1, "2001:db8::9").to_bytes(key, 100)
+    data = Probe(ASK_UNICAST, 0, b"p" * 16, 1, "2001:db8::9").to_bytes(key, 100)
     answer = Responder(1, CLUSTER, lambda: [SECRET]).answer(data, 0.0)
     assert answer is not None
     assert answer[0] == "2001:db8::9"

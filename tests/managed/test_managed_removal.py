@@ -6,7 +6,7 @@ import pytest
 
 from totemd.errors import OperatorError
 from totemd.limits import REMOVED_NODES_MAX
-from totemd.managed.nodelist_text import add_node, mark_leaving, remove_node
+from totemd.managed.editing.nodelist import add_node, mark_leaving, remove_node
 from totemd.managed.removal import plan_leaving, plan_removal
 from worlds.joining_world import listed, loaded, new_text
 

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from totemd.config.parser import parse
 from totemd.errors import ConfigError
-from totemd.managed.text import VERSION_MAX, difference, digest, dropped, forgotten, with_version
+from totemd.managed.text import VERSION_MAX, difference, digest, dropped, dropped_tombstones, with_version
 
 TEXT = """\
 # The sea.
@@ -150,11 +150,11 @@ def test_diff_shows_removed_and_added_lines() -> None:
 
 def test_a_deleted_tombstone_is_detected() -> None:
     tomb = "removed {\n node {\n nodeid: 4\n name: pike\n uuid: aa\n }\n}\n"
-    assert forgotten(TEXT + tomb, TEXT + tomb) == []
-    assert forgotten(TEXT, TEXT + tomb) == []
-    assert forgotten(TEXT + tomb, TEXT) == ["pike"]
-    assert forgotten(TEXT + tomb, TEXT + tomb.replace("nodeid: 4", "nodeid: 5")) == ["pike"]
-    assert forgotten(TEXT + tomb.replace(" name: pike\n", ""), TEXT) == ["node 4"]
+    assert dropped_tombstones(TEXT + tomb, TEXT + tomb) == []
+    assert dropped_tombstones(TEXT, TEXT + tomb) == []
+    assert dropped_tombstones(TEXT + tomb, TEXT) == ["pike"]
+    assert dropped_tombstones(TEXT + tomb, TEXT + tomb.replace("nodeid: 4", "nodeid: 5")) == ["pike"]
+    assert dropped_tombstones(TEXT + tomb.replace(" name: pike\n", ""), TEXT) == ["node 4"]
 
 
 def test_a_dropped_node_is_detected() -> None:

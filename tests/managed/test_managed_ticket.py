@@ -9,8 +9,16 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from totemd.daemon.managed.invitations import FILE_SIZE_MAX
-from totemd.managed.ticket import PREFIX, BadTicket, Ticket, parse_ticket, secret_digest
-from totemd.managed.tickets import ALL, KEPT_S, TICKETS_MAX, IssuedTicket, Tickets, TicketUse, TooManyTickets
+from totemd.managed.join.issued_tickets import (
+    ALL,
+    KEPT_S,
+    TICKETS_MAX,
+    IssuedTicket,
+    Tickets,
+    TicketUse,
+    TooManyTickets,
+)
+from totemd.managed.join.ticket import PREFIX, BadTicket, Ticket, parse_ticket, secret_digest
 
 TICKET = Ticket((("192.0.2.1", 5406), ("2001:db8::1", 5406)), b"f" * 32, b"s" * 32, "sea", 1_800_000_000, 3)
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from managed_nodes import ManagedCluster, ManagedNode, wait
+from totemd.managed.editing.nodelist import ListedNode, add_node
 from totemd.managed.identity import new_identity
-from totemd.managed.nodelist_text import ListedNode, add_node
 from totemd.seal.keys import KeyRing
 
 STEPS = (

@@ -19,7 +19,7 @@ from totemd.client.errors import ConnectionLost
 from totemd.config import Configuration, load
 from totemd.config.model import QuorumSettings
 from totemd.errors import ConfigError
-from totemd.managed.nodelist_text import ListedNode, add_node, new_cluster, remove_node, set_votes
+from totemd.managed.editing.nodelist import ListedNode, add_node, new_cluster, remove_node, set_votes
 from totemd.managed.text import digest, with_version
 from worlds.voting_cluster import VotingCluster
 

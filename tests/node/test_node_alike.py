@@ -8,14 +8,14 @@ import pytest
 
 from lone_library import lone_library
 from totemd.node import Node
-from totemd.node.fast_path import Alike
+from totemd.node.fast_path import ReceiveFastPath
 from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.trace import Trace
-from totemd.totem.ordering.plain import next_token
-from totemd.totem.ordering.plain_messages import room_in_a_row
+from totemd.totem.ordering.fast_messages import fast_path_capacity
+from totemd.totem.ordering.fast_token import next_token
 
-SHORT_WAY = Alike.take
+SHORT_WAY = ReceiveFastPath.take
 
 
 @pytest.fixture
@@ -28,7 +28,7 @@ def taken(monkeypatch):
         counted.extend([(datagram, source)] * known)
         return known
 
-    monkeypatch.setattr(Alike, "take", take)
+    monkeypatch.setattr(ReceiveFastPath, "take", take)
     return counted
 
 
@@ -45,7 +45,7 @@ def taken_in_c(monkeypatch):
     epoll.register(receiver.fileno(), select.EPOLLIN)
 
     def take(self, datagram, source, now):
-        known = self.next_known()
+        known = self.next_template()
         if known is None or known.source != source or isinstance(source, int):
             return SHORT_WAY(self, datagram, source, now)
         sender.sendto(datagram, receiver.getsockname())
@@ -56,14 +56,14 @@ def taken_in_c(monkeypatch):
         if left is not None:
             assert left == (datagram, "127.0.0.1", 0)
             return SHORT_WAY(self, datagram, source, now)
-        self.were_taken(known, datagrams, now)
+        self.record_delivered(known, datagrams, now)
         for data in known.data_of(datagram):
             body = known.datagram[known.body_at : known.data_at] + data
             self._cpg.receive_known(known.sender, known.head, body)
         counted.append((datagram, source))
         return True
 
-    monkeypatch.setattr(Alike, "take", take)
+    monkeypatch.setattr(ReceiveFastPath, "take", take)
     return counted
 
 
@@ -80,7 +80,7 @@ def passed_in_c(monkeypatch):
     def pass_plain_token(self, data, sender, now):
         core = self.ring.core
         token = next_token(core)
-        if token is None or not room_in_a_row(core):
+        if token is None or not fast_path_capacity(core):
             return usual(self, data, sender, now)
         behind.sendto(data, tokens.getsockname())
         way = tokens.fileno(), messages.fileno(), token.like, "127.0.0.1", token.me, token.fcc_max
@@ -130,7 +130,7 @@ def test_message_fast_path_and_slow_path_give_the_same_state(formed_world, way, 
     taken = request.getfixturevalue(way)
     found = [converse(formed_world(3, seed=seed), seed) for seed in range(3)]
     assert len(taken) > 150
-    monkeypatch.setattr(Alike, "take", lambda *_: False)
+    monkeypatch.setattr(ReceiveFastPath, "take", lambda *_: False)
     assert [converse(formed_world(3, seed=seed), seed) for seed in range(3)] == found
 
 
@@ -142,7 +142,7 @@ def test_fast_path_and_slow_path_agree_under_faults(taken_in_c, monkeypatch):
 
     found = play()
     assert taken_in_c
-    monkeypatch.setattr(Alike, "take", lambda *_: False)
+    monkeypatch.setattr(ReceiveFastPath, "take", lambda *_: False)
     assert play() == found
 
 

@@ -15,7 +15,7 @@ from totemd.node import Node
 from totemd.node.effects import Exit, NodeEffect, PersistFile, ReadConfiguration
 from totemd.node.reporting.status import summary
 from totemd.services.votequorum.electorate import VoterState
-from totemd.services.votequorum.events import NodeStanding
+from totemd.services.votequorum.events import NodeVotes
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.effects import Log
 from worlds.small_configuration import small_configuration
@@ -236,7 +236,7 @@ def test_an_incomplete_join_leaves_no_trace(formed: Lone, monkeypatch: pytest.Mo
     """It was listed for a while, and has no tombstone. Where the file is kept by hand all that were seen are shown."""
     node = formed.node
     assert node.votequorum is not None
-    standing = [*node.votequorum.nodes(), NodeStanding(4, VoterState.DEAD, 0)]
+    standing = [*node.votequorum.nodes(), NodeVotes(4, VoterState.DEAD, 0)]
     monkeypatch.setattr(node.votequorum, "nodes", lambda: standing)
     assert [entry["nodeid"] for entry in node.nodes()] == [1, 2, 3, 4]
     node.configuration = replace(node.configuration, cluster_id=bytes(16))
@@ -246,7 +246,7 @@ def test_an_incomplete_join_leaves_no_trace(formed: Lone, monkeypatch: pytest.Mo
 def test_a_removed_node_known_to_votequorum_is_not_listed(formed: Lone, monkeypatch: pytest.MonkeyPatch) -> None:
     node = formed.node
     assert node.votequorum is not None
-    remembered = (*node.votequorum.nodes(), NodeStanding(4, VoterState.DEAD, 1), NodeStanding(5, VoterState.DEAD, 1))
+    remembered = (*node.votequorum.nodes(), NodeVotes(4, VoterState.DEAD, 1), NodeVotes(5, VoterState.DEAD, 1))
     monkeypatch.setattr(node.votequorum, "nodes", lambda: remembered)
     node.configuration = replace(node.configuration, removed=(RemovedNode(4, "pike", None, 8),))
     assert [entry["nodeid"] for entry in node.nodes()] == [1, 2, 3, 5]

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from totemd.node.nodelist.in_force import stated_by
+from totemd.node.nodelist.in_force import announced_nodelist
 from totemd.node.nodelist.report import Difference, differences
 from totemd.wire.nodelists import decode_nodelist, encode_nodelist, fnv1a
 from worlds.small_configuration import small_configuration
@@ -11,7 +11,7 @@ HERE, THERE = "10.0.0.1", "2001:db8:0::4"
 
 
 def test_the_digest_is_that_of_the_specification():
-    stated = stated_by(small_configuration("10.0.0.1", "10.0.0.2", quorum="two_node: 1"))
+    stated = announced_nodelist(small_configuration("10.0.0.1", "10.0.0.2", quorum="two_node: 1"))
     lines = [
         "node 1 1",
         "node 2 1",
@@ -30,12 +30,12 @@ def test_the_digest_is_that_of_the_specification():
 
 def test_announced_nodelist_round_trips():
     """An address has many spellings; two nodes with the same file must not seem to differ."""
-    stated = stated_by(small_configuration("2001:db8:0::1", "2001:0db8::2", totem="ip_version: ipv6"))
+    stated = announced_nodelist(small_configuration("2001:db8:0::1", "2001:0db8::2", totem="ip_version: ipv6"))
     assert decode_nodelist(encode_nodelist(stated)) == stated
 
 
 def list_of(*nodeids):
-    return stated_by(small_configuration(*(f"10.0.0.{nodeid}" for nodeid in range(1, max(nodeids) + 1))))
+    return announced_nodelist(small_configuration(*(f"10.0.0.{nodeid}" for nodeid in range(1, max(nodeids) + 1))))
 
 
 def test_differences_name_who_lacks_which_node():
@@ -57,4 +57,8 @@ def test_a_node_that_joins_changes_nobodys_quorum_before_it_has_a_vote() -> None
     first, second, third = configuration.nodes
     joining = replace(configuration, nodes=(first, second, replace(third, quorum_votes=0, votes_later=True)))
     without = replace(configuration, nodes=(first, second))
-    assert stated_by(joining).digest == stated_by(without).digest != stated_by(configuration).digest
+    assert (
+        announced_nodelist(joining).digest
+        == announced_nodelist(without).digest
+        != announced_nodelist(configuration).digest
+    )

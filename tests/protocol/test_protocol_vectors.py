@@ -345,8 +345,8 @@ CODECS: dict[str, Codec] = {
     ),
     "whisper": Codec(
         packets.decode_packet,
-        packets.encode_whisper,
-        lambda f, _: packets.Whisper(f["header"]["nodeid"], _ring(f["ring"]), f["pid"], f["group"], f["data"]),
+        packets.encode_unordered_unicast,
+        lambda f, _: packets.UnorderedUnicast(f["header"]["nodeid"], _ring(f["ring"]), f["pid"], f["group"], f["data"]),
     ),
     "heartbeat": Codec(packets.decode_packet, packets.encode_heartbeat, _heartbeat),
     "probe": Codec(

@@ -10,7 +10,7 @@ from totemd.errors import BadPacket, Code, ServiceError
 from totemd.ids import RingId
 from totemd.services.cfg import Cfg, ShutdownKind, ShutdownTested
 from totemd.services.cmap import Cmap, CmapChanged
-from totemd.services.reload_rounds import ReloadOutcome
+from totemd.services.reload_results import ReloadOutcome
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, CauseKind
 from totemd.wire import cfg as wire

@@ -4,9 +4,9 @@ import pytest
 
 from totemd.errors import BadPacket
 from totemd.ids import RingId
-from totemd.managed.nodelist_text import remove_node, set_votes
+from totemd.managed.editing.nodelist import remove_node, set_votes
 from totemd.services.changes import Outcome, ReplicatedConfiguration, synchronization
-from totemd.services.changes.store import UNDER_WAY_MAX, ChangeStore
+from totemd.services.changes.store import PENDING_PARSES_MAX, ChangeStore
 from totemd.wire.changes import VERSION_LIMIT, ChangesFunction, State, decode_changes, encode_changes
 from worlds.changes_cluster import ChangesCluster, cluster_text
 from worlds.service_cluster import FakeHost
@@ -344,17 +344,17 @@ def test_validation_resumes_once_the_backlog_is_checked() -> None:
     environment = cluster.environment[1]
     store = ChangeStore(cluster.node(1).host, environment, cluster.disks[1].files, environment.active)
     answers: list[object] = []
-    idents = [number.to_bytes(16, "big") for number in range(UNDER_WAY_MAX + 3)]
+    idents = [number.to_bytes(16, "big") for number in range(PENDING_PARSES_MAX + 3)]
     for ident in idents:
         store.examine(ident, cluster.text, answers.append)
     assert len(answers) == 3
-    for ident, _ in environment.questions[-UNDER_WAY_MAX:]:
+    for ident, _ in environment.questions[-PENDING_PARSES_MAX:]:
         store.configuration_checked(ident, "no")
-    assert len(answers) == 3 + UNDER_WAY_MAX
+    assert len(answers) == 3 + PENDING_PARSES_MAX
     environment.questions.clear()
-    for ident in idents[:UNDER_WAY_MAX]:
+    for ident in idents[:PENDING_PARSES_MAX]:
         store.examine(ident, cluster.text, answers.append)
-    assert len(environment.questions) == UNDER_WAY_MAX
+    assert len(environment.questions) == PENDING_PARSES_MAX
 
 
 def test_the_maximum_version_number_is_rejected() -> None:
@@ -545,7 +545,7 @@ def test_a_change_withdrawn_on_full_disks_does_not_block_the_next_ring() -> None
 def test_a_member_that_requires_all_disks_makes_changes_wait(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(synchronization, "FLAG_SPARES", 0)
+    monkeypatch.setattr(synchronization, "FLAG_UNDERSTANDS_UNABLE", 0)
     cluster = three()
     cluster.environment[2].disk.refuses = FULL
     ident = cluster.propose(1, cluster.change(1, token="1500"))

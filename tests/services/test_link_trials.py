@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.errors import BadPacket
-from totemd.managed.link_trial import Heard, Trial
+from totemd.managed.link_trial import Trial, TrialResult
 from totemd.services.link_trials import Function, LinkTrials
 from totemd.wire.service import SERVICE_HEADER_SIZE
 
@@ -50,11 +50,11 @@ def test_trial_lifecycle():
     two.begin(SECOND)
     ring.deliver()
     assert one.trial == two.trial == FIRST
-    two.tell(SECOND, Heard())
-    two.tell(FIRST, Heard(frozenset({1}), frozenset()))
-    one.tell(FIRST, Heard(problem="x" * 9999))
+    two.tell(SECOND, TrialResult())
+    two.tell(FIRST, TrialResult(frozenset({1}), frozenset()))
+    one.tell(FIRST, TrialResult(problem="x" * 9999))
     ring.deliver()
-    assert one.heard == two.heard == {1: Heard(problem="x" * 500), 2: Heard(frozenset({1}), frozenset())}
+    assert one.heard == two.heard == {1: TrialResult(problem="x" * 500), 2: TrialResult(frozenset({1}), frozenset())}
     two.end(SECOND)
     ring.deliver()
     assert one.trial == FIRST
@@ -70,7 +70,7 @@ def test_a_membership_change_ends_the_trial():
     one.begin(FIRST)
     ring.deliver()
     ring.sync_in_progress = True
-    two.tell(FIRST, Heard())
+    two.tell(FIRST, TrialResult())
     two.membership_changed(None)
     ring.sync_in_progress = False
     assert two.retry_pending()

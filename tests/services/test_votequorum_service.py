@@ -24,7 +24,7 @@ from totemd.services.votequorum.events import (
     ExpectedVotesChanged,
     InfoFlag,
     NodelistChanged,
-    NodeStanding,
+    NodeVotes,
     QuorumChanged,
 )
 from totemd.services.votequorum.service import VoteQuorum, decode_ev_tracking, encode_ev_tracking
@@ -83,7 +83,7 @@ def test_events_of_a_membership_change_come_in_corosyncs_order() -> None:
     cluster.forget_events()
     cluster.form([1, 2])
     ring = RingId(1, 8)
-    nodes = (NodeStanding(1, MEMBER, 1), NodeStanding(2, MEMBER, 1), NodeStanding(3, DEAD, 1))
+    nodes = (NodeVotes(1, MEMBER, 1), NodeVotes(2, MEMBER, 1), NodeVotes(3, DEAD, 1))
     for nodeid in (1, 2):
         assert cluster[nodeid].events.take() == [
             MembershipChanged(ring, (1, 2), (), (3,)),
@@ -144,7 +144,7 @@ def test_tracking_rules_of_both_services() -> None:
     voting = Recorder()
     refused(Code.NOT_EXIST, lambda: node.votes.track_stop(voting))
     node.votes.track_start(voting, current=True, changes=False)
-    nodes = (NodeStanding(1, MEMBER, 1), NodeStanding(2, MEMBER, 1))
+    nodes = (NodeVotes(1, MEMBER, 1), NodeVotes(2, MEMBER, 1))
     assert voting.take() == [NodelistChanged(RingId(1, 4), (1, 2)), QuorumChanged(True, nodes)]
     node.votes.track_start(voting, current=False, changes=True)
     refused(Code.EXIST, lambda: node.votes.track_start(voting, current=False, changes=True))
@@ -699,5 +699,5 @@ def test_unbounded_node_ids_do_not_exhaust_memory() -> None:
     standings = service.nodes()
     assert len(standings) == PROCESSOR_COUNT_MAX
     assert standings[0].nodeid == 1
-    assert standings[-1] == NodeStanding(PROCESSOR_COUNT_MAX + 199, MEMBER, 1)
-    assert replace(standings[0], votes=1) == NodeStanding(1, MEMBER, 1)
+    assert standings[-1] == NodeVotes(PROCESSOR_COUNT_MAX + 199, MEMBER, 1)
+    assert replace(standings[0], votes=1) == NodeVotes(1, MEMBER, 1)

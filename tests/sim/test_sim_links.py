@@ -209,7 +209,7 @@ def test_excluding_a_node_with_working_links_is_detected() -> None:
 
 
 def test_a_ring_broken_by_one_link_failure_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("totemd.knet.knet.choose_ways", lambda links, mode: list(links)[:1])
+    monkeypatch.setattr("totemd.knet.knet.choose_links", lambda links, mode: list(links)[:1])
     outcome = run_seed(1, nodes=(3, 3), faults=PRESETS["links"], schedule=schedule("12 cut 0 1>2,2>1"))
     assert "links carry the ring" in {violation.property for violation in outcome.violations}
 

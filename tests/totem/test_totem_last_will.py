@@ -129,7 +129,9 @@ def test_a_late_will_is_attributed_to_the_previous_incarnation(make_cluster: Any
     cluster.crash(2)
     cluster.members[2].start()
     member = cluster.members[3]
-    assert cluster.run(5.0, lambda: member.ring.state is State.GATHER and 2 in member.ring.core.membership.shown_seqs)
+    assert cluster.run(
+        5.0, lambda: member.ring.state is State.GATHER and 2 in member.ring.core.membership.join_ring_seqs
+    )
     assert cluster.run(5.0, lambda: member.ring.state is state)
     before = dict(member.ring.core.membership.failed), member.ring.ring
     member.ring.receive(decode_packet(will), cluster.now)

@@ -13,14 +13,14 @@ import totemd.totem.ring
 from totemd.ids import NodeId
 from totemd.totem.core import Core
 from totemd.totem.effects import RingEffect
-from totemd.totem.ordering.plain import visit_plainly
+from totemd.totem.ordering.fast_token import handle_token_fast
 from totemd.totem.ordering.token import handle_token
 from totemd.wire.packets import OrfToken, decode_packet, encode_orf_token
 from worlds.ring_twins import SENDS, Recorder, hand_on, state_of, twin_of
 
 
 class Comparison:
-    """Stands where the ring calls `visit_plainly`, and plays each visit with the full procedure beside it."""
+    """Stands where the ring calls `handle_token_fast`, and plays each visit with the full procedure beside it."""
 
     def __init__(self) -> None:
         self.plain = self.with_messages = self.refused = 0
@@ -31,7 +31,7 @@ class Comparison:
         effects: list[RingEffect] = []
         core.upper = recorder = Recorder(upper.waits_for_token())
         core.emit = effects.append
-        taken = visit_plainly(core, data, sender)
+        taken = handle_token_fast(core, data, sender)
         core.upper, core.emit = upper, emit
         if not taken:
             assert state_of(core) == state_of(twin)
@@ -54,7 +54,7 @@ class Comparison:
 @pytest.mark.slow
 def test_token_fast_path_matches_the_full_path(make_cluster: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     comparison = Comparison()
-    monkeypatch.setattr(totemd.totem.ring, "visit_plainly", comparison)
+    monkeypatch.setattr(totemd.totem.ring, "handle_token_fast", comparison)
 
     @given(seed=st.integers(0, 1 << 32), nodes=st.integers(2, 4), loss=st.sampled_from([0.0, 0.0, 0.2]), sends=SENDS)
     # Enough to compare, whatever else is drawn.

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 import totemd.totem.ring
 from totemd.ids import NodeId, RingId
 from totemd.totem.core import Core, State
-from totemd.totem.ordering.plain_messages import take_in_order
+from totemd.totem.ordering.fast_messages import take_in_order
 from totemd.totem.ring import Ring
 from totemd.wire.packets import Mcast, decode_packet, encode_mcast
 from worlds.ring_twins import Recorder, hand_on, state_of, twin_of

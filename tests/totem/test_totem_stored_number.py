@@ -78,7 +78,7 @@ class Numbers(RuleBasedStateMachine):
         self.disk, self.in_flight = self.in_flight, None
         self.held.written(self.disk)
         if self.held.resume():
-            stored_number.is_durable(self.core)
+            stored_number.note_durable(self.core)
 
     @rule(in_flight_survives=st.booleans())
     def crash(self, in_flight_survives):

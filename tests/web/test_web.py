@@ -21,10 +21,10 @@ from totemd.cli import ctl
 from totemd.client.errors import ConnectionLost
 from totemd.client.records import Node, decode_nodes, decode_status
 from totemd.web import agent
-from totemd.web.actions import about_node
-from totemd.web.connection_quota import Room
-from totemd.web.logins import LINK_S, OF_USER_MAX, SESSION_S, Logins
-from totemd.web.picture import LEVEL_MAX, draw
+from totemd.web.actions import node_actions
+from totemd.web.connection_quota import ConnectionQuota
+from totemd.web.logins import LINK_S, PER_USER_MAX, SESSION_S, Logins
+from totemd.web.picture import HORIZONTAL_LABELS_MAX, draw
 from totemd_lab.ring import wait_until
 
 HOSTILE = "</title><script>alert(1)</script>\u202e"
@@ -113,7 +113,7 @@ def test_a_login_link_is_single_use_and_expires():
 def test_a_user_cannot_evict_the_sessions_of_others():
     logins = Logins()
     session = logins.redeem(logins.link("root", 0.0), 0.0)
-    of_other = [logins.redeem(logins.link("ling", 0.0), 0.0) for _ in range(OF_USER_MAX + 1)]
+    of_other = [logins.redeem(logins.link("ling", 0.0), 0.0) for _ in range(PER_USER_MAX + 1)]
     assert [logins.find(one, 1.0) is not None for one in (session, *of_other[:2])] == [True, False, True]
 
 
@@ -122,7 +122,7 @@ def test_a_user_with_many_connections_cannot_lock_others_out():
     with ExitStack() as opened:
         listening = opened.enter_context(socket.create_server(("127.0.0.1", 0)))
         port = listening.getsockname()[1]
-        room = Room(port, files_max=1024, connections_max=4)
+        room = ConnectionQuota(port, files_max=1024, connections_max=4)
         held = []
         for address in ("127.0.0.3", "127.0.0.2", "127.0.0.2", "127.0.0.2", "127.0.0.3", "127.0.0.2"):
             held.append(opened.enter_context(socket.create_connection(("127.0.0.1", port), 10, (address, 0))))
@@ -283,7 +283,7 @@ def test_listen_address_is_validated(tmp_path, capsys):
     assert "expected an IP address" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("count", [1, 2, LEVEL_MAX, 32])
+@pytest.mark.parametrize("count", [1, 2, HORIZONTAL_LABELS_MAX, 32])
 def test_labels_in_the_ring_diagram_do_not_overlap(count):
     nodes = [Node(i, f"node-{i}", "", 1, i == 1, "member") for i in range(1, count + 1)]
     dots = draw(nodes, {node.nodeid: node.name for node in nodes}).dots
@@ -292,7 +292,7 @@ def test_labels_in_the_ring_diagram_do_not_overlap(count):
 
 def test_commands_about_a_node_say_what_becomes_of_quorum():
     status, (_, other, *_) = decode_status(STATUS), decode_nodes(NODES)
-    (kill, remove) = about_node(ctl.build_parser(), other, status)
+    (kill, remove) = node_actions(ctl.build_parser(), other, status)
     assert kill.command == "totemctl kill n2"
     assert "2 votes present, 2 needed; quorum is kept" in kill.risk
     assert "never accepted again" in remove.what

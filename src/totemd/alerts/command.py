@@ -8,9 +8,9 @@ from typing import Any
 
 import trio
 
-from totemd.alerts import handing
-from totemd.alerts.document import trial
-from totemd.alerts.programs import Outcome, programs, told
+from totemd.alerts import delivery
+from totemd.alerts.document import sample_alert
+from totemd.alerts.programs import Outcome, outcome_lines, programs
 from totemd.cli.command import CommandError, connect, names_of, print_json
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.client.errors import CannotConnect, Refused
@@ -35,15 +35,15 @@ def test(arguments: Namespace) -> int:
     """Run `totemctl alerts test`."""
     try:
         with connect(arguments) as client:
-            alert = trial(client.welcome.cluster_name, client.welcome.nodeid, names_of(client.nodes()))
+            alert = sample_alert(client.welcome.cluster_name, client.welcome.nodeid, names_of(client.nodes()))
     except (CannotConnect, Refused):
         # Handlers can be tested without a cluster.
-        alert = trial("", 0, {})
+        alert = sample_alert("", 0, {})
     outcomes = trio.run(_deliver, arguments, alert, arguments.program)
     if arguments.json:
         print_json({"outcomes": outcomes})
     else:
-        for line in told(outcomes):
+        for line in outcome_lines(outcomes):
             print(line)
         if not outcomes:
             raise CommandError("no alert handler can be run: see totemctl alerts")
@@ -52,26 +52,26 @@ def test(arguments: Namespace) -> int:
 
 def run(arguments: Namespace) -> int:
     """Run `totemctl alerts run`: read an alert from standard input, run the handlers and print their results."""
-    request = sys.stdin.buffer.read(handing.SIZE_MAX)
-    sys.stdout.buffer.write(trio.run(handing.run, request, arguments.directory))
+    request = sys.stdin.buffer.read(delivery.SIZE_MAX)
+    sys.stdout.buffer.write(trio.run(delivery.run, request, arguments.directory))
     return EXIT_OK
 
 
 def follow(arguments: Namespace) -> int:
     """Run `totemctl alerts follow`: monitor the cluster and pass alerts to the handlers until SIGTERM or Ctrl-C."""
-    from totemd.alerts.following import Follower
-    from totemd.host.service_manager import keep_informed, notify_service_manager
+    from totemd.alerts.monitor import AlertMonitor
+    from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
 
     async def hand_over(alert: Mapping[str, Any]) -> tuple[Outcome, ...]:
         return await _deliver(arguments, alert, None)
 
-    follower = Follower(arguments.state_dir / "alerts.json", hand_over, _log)
+    follower = AlertMonitor(arguments.state_dir / "alerts.json", hand_over, _log)
 
     async def main() -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(follower.run, arguments.socket)
-                nursery.start_soon(keep_informed, follower.summary)
+                nursery.start_soon(send_watchdog_and_status, follower.summary)
                 notify_service_manager("READY=1")
                 async for _ in signals:
                     break
@@ -87,8 +87,8 @@ def follow(arguments: Namespace) -> int:
 
 async def _deliver(arguments: Namespace, alert: Mapping[str, Any], only: str | None) -> tuple[Outcome, ...]:
     if arguments.here:
-        return await handing.run_here(alert, only, arguments.directory)
-    return await handing.hand_over(alert, only, arguments.programs_socket)
+        return await delivery.run_here(alert, only, arguments.directory)
+    return await delivery.hand_over(alert, only, arguments.programs_socket)
 
 
 def _innermost(error: BaseException) -> BaseException:

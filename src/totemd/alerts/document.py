@@ -4,9 +4,9 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final
 
-from totemd.alerts.judging import Alert
+from totemd.alerts.policy import Alert
 from totemd.cli.monitoring.history import with_names
-from totemd.cli.monitoring.why import sentence, told, with_daemon_unit
+from totemd.cli.monitoring.why import explanation_lines, sentence, with_daemon_unit
 from totemd.client.records import Status
 from totemd.diagnosis.explanation import Explanation
 
@@ -27,7 +27,7 @@ def document(alert: Alert, status: Status, names: Mapping[int, str]) -> dict[str
         "quorate": status.quorate,
         **_finding(first, names),
         "others": [_finding(other, names) for other in others[:OTHERS_MAX]],
-        "text": "\n".join(told(found[: OTHERS_MAX + 1], names)),
+        "text": "\n".join(explanation_lines(found[: OTHERS_MAX + 1], names)),
     }
 
 
@@ -45,7 +45,7 @@ def _node(nodeid: int, names: Mapping[int, str]) -> dict[str, Any]:
     return {"nodeid": nodeid, "name": names.get(nodeid, "")}
 
 
-def trial(cluster: str, nodeid: int, names: Mapping[int, str]) -> dict[str, Any]:
+def sample_alert(cluster: str, nodeid: int, names: Mapping[int, str]) -> dict[str, Any]:
     """Build the test alert that `totemctl alerts test` sends."""
     sentence = "This is a test: nothing is wrong."
     finding = {"cause": "test", "sentence": sentence, "undecided": "", "remedy": "", "nodes": []}

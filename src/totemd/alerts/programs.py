@@ -197,7 +197,7 @@ async def _finished(process: trio.Process, output: bytearray) -> str:
     return f"failed with exit status {status}" if status else ""
 
 
-def told(outcomes: Collection[Outcome]) -> Iterator[str]:
+def outcome_lines(outcomes: Collection[Outcome]) -> Iterator[str]:
     """Yield a line of text for each handler's result."""
     for outcome in outcomes:
         last = next((line for line in reversed(outcome.output.splitlines()) if line.strip()), "")

@@ -42,7 +42,7 @@ def print_json(value: object) -> None:
     print(json.dumps(render.jsonable(value)), flush=True)
 
 
-def say(arguments: Namespace, text: str, **facts: object) -> None:
+def print_result(arguments: Namespace, text: str, **facts: object) -> None:
     """Print a command's result: `text` normally, `facts` with --json."""
     if arguments.json:
         print_json(facts)
@@ -70,7 +70,7 @@ class Reminder:
             self._last, self._printed_at = text, now
 
 
-def asked(question: str, *, default: bool = False) -> bool:
+def ask_yes_no(question: str, *, default: bool = False) -> bool:
     """Ask a yes/no question and return the answer. Return False if standard input is not a terminal."""
     if not sys.stdin.isatty():
         return False

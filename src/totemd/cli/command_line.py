@@ -106,7 +106,7 @@ class Parser(argparse.ArgumentParser):
         raise WrongUsage(f"{message} (see {self.prog} --help)", self.format_usage())
 
 
-def tell_failure(text: str, status: int, *, as_json: bool, also_as_result: bool = False) -> None:
+def print_error(text: str, status: int, *, as_json: bool, also_as_result: bool = False) -> None:
     """Print an error on standard error, as a line of text or as a JSON object that includes `status`.
 
     With `also_as_result`, the JSON object also goes to standard output.
@@ -129,7 +129,7 @@ def interrupted_status(interrupt: KeyboardInterrupt) -> int:
     return int(getattr(interrupt, "status", EXIT_INTERRUPTED))
 
 
-def trouble(error: OSError) -> str:
+def os_error_text(error: OSError) -> str:
     """Format an OSError as one line, suggesting root if permission was denied."""
     text = error.strerror or str(error)
     if error.filename is not None:
@@ -153,7 +153,7 @@ def prepare_streams() -> None:
             stream.reconfigure(errors="backslashreplace")
 
 
-def settle_output() -> None:
+def flush_or_discard_output() -> None:
     """Flush standard output, or redirect it to /dev/null if that fails.
 
     Otherwise Python would print an error when it flushes the stream at exit.

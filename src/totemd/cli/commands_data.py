@@ -6,7 +6,7 @@ from argparse import Namespace
 from collections.abc import Iterable
 
 from totemd.cli import render
-from totemd.cli.command import CommandError, connect, counted, names_of, print_json, say
+from totemd.cli.command import CommandError, connect, counted, names_of, print_json, print_result
 from totemd.client.blocking import BlockingGroup
 from totemd.client.errors import Refused, TryAgain
 from totemd.client.records import Delivered, GroupChange, GroupMember, MembersChanged, Scalar
@@ -79,7 +79,7 @@ def cpg_send(arguments: Namespace) -> int:
         )
     others = receivers - 1
     text = f"Sent to {arguments.group!r}: {counted(others, 'other member')}."
-    say(arguments, text, group=arguments.group, other_members=others, safe=arguments.safe)
+    print_result(arguments, text, group=arguments.group, other_members=others, safe=arguments.safe)
     return 0
 
 
@@ -145,7 +145,7 @@ def cmap_value(kind: str, text: str) -> Scalar:
 def cmap_delete(arguments: Namespace) -> int:
     with connect(arguments) as client:
         client.cmap_delete(arguments.key)
-    say(arguments, f"{arguments.key} was deleted.", key=arguments.key, deleted=True)
+    print_result(arguments, f"{arguments.key} was deleted.", key=arguments.key, deleted=True)
     return 0
 
 

@@ -19,7 +19,7 @@ from totemd.cli.command import (
     forced_text,
     names_of,
     print_json,
-    say,
+    print_result,
 )
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.cli.failure_timeout import timeout_lines
@@ -88,7 +88,7 @@ def expected(arguments: Namespace) -> int:
         )
         if not arguments.json:
             print(f"totemctl: warning: {warnings[0]}", file=sys.stderr)
-    say(
+    print_result(
         arguments,
         f"All members were told to expect {counted(arguments.votes, 'vote')}.",
         expected_votes=arguments.votes,
@@ -103,7 +103,7 @@ def votes(arguments: Namespace) -> int:
         node = find_node(known, arguments.node)
         client.set_votes(node.nodeid, arguments.votes)
     label = render.node_label(node.nodeid, names_of(known))
-    say(
+    print_result(
         arguments,
         f"Node {label} has {counted(arguments.votes, 'vote')} now.",
         nodeid=node.nodeid,
@@ -131,7 +131,7 @@ def kill(arguments: Namespace) -> int:
         raise CommandError(f"node {label} was told to exit, but has not left the ring within {arguments.wait:g} s")
     what = "exited" if node.local else "left"
     text = f"Node {label} was told to exit; it {what} after {took_s:.1f} s."
-    say(arguments, text, nodeid=node.nodeid, took_s=round(took_s, 3))
+    print_result(arguments, text, nodeid=node.nodeid, took_s=round(took_s, 3))
     return 0
 
 
@@ -155,7 +155,7 @@ def shutdown(arguments: Namespace) -> int:
         reason = client.wait_closed(arguments.wait)
     if reason is None:
         raise CommandError(f"the daemon did not exit within {arguments.wait:g} s; check its log")
-    say(arguments, f"Node {nodeid} has left the ring; its daemon is exiting.", nodeid=nodeid)
+    print_result(arguments, f"Node {nodeid} has left the ring; its daemon is exiting.", nodeid=nodeid)
     return 0
 
 
@@ -163,7 +163,7 @@ def pause(arguments: Namespace) -> int:
     with connect(arguments) as client:
         client.pause(arguments.seconds)
     text = f"The other members wait for this node for {arguments.seconds} s. No messages flow while it is paused."
-    say(arguments, text, seconds=arguments.seconds)
+    print_result(arguments, text, seconds=arguments.seconds)
     return 0
 
 
@@ -178,7 +178,7 @@ def reload(arguments: Namespace) -> int:
             raise CommandError(f"{text}run totemctl reload, or restart the daemon") from None
         configuration = client.status().configuration
         names = names_of(client.nodes()) if others.refused or others.silent else {}
-    waiting = list(render.waiting_lines(configuration))
+    waiting = list(render.pending_restart_lines(configuration))
     here = " of this node" if others.refused or others.silent else ""
     text = f"The configuration file{here} was reloaded{'.' if waiting else ' and is in effect.'}"
     if others.silent:
@@ -187,7 +187,7 @@ def reload(arguments: Namespace) -> int:
     after_restart, all_at_once = (configuration.after_restart, configuration.all_at_once) if configuration else ((), ())
     facts = {"reloaded": True, "after_restart": after_restart, "all_at_once": all_at_once}
     refused = [{"nodeid": nodeid, "name": names.get(nodeid), "reason": reason} for nodeid, reason in others.refused]
-    say(arguments, "\n".join([text, *waiting]), **facts, refused=refused, silent=others.silent)
+    print_result(arguments, "\n".join([text, *waiting]), **facts, refused=refused, silent=others.silent)
     for nodeid, reason in () if arguments.json else others.refused:
         print(
             f"totemctl: {render.node_label(nodeid, names)} rejected its file and keeps its previous configuration: "

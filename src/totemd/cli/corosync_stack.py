@@ -28,7 +28,7 @@ class Votes:
     """Whether two_node is set, so that either node keeps quorum on its own."""
 
     @property
-    def spares_this_node(self) -> bool:
+    def others_keep_quorum(self) -> bool:
         """Whether the other nodes would keep quorum if this node were stopped."""
         others = self.total - self.own
         # A lone node has no peer to keep quorum, and with two_node it regains quorum only with its peer.
@@ -46,7 +46,7 @@ class Resources:
     here: int
     """The number of pacemaker resources running on this node."""
 
-    def check_left_alone(self) -> None:
+    def check_resources_unaffected(self) -> None:
         """Raise CommandError if stopping pacemaker on this node would stop resources."""
         if self.here and not self.maintenance:
             raise CommandError(

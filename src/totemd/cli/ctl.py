@@ -24,16 +24,16 @@ from totemd.cli.command_line import (
     WrongUsage,
     add_file_options,
     common_options,
+    flush_or_discard_output,
     interrupted_status,
     number,
+    os_error_text,
     prepare_streams,
+    print_error,
     seconds,
-    settle_output,
-    tell_failure,
     time_up_to,
-    trouble,
 )
-from totemd.cli.files.times import moment_from
+from totemd.cli.files.times import parse_time
 from totemd.errors import TotemdError
 
 _EPILOG: Final = f"""\
@@ -282,7 +282,7 @@ examples:
     history.add_argument(
         "--since",
         metavar="TIME",
-        type=moment_from,
+        type=parse_time,
         help="only events since TIME: 2026-12-24 18:00, 18:00, or 10m, 2h, 3d ago",
     )
     history.add_argument(
@@ -671,23 +671,23 @@ def main(argv: Sequence[str] | None = None) -> int:
         status = int(getattr(error, "exit_status", EXIT_ERROR))
         if isinstance(error, WrongUsage) and not as_json:
             sys.stderr.write(error.usage)
-        tell_failure(str(error), status, as_json=as_json, also_as_result="cluster" in words)
+        print_error(str(error), status, as_json=as_json, also_as_result="cluster" in words)
         return status
     except KeyboardInterrupt as interrupt:
         return interrupted_status(interrupt)
     except BrokenPipeError:
         # The reader closed the pipe. Keep Python from reporting the error again when it flushes at exit.
-        settle_output()
+        flush_or_discard_output()
         return EXIT_PIPE_CLOSED
     except ModuleNotFoundError as error:
         if error.name not in sys.stdlib_module_names:
             raise
         text = f"this command needs Python's optional module {error.name}: install totemd with a Python that has it"
-        tell_failure(text, EXIT_ERROR, as_json=as_json, also_as_result="cluster" in words)
+        print_error(text, EXIT_ERROR, as_json=as_json, also_as_result="cluster" in words)
         return EXIT_ERROR
     except OSError as error:
-        tell_failure(trouble(error), EXIT_ERROR, as_json=as_json, also_as_result="cluster" in words)
-        settle_output()
+        print_error(os_error_text(error), EXIT_ERROR, as_json=as_json, also_as_result="cluster" in words)
+        flush_or_discard_output()
         return EXIT_ERROR
 
 

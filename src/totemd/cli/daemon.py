@@ -9,17 +9,17 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from totemd.cli.command_line import Help, Version, prepare_streams, settle_output, tell_failure, trouble
+from totemd.cli.command_line import Help, Version, flush_or_discard_output, os_error_text, prepare_streams, print_error
 from totemd.cli.deferred import defer
-from totemd.cli.machine_configuration import DEFAULT_FILE, FIRST_STEPS, read_configuration, read_text
+from totemd.cli.host_configuration import DEFAULT_FILE, FIRST_STEPS, read_configuration, read_text
 from totemd.config import Configuration
 from totemd.config.document import Document
 from totemd.errors import AddressAway, ConfigError, MachineError, OperatorError
-from totemd.host.core_files import keep_memory_secret, tell_where_it_ended
+from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
 
 if TYPE_CHECKING:
     from totemd.config.model import LoggingSettings
-    from totemd.daemon.last_will import Keeper
+    from totemd.daemon.last_will import CrashNotifier
     from totemd.daemon.main import Daemon
     from totemd.daemon.managed.tasks import Managed
     from totemd.managed.change import Change
@@ -32,7 +32,7 @@ EXIT_ERROR: Final = 1
 EXIT_USAGE: Final = 64
 EXIT_INTERRUPTED: Final = 130
 
-NEW_START: Final = -1
+RESTART_IN_PROCESS: Final = -1
 """An internal exit status that makes `totemd` start its daemon again within the same process.
 
 It is used when a new configuration version cannot be applied while the daemon is running.
@@ -92,32 +92,32 @@ def main(arguments: list[str] | None = None) -> int:
         # This happens only during startup. Later the daemon handles signals itself and leaves the ring cleanly.
         return EXIT_INTERRUPTED
     except OSError as error:
-        print(f"totemd: {trouble(error)}", file=sys.stderr)
-        settle_output()
+        print(f"totemd: {os_error_text(error)}", file=sys.stderr)
+        flush_or_discard_output()
         return EXIT_ERROR
 
 
 def _run(options: argparse.Namespace) -> int:
-    keep_memory_secret()
+    disable_core_dumps()
     try:
         if options.test:
             return _test(options)
         # This must happen before anything imports trio.
         defer("ssl", "hmac")
         served = -1
-        from totemd.daemon.last_will import Keeper
+        from totemd.daemon.last_will import CrashNotifier
 
-        keeper = Keeper()
+        keeper = CrashNotifier()
         while True:
             configuration, committed = _wait_for_local_address(options)
             status = _serve(configuration, committed, options, keeper)
-            if status != NEW_START or configuration.config_version <= served:
-                return EXIT_ERROR if status == NEW_START else status
+            if status != RESTART_IN_PROCESS or configuration.config_version <= served:
+                return EXIT_ERROR if status == RESTART_IN_PROCESS else status
             served = configuration.config_version
     except (OperatorError, MachineError) as error:
         if options.json:
             status = int(getattr(error, "exit_status", EXIT_ERROR))
-            tell_failure(str(error), status, as_json=True)
+            print_error(str(error), status, as_json=True)
             return status
         print(f"totemd: {error}", file=sys.stderr)
         from totemd.cli.cluster.files import describes_no_cluster
@@ -177,7 +177,7 @@ def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration
     The second value is the last committed configuration change if the cluster is managed, or else None. The wait is
     needed because at boot the daemon may start before the network is configured.
     """
-    from totemd.host.address_wait import once_at_home
+    from totemd.host.address_wait import wait_for_own_address
     from totemd.host.addresses import may_bind
 
     def find() -> "tuple[str, tuple[Configuration, Change | None]]":
@@ -188,7 +188,7 @@ def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration
         # One usable address is enough. The other links come up when their addresses appear.
         return next(filter(may_bind, found[0].local.bind_addresses.values()), first), found
 
-    return once_at_home(find, lambda text: print(f"totemd: {text}", file=sys.stderr, flush=True))
+    return wait_for_own_address(find, lambda text: print(f"totemd: {text}", file=sys.stderr, flush=True))
 
 
 def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
@@ -324,7 +324,7 @@ def check_key(configuration: Configuration) -> list[str]:
 
 
 def _serve(
-    configuration: Configuration, committed: "Change | None", options: argparse.Namespace, keeper: "Keeper"
+    configuration: Configuration, committed: "Change | None", options: argparse.Namespace, keeper: "CrashNotifier"
 ) -> int:
     from totemd.cli.running import run
     from totemd.daemon.main import Daemon
@@ -332,7 +332,7 @@ def _serve(
 
     state_dir = _state_dir(options, configuration)
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)
-    tell_where_it_ended()
+    enable_fatal_traceback()
     os.umask(0o022)
     logger = Logger(_log_settings(configuration, state_dir))
     nodeid, address = configuration.local.nodeid, configuration.local.address
@@ -356,11 +356,11 @@ def _serve(
         )
         handled = _ignore_signals_after_shutdown(daemon)
         status = run(daemon.run)
-        restarts = status == EXIT_ERROR and managed is not None and managed.needs_new_start
+        restarts = status == EXIT_ERROR and managed is not None and managed.needs_restart
         for number in handled:
             # At exit Python resets signal handlers to the default action, but leaves ignored signals ignored.
             signal.signal(number, signal.SIG_DFL if restarts else signal.SIG_IGN)
-        return NEW_START if restarts else status
+        return RESTART_IN_PROCESS if restarts else status
     except (OperatorError, MachineError) as error:
         print(f"totemd: {error}", file=sys.stderr)
         return EXIT_ERROR
@@ -392,9 +392,9 @@ def _log_settings(configuration: Configuration, state_dir: Path) -> "LoggingSett
     """
     if configuration.cluster_id is None:
         return configuration.logging
-    from totemd.daemon.managed.path_allowlist import Places
+    from totemd.daemon.managed.path_allowlist import PathAllowlist
 
-    return Places(state_dir).permitted(configuration.logging)
+    return PathAllowlist(state_dir).permitted(configuration.logging)
 
 
 def _managed(

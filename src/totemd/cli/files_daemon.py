@@ -166,14 +166,14 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.files.store.server import Server
     from totemd.files.store.store import FileStore
     from totemd.host.allocator import keep_memory, reserve_huge_pages
-    from totemd.host.core_files import keep_memory_secret, tell_where_it_ended
-    from totemd.host.service_manager import keep_informed, notify_service_manager
+    from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
+    from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
 
-    keep_memory_secret()
-    tell_where_it_ended()
+    disable_core_dumps()
+    enable_fatal_traceback()
     os.umask(0o077)
     disk = Disk(arguments.state_dir / "files.sqlite", os.urandom(16))
-    disk.take_room()
+    disk.preallocate_journal()
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
     server = Server(store, arguments.run_dir, __version__)
     # With up to a million files in memory, a garbage collection that scans them all would stall clients.
@@ -187,7 +187,7 @@ def _serve(arguments: argparse.Namespace) -> int:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(store.run)
                 nursery.start_soon(server.run)
-                nursery.start_soon(keep_informed, partial(_summary, store))
+                nursery.start_soon(send_watchdog_and_status, partial(_summary, store))
                 notify_service_manager("READY=1")
                 async for _ in signals:
                     break

@@ -6,30 +6,30 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from totemd.cli.command import CommandError, connect
-from totemd.cli.command_line import interrupted_status, tell_failure
+from totemd.cli.command_line import interrupted_status, print_error
 from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import ConnectionLost
 from totemd.errors import TotemdError, printable
-from totemd.managed.nodelist_text import leaving_nodes
+from totemd.managed.editing.nodelist import leaving_nodes
 
 HISTORY: Final = "totemctl cluster config history shows the outcome"
 
 
 @contextmanager
-def telling(arguments: Namespace, what: Callable[[], str]) -> Iterator[None]:
+def report_interrupt(arguments: Namespace, what: Callable[[], str]) -> Iterator[None]:
     """If Ctrl-C interrupts the `with` block, print "interrupted" and the text from `what()`, then re-raise."""
     try:
         yield
     except KeyboardInterrupt as interrupt:
         with suppress(TotemdError, OSError, KeyboardInterrupt):
-            tell_failure(f"interrupted; {what()}", interrupted_status(interrupt), as_json=arguments.json)
+            print_error(f"interrupted; {what()}", interrupted_status(interrupt), as_json=arguments.json)
         raise
 
 
 @contextmanager
-def telling_what_goes_on(arguments: Namespace) -> Iterator[None]:
+def report_pending_change(arguments: Namespace) -> Iterator[None]:
     """Report whether a cluster change is still pending if the `with` block is interrupted or loses the daemon."""
-    with telling(arguments, lambda: _query_pending_change(arguments)):
+    with report_interrupt(arguments, lambda: _query_pending_change(arguments)):
         try:
             yield
         except ConnectionLost as error:

@@ -30,7 +30,7 @@ _LINKS: Final = Table(
     {"Nodeid": ">10", "Link": ">10", "State": ">10", "Latency": ">10", "Loss": ">10", "MTU": ">10", "Address": ""}
 )
 
-Way: TypeAlias = tuple[Node, NodeLink]
+NodeAndLink: TypeAlias = tuple[Node, NodeLink]
 """A node, paired with the state of one network link from the local node to it."""
 
 NOT_CONFIGURED: Final = "Not configured"
@@ -51,11 +51,11 @@ def status_text(status: Status, date: str | None = None) -> str:
     ]
     blocks.append(_membership_block(rows))
     if status.kept_out is not None:
-        blocks.append("".join(f"{line}\n" for line in kept_out_lines(status.kept_out)))
+        blocks.append("".join(f"{line}\n" for line in exclusion_lines(status.kept_out)))
     return "\n".join(blocks)
 
 
-def waiting_lines(configuration: ConfigurationInForce | None) -> Iterable[str]:
+def pending_restart_lines(configuration: ConfigurationInForce | None) -> Iterable[str]:
     """Yield lines about changed settings that are not in effect yet, and how to apply them."""
     if configuration is None:
         return
@@ -69,7 +69,7 @@ def waiting_lines(configuration: ConfigurationInForce | None) -> Iterable[str]:
         yield f"Not in effect until the daemon is restarted: {', '.join(map(printable, alone))}."
 
 
-def kept_out_lines(kept_out: KeptOut | None) -> Iterable[str]:
+def exclusion_lines(kept_out: KeptOut | None) -> Iterable[str]:
     """Yield status lines that explain why the other nodes exclude this node from the ring, and how to fix it."""
     if kept_out is not None:
         problem = printable(kept_out.text)
@@ -136,15 +136,15 @@ def loss_text(loss_percent: float) -> str:
     return f"{loss_percent:.0f} %"
 
 
-def by_network(ways: Iterable[Way]) -> dict[int, list[Way]]:
+def by_network(ways: Iterable[NodeAndLink]) -> dict[int, list[NodeAndLink]]:
     """Group links by link number, in ascending order."""
-    found: dict[int, list[Way]] = {}
+    found: dict[int, list[NodeAndLink]] = {}
     for way in sorted(ways, key=lambda way: way[1].number):
         found.setdefault(way[1].number, []).append(way)
     return found
 
 
-def network_facts(networks: Mapping[int, Iterable[Way]]) -> list[dict[str, object]]:
+def network_facts(networks: Mapping[int, Iterable[NodeAndLink]]) -> list[dict[str, object]]:
     """Return JSON data for each network, with the state of the link to each node."""
     return [{"number": number, "nodes": [_link_json(*way) for way in there]} for number, there in networks.items()]
 

@@ -9,10 +9,10 @@ from contextlib import contextmanager, suppress
 from importlib.resources import files
 from typing import Any, Final
 
-from totemd.cli.command import CommandError, progress, say
+from totemd.cli.command import CommandError, print_result, progress
 from totemd.cli.corosync_stack import Resources, Votes, check_no_locks, resources, votes
 from totemd.cli.daemon import check_key
-from totemd.cli.machine_configuration import DEFAULT_FILE, read_configuration
+from totemd.cli.host_configuration import DEFAULT_FILE, read_configuration
 from totemd.cli.service_units import (
     OWN_UNIT,
     REPLACING_FILE,
@@ -31,10 +31,10 @@ from totemd.errors import MachineError, OperatorError
 _STOPPED_STATES: Final = ("inactive", "failed")
 
 
-AWAY_MAX_S: Final = 180.0
+REJOIN_TIMEOUT_S: Final = 180.0
 """How long to wait for this node, including pacemaker, to rejoin the cluster."""
 
-LOOK_S: Final = 0.5
+POLL_S: Final = 0.5
 
 
 def replace_corosync(arguments: Namespace) -> int:
@@ -43,7 +43,7 @@ def replace_corosync(arguments: Namespace) -> int:
     if arguments.now:
         _replace_now(arguments, change)
     else:
-        say(arguments, **change())
+        print_result(arguments, **change())
     return 0
 
 
@@ -89,7 +89,7 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
     away_s = time.monotonic() - begun
     kind = "corosync" if arguments.undo else "totemd"
     text = f"{REPLACING_UNIT} runs {kind}, and this node rejoined after {away_s:.0f} s. Continue with the next node."
-    say(arguments, text, unit=REPLACING_UNIT, enabled=enabled, away_s=round(away_s, 1))
+    print_result(arguments, text, unit=REPLACING_UNIT, enabled=enabled, away_s=round(away_s, 1))
 
 
 @contextmanager
@@ -133,14 +133,14 @@ def _check_configuration(*, undo: bool) -> None:
 
 def _check_safe_to_stop(before: Votes, pacemaker: Resources | None) -> None:
     """Raise CommandError if briefly stopping this node would affect quorum, DLM or pacemaker resources."""
-    if before.quorate and not before.spares_this_node:
+    if before.quorate and not before.others_keep_quorum:
         raise CommandError(
             f"the others would lose quorum without this node: {before.total} votes are present, {before.quorum} are "
             "needed. Bring all nodes back first, or use --force"
         )
     check_no_locks()
     if pacemaker is not None:
-        pacemaker.check_left_alone()
+        pacemaker.check_resources_unaffected()
 
 
 def _wait_for_rejoin(before: Votes | None, pacemaker: Resources | None) -> None:
@@ -150,16 +150,16 @@ def _wait_for_rejoin(before: Votes | None, pacemaker: Resources | None) -> None:
     """
     if before is None:
         before = Votes(total=0, quorum=0, own=0, quorate=False, survives_alone=False)
-    deadline = time.monotonic() + AWAY_MAX_S
+    deadline = time.monotonic() + REJOIN_TIMEOUT_S
     while time.monotonic() < deadline:
         now = votes()
         if now is not None and (now.quorate or not before.quorate) and now.total >= before.total:
             seen = None if pacemaker is None else resources()
             if pacemaker is None or (seen is not None and seen.online >= pacemaker.online):
                 return
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
     raise CommandError(
-        f"this node has not rejoined after {AWAY_MAX_S:.0f} s: see journalctl -u corosync -u pacemaker. "
+        f"this node has not rejoined after {REJOIN_TIMEOUT_S:.0f} s: see journalctl -u corosync -u pacemaker. "
         "Replace no other node until it has. To revert, repeat the command with --undo (or without, if you used it)"
     )
 

@@ -33,7 +33,7 @@ def without_secrets(text: str) -> str:
     return text
 
 
-def secret_word(given: str | None, name: str, size_max: int, parse: Callable[[str], object] | None = None) -> str:
+def read_secret(given: str | None, name: str, size_max: int, parse: Callable[[str], object] | None = None) -> str:
     """Return the secret called `name`, from the argument `given`, a prompt or standard input.
 
     Read standard input if `given` is "-", or if it is None and standard input is not a terminal. Reading stops as soon

@@ -29,7 +29,7 @@ from totemd.client import requests
 from totemd.client._connection import Backlog, Connection, open_connection
 from totemd.client._methods import awaited
 from totemd.client.errors import CannotConnect, ConnectionLost, ProtocolError, Refused, TotemdClientError
-from totemd.client.protocol import EVENT_COST_BYTES, TOTEMD, OtherEnd, socket_path
+from totemd.client.protocol import EVENT_COST_BYTES, TOTEMD, ServerInfo, socket_path
 from totemd.client.records import (
     CmapEvent,
     DaemonRestarted,
@@ -51,7 +51,7 @@ RECONNECT_DELAY_MIN_S = 0.1
 RECONNECT_DELAY_MAX_S = 5.0
 """The delay between reconnection attempts doubles from the minimum up to this maximum."""
 
-GOODBYE_TIMEOUT_S = 2.0
+UNSUBSCRIBE_TIMEOUT_S = 2.0
 """Timeout for leaving a group at the end of its `async with` block."""
 
 
@@ -195,14 +195,14 @@ class Group(Subscription[GroupEvent]):
 
         These are the events of `Client.track`. Use as `async with group.track()`.
         """
-        return self._client._subscribed(Among[TrackEvent](self._client._backlog, requests.track(), self))
+        return self._client._subscribed(MergedSubscription[TrackEvent](self._client._backlog, requests.track(), self))
 
     def _on_event_taken(self, event: object) -> None:
         if isinstance(event, MembersChanged):
             self.members = event.members
 
 
-class Among(Subscription[E]):
+class MergedSubscription(Subscription[E]):
     """A subscription whose events are interleaved, in order, into another subscription's queue."""
 
     def __init__(self, backlog: Backlog, begin: Request[Any], other: Subscription[Any]) -> None:
@@ -223,7 +223,7 @@ It yields Membership, QuorumStatus, ExpectedVotes, Synchronized and, when reconn
 class BaseClient:
     """Connection handling shared by the async clients of totemd and totemd-files. Rejected requests raise Refused."""
 
-    end: OtherEnd = TOTEMD
+    end: ServerInfo = TOTEMD
 
     def __init__(self, path: str, name: str, *, reconnect: bool) -> None:
         self._path = path
@@ -278,7 +278,7 @@ class BaseClient:
     async def _unsubscribe(self, connection: Connection, subscription: Subscription[Any]) -> None:
         if connection.sinks.get(subscription.id) is not subscription:
             return
-        with anyio.move_on_after(GOODBYE_TIMEOUT_S, shield=True), suppress(TotemdClientError):
+        with anyio.move_on_after(UNSUBSCRIBE_TIMEOUT_S, shield=True), suppress(TotemdClientError):
             await connection.call(subscription.end)
         connection.sinks.pop(subscription.id, None)
 
@@ -392,7 +392,7 @@ class Client(BaseClient):
         except anyio.get_cancelled_exc_class():
             self._posted_on = connection
             raise
-        connection.tell_refusal()
+        connection.raise_rejected_post()
 
     async def ping(self) -> float:
         """Ping the daemon and return the time on its internal clock, in seconds."""

@@ -17,10 +17,10 @@ from totemd.client.protocol import (
     QUEUED_BYTES_MAX,
     ClientProtocol,
     Incoming,
-    OtherEnd,
     Pushed,
     Ready,
     Reply,
+    ServerInfo,
     socket_path,
     too_many_events,
     why_not_connected,
@@ -42,7 +42,7 @@ With a larger buffer, the C library would request memory from the kernel on ever
 """
 
 
-def open_socket(where: str, end: OtherEnd, timeout_s: float) -> socket.socket:
+def open_socket(where: str, end: ServerInfo, timeout_s: float) -> socket.socket:
     """Return a connected socket, before the hello exchange. Raises CannotConnect."""
     connection = new_socket(end.buffer_bytes)
     connection.settimeout(timeout_s)

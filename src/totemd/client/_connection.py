@@ -24,10 +24,10 @@ from totemd.client.protocol import (
     TOTEMD,
     ClientProtocol,
     Incoming,
-    OtherEnd,
     Pushed,
     Ready,
     Reply,
+    ServerInfo,
     too_many_events,
     why_not_connected,
 )
@@ -183,7 +183,7 @@ class Connection:
     async def post(self, request: Request[None]) -> None:
         """Send a request that gets a reply only if it is rejected. Wait first if the queue of outgoing frames is
         full."""
-        self.tell_refusal()
+        self.raise_rejected_post()
         frame = self._protocol.post(request)
         with self.reading():
             # Keep a task that posts in a tight loop cancellable, and let other tasks run.
@@ -215,7 +215,7 @@ class Connection:
         """Whether the daemon supports unordered unicast."""
         return self._protocol.may_whisper
 
-    def tell_refusal(self) -> None:
+    def raise_rejected_post(self) -> None:
         """Raise Refused if the daemon has rejected an earlier `post` (an unconfirmed multicast). Each error is raised
         once."""
         refused, self.refused = self.refused, None
@@ -297,7 +297,7 @@ class Connection:
         self._stream.close()
 
 
-async def open_connection(path: str, name: str, backlog: Backlog, end: OtherEnd = TOTEMD) -> Connection:
+async def open_connection(path: str, name: str, backlog: Backlog, end: ServerInfo = TOTEMD) -> Connection:
     """Connect and exchange hellos. Raises CannotConnect, ProtocolError, or Refused ("access")."""
     try:
         with anyio.fail_after(HELLO_TIMEOUT_S):

@@ -13,7 +13,7 @@ from typing import Any, Self, TypeVar
 from totemd.client import _plans, files
 from totemd.client._blocking_connection import BlockingConnection, Closing, Subscription
 from totemd.client._methods import answered
-from totemd.client._plans import AGAIN_S, ANSWER_S, LEASE_S, RELEASE_TIMEOUT_S, Lease, Plan, patience_s
+from totemd.client._plans import ANSWER_S, LEASE_S, RELEASE_TIMEOUT_S, RETRY_DELAY_S, Lease, Plan, reply_timeout_s
 from totemd.client.errors import CannotConnect, ConnectionLost, LockLost, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, HeldLock, OldVersion
 from totemd.client.protocol import ClientProtocol
@@ -50,7 +50,7 @@ def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = 
     return Files(connect, timeout_s)
 
 
-def carry_out(plan: Plan[T], call: Callable[[Request[Any]], Any], sleep: Callable[[float], object] = time.sleep) -> T:
+def run_plan(plan: Plan[T], call: Callable[[Request[Any]], Any], sleep: Callable[[float], object] = time.sleep) -> T:
     """Run a multi-request operation from `_plans`: send each request or sleep each delay it yields, and return its
     result."""
     try:
@@ -103,7 +103,7 @@ class Files(Closing):
         connection = self._connected()
         try:
             return connection.call(
-                request, timeout_s=patience_s(request, self._timeout_s) if timeout_s is None else timeout_s
+                request, timeout_s=reply_timeout_s(request, self._timeout_s) if timeout_s is None else timeout_s
             )
         except Refused:
             raise
@@ -137,7 +137,7 @@ class Files(Closing):
 
     def list(self, path: str | int = "/", *, whole: bool = False) -> tuple[FileEntry, ...]:
         """Return the entries of a directory, sorted by path. With `whole`, include subdirectories recursively."""
-        return carry_out(_plans.entries(path, whole=whole), self.call)
+        return run_plan(_plans.entries(path, whole=whole), self.call)
 
     def copy(self) -> Iterator[FileEntry]:
         """Yield a consistent snapshot of all entries, with file contents, parents before children. Requires root."""
@@ -165,11 +165,11 @@ class Files(Closing):
 
         Only entries that have since changed or been removed are included. Requires root.
         """
-        return carry_out(_plans.old_at(path, time_ns), self.call)
+        return run_plan(_plans.old_at(path, time_ns), self.call)
 
     def locks(self) -> tuple[HeldLock, ...]:
         """Return the locks that are currently held."""
-        return carry_out(_plans.locks(), self.call)
+        return run_plan(_plans.locks(), self.call)
 
     def watch(self, path: str = "/", *, since: int | None = None) -> "Watch":
         """Watch for changes at or below `path`, from now on or after version `since`.
@@ -240,7 +240,7 @@ class Watch(Closing):
                 self.close()
                 if left_s == 0.0:
                     return None
-                time.sleep(AGAIN_S if left_s is None else min(AGAIN_S, left_s))
+                time.sleep(RETRY_DELAY_S if left_s is None else min(RETRY_DELAY_S, left_s))
                 continue
             if change is not None:
                 self.version = change.version
@@ -287,7 +287,7 @@ class Lock:
     def __enter__(self) -> Self:
         store = Files(self._connect, self._lease_s / 4)
         try:
-            self._lease = carry_out(_plans.acquire(self._name, self._lease_s, self._wait_s), store.call)
+            self._lease = run_plan(_plans.acquire(self._name, self._lease_s, self._wait_s), store.call)
         except BaseException:
             store.close()
             raise
@@ -300,7 +300,7 @@ class Lock:
         # Leave signals to the application's own threads.
         signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
         with suppress(_Ended):
-            carry_out(_plans.keep(lease), store.call, self._pause)
+            run_plan(_plans.keep(lease), store.call, self._pause)
         store.close()
 
     def _pause(self, seconds: float) -> None:

@@ -10,7 +10,7 @@ import anyio
 from totemd.client import _plans, files
 from totemd.client._async import BaseClient, Subscription, connected
 from totemd.client._methods import awaited
-from totemd.client._plans import LEASE_S, RELEASE_TIMEOUT_S, Lease, Plan, patience_s
+from totemd.client._plans import LEASE_S, RELEASE_TIMEOUT_S, Lease, Plan, reply_timeout_s
 from totemd.client.errors import ConnectionLost, LockLost, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, HeldLock, OldVersion
 from totemd.client.protocol import socket_path
@@ -19,7 +19,7 @@ from totemd.client.requests import Request
 
 T = TypeVar("T")
 
-LOOK_S: Final = 1.0
+LEASE_CHECK_INTERVAL_S: Final = 1.0
 """Seconds between checks that a held lock's lease has not expired.
 
 Polling is needed because the event loop's clock may stop during a host suspend.
@@ -64,9 +64,9 @@ class AsyncFiles(BaseClient):
 
     async def call(self, request: Request[T]) -> T:
         """Send a request from `totemd.client.files` and return its reply."""
-        with anyio.move_on_after(patience_s(request)):
+        with anyio.move_on_after(reply_timeout_s(request)):
             return await super().call(request)
-        raise ConnectionLost(f"{self.end.called} did not answer {request.do!r} within {patience_s(request):g} s")
+        raise ConnectionLost(f"{self.end.called} did not answer {request.do!r} within {reply_timeout_s(request):g} s")
 
     async def _run_plan(self, plan: Plan[T]) -> T:
         """Run a multi-request operation from `_plans`: send each request or sleep each delay it yields, and return its
@@ -167,7 +167,7 @@ class AsyncFiles(BaseClient):
 
 async def _cancel_when_lost(lease: Lease, scope: anyio.CancelScope) -> None:
     while lease.is_held():
-        await anyio.sleep(min(LOOK_S, lease.left_s))
+        await anyio.sleep(min(LEASE_CHECK_INTERVAL_S, lease.left_s))
     scope.cancel()
 
 

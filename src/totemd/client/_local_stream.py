@@ -10,7 +10,7 @@ import anyio
 
 from totemd.client.sockets import new_socket
 
-AGAIN_S = 0.01
+RETRY_DELAY_S = 0.01
 """Delay before retrying `connect` when the listen backlog is full."""
 
 
@@ -61,7 +61,7 @@ async def open_stream(path: str, buffer_bytes: int) -> LocalStream:
                 connection.connect(path)
                 return LocalStream(connection)
             except BlockingIOError:
-                await anyio.sleep(AGAIN_S)
+                await anyio.sleep(RETRY_DELAY_S)
     except BaseException:
         connection.close()
         raise

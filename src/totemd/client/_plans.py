@@ -24,10 +24,10 @@ LEASE_S: Final = 20.0
 RELEASE_TIMEOUT_S: Final = 2.0
 """Timeout for releasing a lock."""
 
-AGAIN_S: Final = 0.5
+RETRY_DELAY_S: Final = 0.5
 """Retry delay after a transient error."""
 
-PASSING: Final = frozenset({"locked", "busy", "no_quorum", "open"})
+TRANSIENT_CODES: Final = frozenset({"locked", "busy", "no_quorum", "open"})
 """The error codes after which acquiring or renewing a lock is retried, because they are transient."""
 
 ANSWER_S: Final = 10.0
@@ -36,7 +36,7 @@ milliseconds.
 """
 
 
-def patience_s(request: Request[Any], answer_s: float = ANSWER_S) -> float:
+def reply_timeout_s(request: Request[Any], answer_s: float = ANSWER_S) -> float:
     """Return how long to wait for the reply to `request`."""
     for name in ("timeout_s", "wait_s"):
         time_s = request.arguments.get(name)
@@ -130,9 +130,9 @@ def acquire(name: str, lease_s: float, wait_s: float, now: Callable[[], float] =
                 yield from _renew_first(name, token, lease_s)
             return Lease(name, token, lease_s, sent_at)
         except (Refused, ConnectionLost, CannotConnect) as error:
-            if not left_s or (isinstance(error, Refused) and error.code not in PASSING):
+            if not left_s or (isinstance(error, Refused) and error.code not in TRANSIENT_CODES):
                 raise
-        yield min(AGAIN_S, left_s)
+        yield min(RETRY_DELAY_S, left_s)
 
 
 def _renew_first(name: str, token: int, lease_s: float) -> Plan[None]:
@@ -146,14 +146,14 @@ def _renew_first(name: str, token: int, lease_s: float) -> Plan[None]:
 
 def keep(lease: Lease, now: Callable[[], float] = clock) -> Plan[None]:
     """Renew a lease periodically until it is lost."""
-    pause_s = min(AGAIN_S, lease.lease_s / 10)
+    pause_s = min(RETRY_DELAY_S, lease.lease_s / 10)
     while lease.is_held():
         yield max(0.0, lease.until - lease.lease_s * 3 / 4 - now())
         sent_at = now()
         try:
             yield files.lock_renew(lease.name, lease.token, timeout_s=lease.lease_s / 4)
         except Refused as error:
-            if error.code not in PASSING:
+            if error.code not in TRANSIENT_CODES:
                 lease.lost = error.message
                 return
             yield pause_s

@@ -25,7 +25,7 @@ from typing import Any, Final, TypeVar
 
 from totemd.client import records
 from totemd.client.errors import ProtocolError, Refused
-from totemd.client.protocol import OtherEnd
+from totemd.client.protocol import ServerInfo
 from totemd.client.requests import Request
 from totemd.limits import FILES_BUFFER_BYTES, FILES_STEPS_MAX
 from totemd.record import record
@@ -271,7 +271,7 @@ def _decode_event(name: str, data: object) -> FileChange | None:
     return _record(FileChange, data) if name == "file" else None
 
 
-TOTEMD_FILES: Final = OtherEnd(
+TOTEMD_FILES: Final = ServerInfo(
     program="totemd-files",
     called="totemd-files",
     socket=DEFAULT_SOCKET,

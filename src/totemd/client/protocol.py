@@ -32,7 +32,7 @@ WHISPER: Final = "whisper"
 
 
 @record
-class OtherEnd:
+class ServerInfo:
     """A server that clients connect to (totemd or totemd-files), with hints for connection errors."""
 
     program: str
@@ -49,7 +49,7 @@ class OtherEnd:
     """The socket's send buffer size; 0 keeps the system default."""
 
 
-TOTEMD: Final = OtherEnd(
+TOTEMD: Final = ServerInfo(
     program="totemd",
     called="the daemon",
     socket="/run/totemd/totemd.sock",
@@ -97,7 +97,7 @@ class Ready:
 Incoming: TypeAlias = Welcome | Reply | Pushed | Ready
 
 
-def socket_path(path: str | os.PathLike[str] | None, end: OtherEnd = TOTEMD) -> str:
+def socket_path(path: str | os.PathLike[str] | None, end: ServerInfo = TOTEMD) -> str:
     """Return `path` if given, else the path from the environment, else the default."""
     return os.fspath(path) if path is not None else os.environ.get(end.variable) or end.socket
 
@@ -105,7 +105,7 @@ def socket_path(path: str | os.PathLike[str] | None, end: OtherEnd = TOTEMD) -> 
 class ClientProtocol:
     """The protocol state of one connection, from the hello until it closes."""
 
-    def __init__(self, client_name: str, end: OtherEnd = TOTEMD, first_id: int = 1) -> None:
+    def __init__(self, client_name: str, end: ServerInfo = TOTEMD, first_id: int = 1) -> None:
         self.end = end
         self._name = client_name
         self._decoder = FrameDecoder(REPLY_BOUNDS)
@@ -239,7 +239,7 @@ def too_many_events() -> ConnectionLost:
     return ConnectionLost(f"events were not read: more than {QUEUED_BYTES_MAX} bytes were queued in this client")
 
 
-def why_not_connected(path: str, error: OSError, end: OtherEnd = TOTEMD) -> str:
+def why_not_connected(path: str, error: OSError, end: ServerInfo = TOTEMD) -> str:
     """Return a one-line message for the user: which socket, what is wrong, and what to do."""
     if isinstance(error, FileNotFoundError):
         return (

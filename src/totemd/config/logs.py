@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from totemd.config.directives import SCHEMA
 from totemd.config.document import Document, Table, Value
-from totemd.config.model import CmapEntry, LoggingSettings, LogPlaces, SystemSettings
+from totemd.config.model import CmapEntry, LogDestinations, LoggingSettings, SystemSettings
 from totemd.config.schema import typed
 from totemd.errors import ConfigError
 
@@ -21,7 +21,7 @@ def names_log_file(key: str) -> bool:
 def read_logging(document: Document) -> LoggingSettings:
     """Read the log destinations and levels. Raise ConfigError if they are invalid."""
     logging = document.table("logging")
-    default = _destinations(logging, LogPlaces(to_stderr=True, to_syslog=True, to_logfile=False, logfile=None))
+    default = _destinations(logging, LogDestinations(to_stderr=True, to_syslog=True, to_logfile=False, logfile=None))
     if default.to_logfile and not default.logfile:
         document.warn(
             logging.warning("logfile", "missing although to_logfile is set, so no log file is written; give a path")
@@ -72,9 +72,9 @@ def logging_of(entries: Mapping[str, CmapEntry]) -> LoggingSettings:
     return read_logging(document)
 
 
-def _destinations(table: Table, defaults: LogPlaces) -> LogPlaces:
+def _destinations(table: Table, defaults: LogDestinations) -> LogDestinations:
     """Return a section's log destinations, with defaults from `defaults`."""
-    return LogPlaces(
+    return LogDestinations(
         to_stderr=table.flag("to_stderr", defaults.to_stderr),
         to_syslog=table.flag("to_syslog", defaults.to_syslog),
         to_logfile=table.flag("to_logfile", defaults.to_logfile),

@@ -268,7 +268,7 @@ class QuorumSettings:
 
 
 @record
-class LogPlaces:
+class LogDestinations:
     """A set of log destinations."""
 
     to_stderr: bool
@@ -291,7 +291,7 @@ class LoggingSettings:
     timestamp: bool = True
     subsystems: tuple[tuple[str, str, str], ...] = ()
     """Log levels for individual subsystems, as (uppercase subsystem name, `level`, `logfile_level`)."""
-    places: tuple[tuple[str, LogPlaces], ...] = ()
+    places: tuple[tuple[str, LogDestinations], ...] = ()
     """Uppercase names of the subsystems that have their own log destinations, with those destinations."""
     logfile_level: str = "info"
     """Name of the least urgent syslog priority that is written to the log file."""

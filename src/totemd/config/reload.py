@@ -88,7 +88,7 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
     quorum = old.quorum
     try:
         # Deferred values may conflict with the new ones.
-        quorum, notes = judge_quorum(new, entries, old.quorum)
+        quorum, notes = evaluate_quorum(new, entries, old.quorum)
         warnings += _new_warnings(notes, new)
     except ConfigError as error:
         errors.append(error)
@@ -252,7 +252,7 @@ def _error(new: Configuration, key: str, text: str) -> ConfigError:
     return ConfigError(text, file=new.file, line=dict(new.lines).get(key, 0), key=key)
 
 
-def judge_quorum(
+def evaluate_quorum(
     configuration: Configuration, entries: Mapping[str, CmapEntry], before: QuorumSettings
 ) -> tuple[QuorumSettings, list[ConfigWarning]]:
     """Return the quorum settings and warnings that result from applying the rules of votequorum(5) to the cmap

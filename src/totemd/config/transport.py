@@ -27,7 +27,7 @@ def check_version(document: Document) -> None:
 def transport_kind(document: Document) -> TransportKind:
     """Return the transport. Raise ConfigError if the file is only a package's example configuration."""
     word = document.table("totem").text("transport")
-    if document.nodes and is_pattern(document):
+    if document.nodes and is_example_configuration(document):
         text = (
             "the only node is at a loopback address, as in the example that a package installs: no cluster is "
             "configured; write the cluster's configuration, or remove this file"
@@ -36,7 +36,7 @@ def transport_kind(document: Document) -> TransportKind:
     return TransportKind(word or "knet")
 
 
-def is_pattern(document: Document) -> bool:
+def is_example_configuration(document: Document) -> bool:
     """Return whether the file is a package's example, such as Debian's for corosync, that cannot form a cluster."""
     addresses = [numeric(table.text("ring0_addr") or "") for table in document.nodes]
     alone = len(addresses) < 2 and all(address is not None and address.is_loopback for address in addresses)

@@ -17,7 +17,7 @@ ResolveId: TypeAlias = Callable[[str], int]
 
 ENTRIES_MAX = 1000
 
-PAGE_USER: Final = "totemd-web"
+WEB_USER: Final = "totemd-web"
 """The user that runs this node's web UI."""
 
 ALERTS_USER: Final = "totemd-alerts"
@@ -41,7 +41,7 @@ def read_access(
         if len(uids) + len(gids) > ENTRIES_MAX:
             raise table.error("", f"more than {ENTRIES_MAX} users and groups in uidgid sections; use a group instead")
     # totemd's own service users always get read-only access, and need not be listed.
-    own = {user: _existing(user, resolve_user) for user in (PAGE_USER, ALERTS_USER)}
+    own = {user: _existing(user, resolve_user) for user in (WEB_USER, ALERTS_USER)}
     services = [uid for uid in own.values() if uid is not None]
     return AccessSettings(
         uids=tuple(uids),

@@ -13,12 +13,12 @@ BATCH_S: Final = 0.05
 once, with all messages before it.
 """
 
-LOOK_S: Final = 0.01
-SHORT_SHARE: Final = 0.25
+SAMPLE_INTERVAL_S: Final = 0.01
+CONTENTION_THRESHOLD: Final = 0.25
 """The threshold for CPU contention: the fraction of time that the daemon spends waiting for a CPU, measured over at
-least LOOK_S."""
+least SAMPLE_INTERVAL_S."""
 
-LASTS_S: Final = 2.0
+BATCHING_DURATION_S: Final = 2.0
 """How long messages are read in batches after CPU contention was detected. Batching removes the contention, so the need
 for it can be measured only while it is off."""
 
@@ -42,10 +42,10 @@ class Batching:
 
     def look(self, now: float, *, busy: bool) -> None:
         """Turn batching on or off. `busy` is true while the token rotates because several members send."""
-        if busy and now >= self._sampled_at + LOOK_S:
+        if busy and now >= self._sampled_at + SAMPLE_INTERVAL_S:
             waited_s = self._waited_s()
-            if waited_s - self._waited_before_s > SHORT_SHARE * (now - self._sampled_at):
-                self._contended_until = now + LASTS_S
+            if waited_s - self._waited_before_s > CONTENTION_THRESHOLD * (now - self._sampled_at):
+                self._contended_until = now + BATCHING_DURATION_S
             self._sampled_at, self._waited_before_s = now, waited_s
         wanted = busy and now < self._contended_until
         if wanted and self.read_at == inf:

@@ -39,7 +39,7 @@ def wait(channel: socket) -> bytes:
     return will
 
 
-def say(will: bytes) -> bool:
+def send_last_will(will: bytes) -> bool:
     """Send the last will (the crash notice) to the other nodes, from the dead daemon's addresses.
 
     Returns False if nothing was sent, for example because a new daemon is already using the ring's port.
@@ -78,7 +78,7 @@ def _bind(sender: socket, source: tuple[object, ...]) -> int | None:
     return None
 
 
-def be_process_1(daemon: int) -> list[int]:
+def act_as_init(daemon: int) -> list[int]:
     """Act as init: forward signals to the daemon and reap orphans.
 
     The daemon's exit status is appended to the returned list when it exits.
@@ -109,9 +109,9 @@ def be_process_1(daemon: int) -> list[int]:
 
 def main(channel: str, daemon: str = "") -> int:
     """Run the notifier and return its exit status. As PID 1, return the daemon's status in the shell's convention."""
-    exit_statuses = be_process_1(int(daemon)) if daemon else [0]
+    exit_statuses = act_as_init(int(daemon)) if daemon else [0]
     will = wait(socket(fileno=int(channel)))
-    if will and say(will):
+    if will and send_last_will(will):
         try:
             os.write(2, b"totemd: the daemon ended without leaving its ring; the other nodes were told\n")
         except OSError:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from totemd.daemon.batching import Batching
 from totemd.daemon.clients.native import Clients
-from totemd.daemon.clients.qb_dispatcher import QbDoor
-from totemd.daemon.fast_path import Ready, ShortWay, library
+from totemd.daemon.clients.qb_dispatcher import QbDispatcher
+from totemd.daemon.fast_path import CFastPath, Ready, library
 from totemd.daemon.net.transport import BATCH_MAX, Transport
 from totemd.daemon.stalls import Stalls
 from totemd.node import Node
@@ -29,13 +29,13 @@ CLIENTS_TURN_S: Final = 0.0003
 """Time budget for serving clients before returning to ring traffic. At least one client is always served."""
 
 
-TOGETHER_S: Final = 0.0002
+DRAIN_GAP_S: Final = 0.0002
 """The gap between two datagrams below which the loop reads the socket until it is empty, because more usually follow.
 
 After an isolated datagram an extra read does not pay; the next iteration picks up anything new.
 """
 
-ROW_MIN: Final = 2
+FAST_PATH_STREAK_MIN: Final = 2
 """How many similar messages must arrive in a row from one sender before the event loop switches to the C fast path."""
 
 
@@ -50,7 +50,7 @@ class Driver:
         node: Node,
         transport: "Transport | KnetTransport",
         clients: Clients,
-        qb: QbDoor,
+        qb: QbDispatcher,
         epoll: select.epoll,
         stalls: Stalls,
         clock: Callable[[], float],
@@ -91,9 +91,9 @@ class Driver:
         self._streak_sender: Sender = ""
         """The node that sent the current series of consecutive fast-path messages."""
         take = library()
-        self._fast_path: ShortWay | None = None
+        self._fast_path: CFastPath | None = None
         if take is not None and isinstance(transport, Transport) and not busy_poll_s:
-            self._fast_path = ShortWay(take, node, transport, epoll, TOGETHER_S)
+            self._fast_path = CFastPath(take, node, transport, epoll, DRAIN_GAP_S)
         self._batching = Batching(waited_s, transport.wake_for_messages) if isinstance(transport, Transport) else None
         self._yielded_at = inf
         self.trio_wanted = False
@@ -125,7 +125,9 @@ class Driver:
                 ready = poll(0, EVENTS_MAX)
                 now = clock()
             else:
-                ready = poll(until - now, EVENTS_MAX) if self._streak < ROW_MIN else self._wait(until - now)
+                ready = (
+                    poll(until - now, EVENTS_MAX) if self._streak < FAST_PATH_STREAK_MIN else self._wait(until - now)
+                )
                 now = clock()
                 if now - until > stalls.bound_s:
                     stalls.add(now - until, "was not scheduled")
@@ -160,7 +162,7 @@ class Driver:
             woken, now = now, clock()
             if now - woken > stalls.bound_s:
                 stalls.add(now - woken, "was busy with incoming data, or not scheduled,")
-            if now >= stalls.look_at:
+            if now >= stalls.sample_at:
                 stalls.look(now)
             if trio_ready or self.trio_wanted or now >= yield_at:
                 self._yielded_at = now
@@ -179,7 +181,7 @@ class Driver:
             self._clients.flush()
         self._transport.flush()
         backlog = node.api.backlog
-        if backlog.too_much:
+        if backlog.over_limit:
             backlog.enforce()
             self._qb.flush()
             self._clients.flush()
@@ -209,7 +211,7 @@ class Driver:
                 self._pass_to_node(datagrams, exhausted=False)
             elif qb.unannounced or qb.has_work:
                 self.pump()
-        if ready is None or (fast_path is not None and fast_path.taken < ROW_MIN):
+        if ready is None or (fast_path is not None and fast_path.taken < FAST_PATH_STREAK_MIN):
             self._streak = 0
         return self._epoll.poll(timeout, EVENTS_MAX) if ready is None else ready
 
@@ -247,7 +249,7 @@ class Driver:
         """Read ring messages and pass them to the node, in the common case that no token, client or timer needs
         attention."""
         node, qb = self._node, self._qb
-        isolated = now - self._read_at > TOGETHER_S and not node.context.stale_joins
+        isolated = now - self._read_at > DRAIN_GAP_S and not node.context.stale_joins
         self._read_at = now
         datagrams, exhausted = self._transport.receive_messages(1 if isolated else BATCH_MAX)
         if len(datagrams) == 1:

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Final, TypeAlias
 
-from totemd.daemon.clients.qb_connection import UNDONE_MESSAGE, MemoryChannel, Place
+from totemd.daemon.clients.qb_connection import UNDONE_MESSAGE, MemoryChannel, WritePosition
 from totemd.daemon.net.segments import parts
 from totemd.daemon.net.transport import Transport
 from totemd.errors import BadRing
@@ -23,10 +23,10 @@ from totemd.ipc.libqb.ring import CHUNK_COMMITTED, CHUNK_HEADER, CHUNK_SPARE
 from totemd.ipc.libqb.session import QbSession
 from totemd.limits import MCAST_HEADER_SIZE
 from totemd.node import Node
-from totemd.node.fast_path import Known
+from totemd.node.fast_path import DatagramTemplate
 from totemd.node.links.envelope import Datagram
-from totemd.totem.ordering.plain import next_token
-from totemd.totem.ordering.plain_messages import room_in_a_row
+from totemd.totem.ordering.fast_messages import fast_path_capacity
+from totemd.totem.ordering.fast_token import next_token
 from totemd.wire.packets import MCAST_NUMBERS_BEGIN
 
 TAKEN_MAX: Final = 40
@@ -50,7 +50,8 @@ _Result: TypeAlias = tuple[
 _Token: TypeAlias = tuple[int, int, bytes, str, int, int, str, int]
 _Take: TypeAlias = Callable[
     [
-        int, int, float, float, bytes, int, int, int, str, int, int, int, bytes, tuple[Place, ...], _Token | None,
+        int, int, float, float, bytes, int, int, int, str, int, int, int, bytes, tuple[WritePosition, ...], _Token |
+        None,
     ],
     _Result,
 ]  # fmt: skip
@@ -77,7 +78,7 @@ def _to_clock_time(monotonic_s: float, clock: Callable[[], float]) -> float:
     return before - (system - monotonic_s)
 
 
-class ShortWay:
+class CFastPath:
     """The Python side of the C fast path: it prepares each call to the C code and applies the results to the node."""
 
     def __init__(self, take: _Take, node: Node, transport: Transport, epoll: select.epoll, together_s: float) -> None:
@@ -103,7 +104,7 @@ class ShortWay:
         to be woken for messages that were written to them.
         """
         self.taken = 0
-        known = self._node.alike.next_known()
+        known = self._node.alike.next_template()
         if known is None or not self._transport.is_bare or not isinstance(known.source, str):
             return None
         head, size = known.head.encoded, len(known.head.encoded) + known.head.size
@@ -123,7 +124,7 @@ class ShortWay:
             known.source,
             core.ordering.aru + 1,
             self._taken_max,
-            room_in_a_row(core),
+            fast_path_capacity(core),
             CHUNK_HEADER.pack(size, CHUNK_COMMITTED) + head,
             tuple([place for _, _, place in recipients]),
             token,
@@ -135,12 +136,12 @@ class ShortWay:
             before_token, passed_at, received, sent = passed
             at = max(_to_clock_time(passed_at, clock), self._node.now)
             if before_token:
-                self._node.alike.were_taken(known, datagrams[:before_token], at)
+                self._node.alike.record_delivered(known, datagrams[:before_token], at)
             self._transport.gone = sent
             if not self._node.pass_plain_token(received, token[3], at) or self._transport.gone:
                 raise AssertionError("the C fast path forwarded a token that the node would not have sent")
         if before_token < len(datagrams):
-            self._node.alike.were_taken(known, datagrams[before_token:], clock())
+            self._node.alike.record_delivered(known, datagrams[before_token:], clock())
         if datagrams:
             count = sum([known.messages_in(datagram) for datagram in datagrams])
             for (session, channel, _), (offset, undone, pending) in zip(recipients, states, strict=True):
@@ -165,13 +166,15 @@ class ShortWay:
         Returns None if the next token needs more processing than forwarding.
         """
         token = next_token(self._node.ring.core)
-        route = None if token is None else self._transport.way_of_token(token.sender, token.target)
+        route = None if token is None else self._transport.token_route(token.sender, token.target)
         if token is None or route is None or self._node.gate.node_of(route[2]) != token.sender:
             return None
         receiver, sender, source, address, port = route
         return receiver, sender, token.like, source, token.me, token.fcc_max, address, port
 
-    def _recipients(self, known: Known, least: int) -> list[tuple[QbSession, MemoryChannel, Place]] | None:
+    def _recipients(
+        self, known: DatagramTemplate, least: int
+    ) -> list[tuple[QbSession, MemoryChannel, WritePosition]] | None:
         """Return the local clients that receive messages like `known`, each with a buffer position that has `least`
         free bytes.
 

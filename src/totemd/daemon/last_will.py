@@ -37,7 +37,7 @@ priority."""
 
 
 @record
-class Words:
+class CrashNotice:
     """The crash notice for one link: the datagrams to send to `targets` if the daemon dies, using the address and
     socket options of `sender`.
     """
@@ -47,7 +47,7 @@ class Words:
     datagrams: Sequence[bytes]
 
 
-class Keeper:
+class CrashNotifier:
     """The daemon's handle on the crash notifier process. That process has no access to anything the daemon loads after
     spawning it, such as keys."""
 
@@ -82,7 +82,7 @@ class Keeper:
                     "wait for the token timeout"
                 )
 
-    def begin_anew(self) -> None:
+    def respawn(self) -> None:
         """Start a new crash notifier after the old one has exited, which makes `channel` readable. Call `hand_over`
         afterwards to give it the last will."""
         self.channel.close()
@@ -91,7 +91,7 @@ class Keeper:
             self._pid = 0
         self._spawn()
 
-    def hand_over(self, words: Sequence[Words], *, repeat: bool) -> None:
+    def hand_over(self, words: Sequence[CrashNotice], *, repeat: bool) -> None:
         """Give the crash notifier the datagrams to send when this process dies, replacing any earlier ones.
 
         If `words` is empty, the notifier sends nothing.
@@ -101,7 +101,7 @@ class Keeper:
             self.channel.send(dumps(([_packed(each) for each in words], repeat)))
 
 
-def _packed(words: Words) -> tuple[object, ...]:
+def _packed(words: CrashNotice) -> tuple[object, ...]:
     sender = words.sender
     names = (*_SOCKET_OPTIONS[sender.family], *_SOCKET_OPTIONS_LAST)
     options = [(level, option, sender.getsockopt(level, option)) for level, option in names]

@@ -21,8 +21,8 @@ from totemd.daemon.clients.qb_clients import QbClients, open_qb_sockets
 from totemd.daemon.clients.shared_buffers import FileBuffers
 from totemd.daemon.driver import Driver
 from totemd.daemon.emitter import Emitter
-from totemd.daemon.last_will import Keeper
-from totemd.daemon.net.host_prober import Machines, places_of
+from totemd.daemon.last_will import CrashNotifier
+from totemd.daemon.net.host_prober import HostProber, endpoints_of
 from totemd.daemon.net.transport import Transport
 from totemd.daemon.stalls import Stalls
 from totemd.errors import MachineError, TotemdError
@@ -32,9 +32,14 @@ from totemd.host.listener import Listener
 from totemd.host.logs import Logger
 from totemd.host.loop import Loop
 from totemd.host.own_user import own_uid
-from totemd.host.resources import Pressure, boot_word, disk_problem
+from totemd.host.resources import Pressure, disk_problem, read_boot_id
 from totemd.host.scheduling import at_this_priority, raise_priority
-from totemd.host.service_manager import keep_informed, notify_service_manager, tell_ready, tell_reloading
+from totemd.host.service_manager import (
+    notify_reloading,
+    notify_service_manager,
+    notify_when_ready,
+    send_watchdog_and_status,
+)
 from totemd.host.state import StateDirectory
 from totemd.ids import NodeId
 from totemd.node import Node
@@ -54,7 +59,7 @@ from totemd.node.effects import (
 )
 from totemd.node.held_effects import HeldEffects
 from totemd.node.reporting.status import summary
-from totemd.totem.effects import AskMachines, Broadcast, LastWill, Log, PersistRingSeq, Unicast
+from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
 from totemd.totem.membership.stored_number import stored_at_start
 
 if TYPE_CHECKING:
@@ -71,17 +76,17 @@ PORT_S = 0.3
 """How long to wait at startup for the ring's port. The previous daemon's crash notifier holds it for a few hundredths
 of a second."""
 
-KEEPER_AGAIN_S = 10.0
+NOTIFIER_RESTART_S = 10.0
 """Delay before a crash notifier that has exited is restarted."""
 
-LOOK_AGAIN_S = 60.0
+INTERFACE_CHECK_S = 60.0
 """Interval for rechecking the network interfaces even if the kernel reports no change, because a UDP port that was in
 use may have become free."""
 
-TELL_AGAIN_S = 600.0
+LOG_REPEAT_S = 600.0
 """Interval for repeating the log line about a persistent problem, such as an unreachable address."""
 
-LOOK_AT_DISK_S = 30.0
+DISK_CHECK_S = 30.0
 """Interval for checking free disk space. A full disk would otherwise go unnoticed until the next write."""
 
 FILES_MAX_S = 1.0
@@ -104,7 +109,7 @@ class Daemon:
         logger: Logger,
         read_configuration: Callable[[], Configuration],
         managed: "Managed | None" = None,
-        keeper: Keeper | None = None,
+        keeper: CrashNotifier | None = None,
     ) -> None:
         """Open the ring's sockets, the client socket, the state directory and the keys. Raises MachineError or
         OperatorError.
@@ -180,12 +185,12 @@ class Daemon:
                 self._node.start(trio.current_time())
                 self._pump()
                 await nursery.start(self._loop.run)
-                await tell_ready(lambda: self._node.served, lambda: self.ended)
-                nursery.start_soon(keep_informed, lambda: summary(self._node))
+                await notify_when_ready(lambda: self._node.served, lambda: self.ended)
+                nursery.start_soon(send_watchdog_and_status, lambda: summary(self._node))
                 await self._ended.wait()
-                if self._managed is not None and self._managed.needs_new_start:
+                if self._managed is not None and self._managed.needs_restart:
                     # The process stays alive and will be ready again shortly.
-                    tell_reloading()
+                    notify_reloading()
                 else:
                     notify_service_manager("STOPPING=1")
                 await self._clients.drain()
@@ -271,7 +276,7 @@ class Daemon:
             knet=self._knet,
             stored_changes=self._stored_changes,
             open_box=None if self._managed is None else self._managed.open_box,
-            boot=boot_word(),
+            boot=read_boot_id(),
         )
         self._emitter.node = self._node
         if self._node.knet is not None:
@@ -284,7 +289,7 @@ class Daemon:
         if self._managed is not None:
             self._managed.attach(self._node, self._logger, self._take_configuration, self._pump)
         self._stalls.on_stall = self._on_stall
-        self._stalls.on_look = self._sample_pressure
+        self._stalls.on_sample = self._sample_pressure
         self._node.machine_statistics = self._statistics
         self._node.clock_ahead_s = lambda: time.time() - trio.current_time()
         self._node.api.shared_buffers = FileBuffers()
@@ -297,12 +302,12 @@ class Daemon:
             self._node,
             self._transport,
             self._clients,
-            self._qb.door,
+            self._qb.dispatcher,
             self._epoll,
             self._stalls,
             trio.lowlevel.current_clock().current_time,
             busy_poll_s=self._configuration.system.busy_poll_us / 1e6,
-            waited_s=self._pressure.processor_waited_s,
+            waited_s=self._pressure.cpu_wait_s,
         )
         self._loop = Loop(self._driver, self._epoll)
         self._set_stall_bound()
@@ -339,7 +344,7 @@ class Daemon:
         elif isinstance(effect, Broadcast):
             self._transport.broadcast(effect.data)
         elif isinstance(effect, SendNow):
-            self._transport.send_as_it_is(effect.address, effect.data, effect.link)
+            self._transport.send_raw(effect.address, effect.data, effect.link)
         elif isinstance(effect, Log):
             self._logger.log(effect.level, effect.subsystem, effect.text)
         elif isinstance(effect, PersistRingSeq):
@@ -360,7 +365,7 @@ class Daemon:
         elif isinstance(effect, LastWill):
             self._will = effect
             self._update_last_will()
-        elif isinstance(effect, AskMachines):
+        elif isinstance(effect, ProbeHosts):
             self._probe_hosts(effect)
         elif isinstance(effect, ReopenLogs):
             self._logger.reopen()
@@ -373,9 +378,9 @@ class Daemon:
             self._end(effect)
 
     def _start_host_prober(self) -> None:
-        self._host_prober: Machines | None = None
+        self._host_prober: HostProber | None = None
         try:
-            self._host_prober = Machines(self._configuration.transport, self._on_host_reply)
+            self._host_prober = HostProber(self._configuration.transport, self._on_host_reply)
         except OSError as error:
             text = f"cannot probe other hosts: {error.strerror}; detecting a failed host will take longer"
             self._logger.log("warning", "TOTEM", text)
@@ -385,14 +390,14 @@ class Daemon:
 
     def _update_last_will(self) -> None:
         if self._crash_notifier is not None and self._will is not None:
-            self._crash_notifier.hand_over(self._transport.last_words(self._will.data), repeat=self._will.repeat)
+            self._crash_notifier.hand_over(self._transport.crash_notices(self._will.data), repeat=self._will.repeat)
 
-    def _probe_hosts(self, effect: AskMachines) -> None:
+    def _probe_hosts(self, effect: ProbeHosts) -> None:
         if self._host_prober is None:
             return
         configuration = self._node.configuration
         endpoints = {
-            node.nodeid: places_of(node, configuration.transport, configuration.local)
+            node.nodeid: endpoints_of(node, configuration.transport, configuration.local)
             for node in configuration.nodes
             if node.nodeid in effect.nodes
         }
@@ -403,13 +408,13 @@ class Daemon:
         self._node.machine_answered(nodeid, trio.current_time(), has_daemon=has_daemon)
         self._pump()
 
-    async def _watch_crash_notifier(self, keeper: Keeper) -> None:
+    async def _watch_crash_notifier(self, keeper: CrashNotifier) -> None:
         while True:
             if keeper.hindrance is not None:
                 self._log_rate_limited("warning", "MAIN", keeper.hindrance)
             await trio.lowlevel.wait_readable(keeper.channel)
-            await trio.sleep(KEEPER_AGAIN_S)
-            keeper.begin_anew()
+            await trio.sleep(NOTIFIER_RESTART_S)
+            keeper.respawn()
             self._update_last_will()
 
     def _end(self, effect: Exit) -> None:
@@ -488,7 +493,7 @@ class Daemon:
             task_status.started()
             async for number in signals:
                 if number == signal.SIGHUP:
-                    tell_reloading()
+                    notify_reloading()
                     self._node.request_reload(lambda error: notify_service_manager("READY=1", wait_s=0))
                 else:
                     self._node.leave(trio.current_time(), f"received {signal.Signals(number).name}")
@@ -504,11 +509,11 @@ class Daemon:
         self._log_rate_limited("warning", "TOTEM", f"cannot send to {address}: {reason}")
 
     def _log_rate_limited(self, level: str, subsystem: str, text: str) -> None:
-        """Log a recurring failure at most once per TELL_AGAIN_S."""
+        """Log a recurring failure at most once per LOG_REPEAT_S."""
         now = time.monotonic()
         if now >= self._suppress_until:
             self._recently_logged.clear()
-            self._suppress_until = now + TELL_AGAIN_S
+            self._suppress_until = now + LOG_REPEAT_S
         if text not in self._recently_logged:
             self._recently_logged.add(text)
             self._logger.log(level, subsystem, text)
@@ -524,14 +529,14 @@ class Daemon:
                 await trio.sleep(self._configuration.totem.downcheck_timeout_s)
                 self._check_interface()
                 if changes is not None and self._first_up:
-                    with trio.move_on_after(LOOK_AGAIN_S):
+                    with trio.move_on_after(INTERFACE_CHECK_S):
                         await trio.lowlevel.wait_readable(changes.fileno())
                     changes.forget()
                     self._check_interface()
 
     async def _watch_disk(self) -> None:
         while True:
-            await trio.sleep(LOOK_AT_DISK_S)
+            await trio.sleep(DISK_CHECK_S)
             problem = await trio.to_thread.run_sync(disk_problem, self._state.path, abandon_on_cancel=True)
             self._node.disk_looked_at(problem, trio.current_time())
             self._pump()

@@ -8,7 +8,7 @@ import trio
 QUIET_S: Final = 10.0
 """Minimum interval between log lines about stalls."""
 
-LOOK_S: Final = 2.0
+SAMPLE_INTERVAL_S: Final = 2.0
 """Interval for sampling how long the daemon has waited for host resources."""
 
 
@@ -20,10 +20,10 @@ class Stalls:
         self.on_stall: Callable[[float, str], None] = _ignore
         """A callback for each logged stall. It receives the length in seconds and a description such as "was not
         scheduled"."""
-        self.on_look: Callable[[], None] = _do_nothing
-        """A callback that samples how long the daemon has waited for host resources. It runs every `LOOK_S` at the next
-        loop iteration; the loop never wakes up just for it."""
-        self.look_at = 0.0
+        self.on_sample: Callable[[], None] = _do_nothing
+        """A callback that samples how long the daemon has waited for host resources. It runs every
+        `SAMPLE_INTERVAL_S` at the next loop iteration; the loop never wakes up just for it."""
+        self.sample_at = 0.0
         self.bound_s = 1.0
         self.count = 0
         self.longest_s = 0.0
@@ -45,9 +45,9 @@ class Stalls:
         self.on_stall(length_s, what)
 
     def look(self, now: float) -> None:
-        """Take the periodic sample of host load through the `on_look` callback, and schedule the next one."""
-        self.look_at = now + LOOK_S
-        self.on_look()
+        """Take the periodic sample of host load through the `on_sample` callback, and schedule the next one."""
+        self.sample_at = now + SAMPLE_INTERVAL_S
+        self.on_sample()
 
     def statistics(self) -> dict[str, object]:
         """Return the number of event loop stalls and the length of the longest, for the `stats` reply."""
@@ -55,7 +55,7 @@ class Stalls:
 
 
 def _do_nothing() -> None:
-    """Do nothing; the default for `on_look`."""
+    """Do nothing; the default for `on_sample`."""
 
 
 def _ignore(length_s: float, what: str) -> None:

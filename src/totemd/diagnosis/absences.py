@@ -8,16 +8,16 @@ from totemd.diagnosis.detector_messages import QUARANTINE, next_attempt_text, qu
 from totemd.ids import NodeId
 from totemd.record import record
 
-CLOCKS_S: Final = 60.0
+CLOCK_SKEW_S: Final = 60.0
 """Clock skew tolerated when comparing events from different nodes."""
 
 
-SHORT_PERCENT: Final = 40.0
+OVERLOAD_PERCENT: Final = 40.0
 """Share of time spent waiting for CPU, memory or disk above which a host counts as overloaded."""
 
 
 @record
-class Words:
+class AbsenceTexts:
     """The message texts for one cause of absence: singular, plural, the remedy, and what remains unknown."""
 
     of_one: str
@@ -30,45 +30,45 @@ _START: Final = "run systemctl status totemd and totemctl why on that node to se
 _CABLE: Final = "check the cables, switches and firewalls between the nodes"
 
 ABSENT: Final = {
-    "left": Words(
+    "left": AbsenceTexts(
         "left cleanly and has not been restarted",
         "left cleanly and have not been restarted",
         "run systemctl start totemd there",
     ),
-    "crash": Words(
+    "crash": AbsenceTexts(
         "has crashed: its host is up, but its daemon exited unexpectedly",
         "have crashed: their hosts are up, but their daemons exited unexpectedly",
         _START,
     ),
-    "hang": Words(
+    "hang": AbsenceTexts(
         "does not answer, though its host does",
         "do not answer, though their hosts do",
         "check that host: top; journalctl -u totemd",
         "whether the daemon is suspended or the host is overloaded; the node will report that when it is back",
     ),
-    "silence": Words(
+    "silence": AbsenceTexts(
         "is unreachable (no reply from daemon or host)",
         "are unreachable (no reply from daemons or hosts)",
         "check that host's console and power, then its cable and switch port",
         "whether it lost power, stalled or was disconnected; that will be known when it is back",
     ),
-    "cut": Words("is cut off by a broken link", "are cut off by broken links", _CABLE),
-    "quarantined": Words(
+    "cut": AbsenceTexts("is cut off by a broken link", "are cut off by broken links", _CABLE),
+    "quarantined": AbsenceTexts(
         "was excluded because the links to it were lossy, slow or flapping",
         "were excluded because the links to them were lossy, slow or flapping",
         _CABLE,
     ),
-    "key": Words(
+    "key": AbsenceTexts(
         "uses a different key: its packets cannot be decrypted here",
         "use a different key: their packets cannot be decrypted here",
         "copy the key file from a member to that node, and restart its daemon; a managed node may join again instead",
     ),
-    "file": Words(
+    "file": AbsenceTexts(
         "has a different configuration",
         "have a different configuration",
         "compare its configuration file with that of a member, and reload",
     ),
-    "unseen": Words(
+    "unseen": AbsenceTexts(
         "has not been seen since the daemon here started",
         "have not been seen since the daemon here started",
         "start them: systemctl start totemd; if one runs, see what totemctl why says there",
@@ -98,7 +98,7 @@ _OWN_EVENT_KINDS: Final = {"left": "stopped", "crash": "crashed", "silence": "cr
 _OTHER_KEY: Final = "neighbour"
 _BROKEN_LINK_KINDS: Final = ("deaf", "unheard")
 _MISMATCH_KINDS: Final = ("nodelist", "transport")
-OF_ABSENT: Final = (_OTHER_KEY, QUARANTINE, *_BROKEN_LINK_KINDS, *_MISMATCH_KINDS)
+ABSENCE_WARNING_KINDS: Final = (_OTHER_KEY, QUARANTINE, *_BROKEN_LINK_KINDS, *_MISMATCH_KINDS)
 """Warning kinds that explain why a node is absent."""
 
 
@@ -182,7 +182,7 @@ def return_of(
     if departure is None:
         return None
     event, how = departure
-    begin, end = event.time - CLOCKS_S, joined.time + CLOCKS_S
+    begin, end = event.time - CLOCK_SKEW_S, joined.time + CLOCK_SKEW_S
     own = [each for each in events if each.node == nodeid and begin <= each.time <= end]
     why, proof = _reason(own, _CAUSES.get(how, "silence"))
     evidence = sorted({id(each): each for each in (event, *proof, joined)}.values(), key=lambda each: each.time)
@@ -208,7 +208,7 @@ def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[History
         return "it had been excluded because the links to it were lossy, slow or flapping", ()
     for event in reversed(own):
         if event.kind == "stalled":
-            overloaded = shortage(event)
+            overloaded = overloaded_resource(event)
             why = f"its host had been overloaded, processes waited for {overloaded}" if overloaded else "it had stalled"
             return f"{why}: {event.text}", (event,)
         if event.kind == "membership" and event.details.get("left"):
@@ -216,7 +216,7 @@ def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[History
     return "the reason for its absence is unknown", ()
 
 
-def shortage(stall: HistoryEvent) -> str:
+def overloaded_resource(stall: HistoryEvent) -> str:
     """Return the name of the resource (CPU, memory or disk I/O) whose overload caused a daemon to stall.
 
     Return "" if the `stall` event shows no overload, as when the daemon was stopped or its host was frozen.
@@ -225,7 +225,7 @@ def shortage(stall: HistoryEvent) -> str:
     overloaded = {
         name: share
         for name, share in (pressure.items() if isinstance(pressure, dict) else ())
-        if isinstance(share, int | float) and share >= SHORT_PERCENT
+        if isinstance(share, int | float) and share >= OVERLOAD_PERCENT
     }
     what = max(overloaded, key=lambda name: overloaded[name], default="")
     return {"cpu": "the CPU", "io": "disk I/O"}.get(what, what)

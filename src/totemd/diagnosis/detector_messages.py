@@ -7,7 +7,7 @@ from math import ceil
 from typing import Final
 
 from totemd.client.records import QuarantinedNode, Status
-from totemd.services.history.words import listed
+from totemd.services.history.event_texts import listed
 
 QUARANTINE: Final = "quarantine"
 """The warning kind for a quarantined node. `Status.quarantined` has the same information in more detail."""

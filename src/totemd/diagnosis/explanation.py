@@ -10,11 +10,11 @@ from dataclasses import replace
 from typing import Final
 
 from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
-from totemd.diagnosis.absences import ABSENT, OF_ABSENT, Absence, absence_of, return_of, shortage
+from totemd.diagnosis.absences import ABSENCE_WARNING_KINDS, ABSENT, Absence, absence_of, overloaded_resource, return_of
 from totemd.diagnosis.detector_messages import exclusion_text, lease_text
 from totemd.ids import NodeId
 from totemd.record import record
-from totemd.services.history.words import listed
+from totemd.services.history.event_texts import listed
 
 RECENT_S: Final = 600.0
 """How long a stall or a token loss remains worth reporting."""
@@ -81,8 +81,8 @@ def explain(
     Return at least one explanation, the most important first. `events` are the latest history events, in order. `now`
     is the wall-clock time.
     """
-    found = troubles(status, nodes, events, now)
-    stalls = tuple(machine_stalls(events, now))
+    found = current_problems(status, nodes, events, now)
+    stalls = tuple(host_stalls(events, now))
     if found:
         return (*found, *stalls)
     # Report past incidents newest first, unless a stall explains why the ring re-formed with the same members.
@@ -94,7 +94,7 @@ def explain(
     return tuple(sorted([last, *others], key=lambda each: [-event.time for event in each.evidence[-1:]]))
 
 
-def troubles(
+def current_problems(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> tuple[Explanation, ...]:
     """Return the current problems, the most important first. The result is empty for a healthy cluster."""
@@ -307,7 +307,7 @@ def _warning_evidence(warning: ClusterWarning, events: Sequence[HistoryEvent]) -
     return ()
 
 
-def machine_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:
+def host_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:
     """Explain recent unannounced stalls of overloaded or frozen hosts."""
     latest = {event.node: event for event in events if event.kind == "stalled" and event.time > now - RECENT_S}
     for event in latest.values():
@@ -336,7 +336,7 @@ def paused(events: Sequence[HistoryEvent], time: float) -> set[NodeId]:
 
 def stalled(event: HistoryEvent) -> Explanation:
     """Explain a daemon's "stalled" history event as caused by an overloaded host, or else by a frozen one."""
-    resource = shortage(event)
+    resource = overloaded_resource(event)
     if resource:
         sentence = f"the host of node {event.node} was overloaded, processes waited for {resource}: {event.text}"
         remedy = (
@@ -370,7 +370,9 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explan
     """Explain the daemon's remaining warnings: those not about absent nodes, packet loss or links."""
     members = {member.nodeid for member in status.members}
     for warning in status.warnings:
-        if warning.kind in (_LOSS, _LINK) or (warning.kind in OF_ABSENT and not members.issuperset(warning.nodes)):
+        if warning.kind in (_LOSS, _LINK) or (
+            warning.kind in ABSENCE_WARNING_KINDS and not members.issuperset(warning.nodes)
+        ):
             continue
         text, _, remedy = warning.text.rpartition("; ")
         cause, sentence = warning.kind.replace(" ", "_"), text or warning.text

@@ -7,18 +7,18 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from totemd.client.records import HistoryEvent
-from totemd.diagnosis.explanation import RECENT_S, Explanation, machine_stalls, returned
+from totemd.diagnosis.explanation import RECENT_S, Explanation, host_stalls, returned
 from totemd.ids import NodeId
 
 _NOTICED_S: Final = 60.0
 """Time within which the other nodes notice that a node is cut off."""
 
 
-def mishaps(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
+def transient_incidents(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
     """Return the recent incidents: nodes that failed and have rejoined, and hosts that stalled."""
     back = [found for found in returns(events, now - RECENT_S) if not _left_cleanly(found)]
     reported = [event for found in back for event in found.evidence]
-    return (*back, *(stall for stall in machine_stalls(events, now) if stall.evidence[0] not in reported))
+    return (*back, *(stall for stall in host_stalls(events, now) if stall.evidence[0] not in reported))
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:

@@ -20,7 +20,7 @@ _OWNER, _USER, _GROUP, _MASK, _OTHERS = 0x01, 0x02, 0x04, 0x10, 0x20
 _NOBODY: Final = 0xFFFFFFFF
 
 
-def let_in(what: Path | int, uid: int, permissions: int) -> None:
+def allow_user(what: Path | int, uid: int, permissions: int) -> None:
     """Set the ACL of a file or directory so that only its owner and the user `uid` have access, both with
     `permissions`.
 

@@ -10,7 +10,7 @@ from totemd.errors import AddressAway
 from totemd.host.addresses import AddressMonitor, machine_addresses, may_bind
 from totemd.host.service_manager import notify_service_manager, one_line
 
-LOOK_S: Final = 1.0
+POLL_INTERVAL_S: Final = 1.0
 """Interval for looking up the node's address again while waiting for it. This happens even if the kernel reports no
 change, because the configuration file may have been corrected."""
 
@@ -21,7 +21,7 @@ booting. It then continues to wait for the address."""
 Found = TypeVar("Found")
 
 
-def once_at_home(find: Callable[[], tuple[str, Found]], tell: Callable[[str], None]) -> Found:
+def wait_for_own_address(find: Callable[[], tuple[str, Found]], tell: Callable[[str], None]) -> Found:
     """Block, without a timeout, until the node's address is configured on this host.
 
     `find` is polled for a pair: the numeric address, and the value to return once that address exists. `tell` logs
@@ -56,6 +56,6 @@ def _wait(address: str, changes: AddressMonitor | None, *, is_late: bool) -> Non
     status = f"STATUS={one_line(f'waiting for the address {address}')}"
     # The watchdog is also active when a running daemon loses its address and starts over.
     notify_service_manager(status, "WATCHDOG=1", *(["READY=1"] if is_late else []), wait_s=0)
-    select.select([] if changes is None else [changes], [], [], LOOK_S)
+    select.select([] if changes is None else [changes], [], [], POLL_INTERVAL_S)
     if changes is not None:
         changes.forget()

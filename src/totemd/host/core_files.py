@@ -11,7 +11,7 @@ from typing import Final
 _PR_SET_DUMPABLE: Final = 4
 
 
-def keep_memory_secret() -> None:
+def disable_core_dumps() -> None:
     """Disable core dumps, and memory inspection by other processes of the same user (prctl(2)).
 
     A resource limit would not be enough: it is ignored when cores are piped to a program (core(5)).
@@ -20,7 +20,7 @@ def keep_memory_secret() -> None:
     ctypes.CDLL(None).prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)
 
 
-def tell_where_it_ended() -> None:
+def enable_fatal_traceback() -> None:
     """Install a handler that writes a Python traceback to stderr when a fatal signal arrives, in place of a core dump.
 
     The traceback contains no values, and covers only the thread that received the signal, usually the event loop's.

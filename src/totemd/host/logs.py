@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, TextIO
 
-from totemd.config.model import SYSLOG_FACILITIES, LoggingSettings, LogPlaces
+from totemd.config.model import SYSLOG_FACILITIES, LogDestinations, LoggingSettings
 
 LEVELS: Final = {
     "emerg": syslog.LOG_EMERG,
@@ -130,7 +130,7 @@ class Logger:
             # Closing flushes, which fails on a full disk.
             with suppress(OSError):
                 file.close()
-        places: tuple[LoggingSettings | LogPlaces, ...] = (settings, *self._destinations.values())
+        places: tuple[LoggingSettings | LogDestinations, ...] = (settings, *self._destinations.values())
         if any(destination.to_syslog for destination in places):
             facility = SYSLOG_FACILITIES.get(settings.syslog_facility, SYSLOG_FACILITIES["daemon"]) << 3
             syslog.openlog("totemd", syslog.LOG_PID, facility)

@@ -15,12 +15,12 @@ import trio
 
 from totemd.host.portability import Wakeup
 
-BLIND_S: Final = 0.005
+FALLBACK_POLL_S: Final = 0.005
 """The longest that the daemon sleeps in its own epoll if trio's epoll descriptor cannot be found. It cannot see trio's
 IO events in that case, so it must return to trio regularly."""
 
 
-class Sleeper(Protocol):
+class EventDriver(Protocol):
     """The interface of the object that waits for and handles IO events while trio is idle: the daemon's `Driver`, or
     its equivalent in another process."""
 
@@ -38,7 +38,7 @@ class Loop(trio.abc.Instrument):
     `trio.run`.
     """
 
-    def __init__(self, driver: Sleeper, epoll: select.epoll) -> None:
+    def __init__(self, driver: EventDriver, epoll: select.epoll) -> None:
         """Create an instrument that lets `driver` wait for events while trio is idle. `epoll` is the epoll that it
         waits on."""
         self._driver = driver
@@ -89,7 +89,7 @@ class Loop(trio.abc.Instrument):
             return
         try:
             if self._driver.trio_descriptor < 0:
-                timeout = min(timeout, BLIND_S)
+                timeout = min(timeout, FALLBACK_POLL_S)
             self._driver.serve(timeout)
             if timeout > 0:
                 # Keep trio from sleeping now. It could do so even if its epoll was readable, because a socket that was

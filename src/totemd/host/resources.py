@@ -5,7 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-ROOM_BYTES: Final = 256 * 1024
+FREE_BYTES_MIN: Final = 256 * 1024
 """The free disk space below which the daemon reports that its state directory's disk is full."""
 
 LINES_SIZE: Final = 512
@@ -18,7 +18,7 @@ _CGROUP: Final = Path("/proc/self/cgroup")
 _CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
 
 
-def boot_word() -> str:
+def read_boot_id() -> str:
     """Return the boot id, which changes on every boot, or "" if the kernel has none."""
     try:
         return _BOOT.read_text().strip()
@@ -60,7 +60,7 @@ class Pressure:
         waited_ns, slices = self._last_cpu_waits
         return (waited_ns - waited_before_ns) / (slices - slices_before) / 1e9 if slices > slices_before else 0.0
 
-    def processor_waited_s(self) -> float:
+    def cpu_wait_s(self) -> float:
         """Return the total CPU wait time since the daemon started."""
         waits = self._cpu_waits()
         return 0.0 if waits is None else waits[0] / 1e9
@@ -128,7 +128,7 @@ def disk_problem(directory: Path) -> str | None:
         return f"{directory}: {error.strerror}"
     if found.f_flag & os.ST_RDONLY:
         return f"{directory} is on a read-only file system"
-    if found.f_bavail * found.f_frsize < ROOM_BYTES:
+    if found.f_bavail * found.f_frsize < FREE_BYTES_MIN:
         return f"no space is left for {directory}"
     if found.f_files and not found.f_favail:
         return f"no inodes are left on the disk of {directory}"

@@ -27,7 +27,7 @@ FIRST_RING_S: Final = 10.0
 """How long to wait for the first ring to form before sending READY=1 to systemd anyway, because the host must boot even
 without a ring."""
 
-LOOK_S: Final = 0.01
+POLL_INTERVAL_S: Final = 0.01
 
 STATUS_PERIOD_S: Final = 2.0
 """Update interval of the status line."""
@@ -52,7 +52,7 @@ def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) 
         sock.sendall("\n".join(assignments).encode())
 
 
-async def tell_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> None:
+async def notify_when_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> None:
     """Wait until the daemon serves clients, has ended, or FIRST_RING_S has passed, then send READY=1 to systemd.
 
     The wait is needed because corosync clients that systemd starts next do not retry their connection.
@@ -61,11 +61,11 @@ async def tell_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> N
         return
     with trio.move_on_after(FIRST_RING_S):
         while not served() and not ended():
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_INTERVAL_S)
     notify_service_manager("READY=1")
 
 
-def tell_reloading() -> None:
+def notify_reloading() -> None:
     """Send RELOADING=1. READY=1 must follow when the reload is done."""
     notify_service_manager("RELOADING=1", f"MONOTONIC_USEC={time.monotonic_ns() // 1000}", wait_s=0)
 
@@ -80,7 +80,7 @@ def watchdog_period_s() -> float | None:
     return period_us / 1e6 if period_us > 0 and pid == os.getpid() else None
 
 
-async def keep_informed(summary: Callable[[], str]) -> None:
+async def send_watchdog_and_status(summary: Callable[[], str]) -> None:
     """Send watchdog notifications, and the status line whenever it changes, until cancelled."""
     if not os.environ.get("NOTIFY_SOCKET"):
         return

@@ -6,7 +6,7 @@ from totemd.config.model import LinkMode
 from totemd.knet.link import Link
 
 
-def choose_ways(links: Collection[Link], mode: LinkMode) -> list[Link]:
+def choose_links(links: Collection[Link], mode: LinkMode) -> list[Link]:
     """Return the links over which to send packets to a node.
 
     Passive mode uses the link with the highest priority. In rr mode the returned links take turns, and active mode uses

@@ -158,7 +158,7 @@ def load(model: str) -> Compression:
     return _Lz4("fast" if model == "lz4" else "high_compression")
 
 
-def usual_level(model: str, level: int) -> int:
+def clamp_level(model: str, level: int) -> int:
     """Clamp the compression `level` to the range in which algorithm `model` actually compresses."""
     least, most = _LEVELS.get(model, (1, 65537))
     return min(max(level, least), most)
@@ -190,7 +190,7 @@ class Expander:
             ) from None
 
 
-class Shrinkage:
+class CompressionStats:
     """Compression statistics: the number of packets, and their total size before and after."""
 
     __slots__ = ("count", "original_bytes", "size_bytes")

@@ -7,16 +7,16 @@ from typing import Final
 from totemd.config.model import KnetSettings, LinkMode
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
-from totemd.knet.choice import choose_ways
+from totemd.knet.choice import choose_links
 from totemd.knet.cipher import Cipher, Clear, Protection, make_cipher
 from totemd.knet.compression import (
     MODELS,
     THRESHOLD_DEFAULT,
     Compression,
+    CompressionStats,
     Expander,
-    Shrinkage,
+    clamp_level,
     load,
-    usual_level,
 )
 from totemd.knet.link import MTU_MIN, MTU_USUAL, Link
 from totemd.knet.packets import (
@@ -41,11 +41,11 @@ from totemd.knet.packets import (
     probe_size,
 )
 from totemd.knet.peer import Peer
-from totemd.knet.watch import Watch
+from totemd.knet.watch import LinkMonitor
 from totemd.limits import IP_UDP_HEADERS
 from totemd.wire.packets import DIRECT_LAP, PacketType
 
-COUNT_TOLD_EVERY: Final = SEQUENCE_MAX // 8
+SEQUENCE_PING_INTERVAL: Final = SEQUENCE_MAX // 8
 """Number of sent messages after which this node pings all nodes with its current sequence number. A node that receives
 few of the messages could otherwise lose track of it."""
 
@@ -70,7 +70,7 @@ class Knet:
         self.peers: dict[NodeId, Peer] = {}
         self.outbox: list[tuple[Link, bytes]] = []
         self.dropped: Counter[str] = Counter()
-        self._watch = Watch(self, self._select_links)
+        self._watch = LinkMonitor(self, self._select_links)
         self.overhead_bytes = 0
         """Bytes by which this transport reduces the ring's maximum packet size. Always 0, because knet fragments
         packets."""
@@ -78,7 +78,7 @@ class Knet:
         self._changed = changed
         self.protection = protection
         """The cipher, hash and key for outgoing datagrams."""
-        self.on_strange: Callable[[bytes, str, int], None] = _ignore
+        self.on_undecodable: Callable[[bytes, str, int], None] = _ignore
         """Callback for datagrams that cannot be decrypted or parsed, with their source and link."""
         self.on_unlisted: Callable[[str, int, NodeId], None] = _ignore
         """Callback for pings from an unlisted node or a wrong address, with their source, link and node id."""
@@ -101,8 +101,8 @@ class Knet:
 
     def clear_counts(self) -> None:
         """Reset the compression statistics."""
-        self.compressed = Shrinkage()
-        self.expanded = Shrinkage()
+        self.compressed = CompressionStats()
+        self.expanded = CompressionStats()
         self.uncompressed = 0
         """Packets sent uncompressed although compression is enabled."""
 
@@ -115,7 +115,7 @@ class Knet:
         model = settings.compression
         self._compression = None if model == "none" else load(model)
         self._model = MODELS.index(model)
-        self._level = usual_level(model, settings.compression_level)
+        self._level = clamp_level(model, settings.compression_level)
         self._threshold = settings.compression_threshold or THRESHOLD_DEFAULT
         self._configured_mode = settings.mode
         self._checks_sources = checks_sources
@@ -183,11 +183,11 @@ class Knet:
             plain = used(data)
         if plain is None:
             self.dropped["not under this key"] += 1
-            self.on_strange(data, source, number)
+            self.on_undecodable(data, source, number)
             return None
         if len(plain) <= HEAD_SIZE or plain[0] != VERSION:
             self.dropped["no knet"] += 1
-            self.on_strange(data, source, number)
+            self.on_undecodable(data, source, number)
             return None
         sender = plain[2] << 8 | plain[3]
         peer = self.peers.get(sender)
@@ -207,7 +207,7 @@ class Knet:
         if plain[1] in (PING, PONG) and len(plain) != PING_SIZE:
             # Without a key, an HMAC looks like extra payload. So the sender has switched to using a key.
             self.dropped["not under this key"] += 1
-            self.on_strange(data, source, number)
+            self.on_undecodable(data, source, number)
             return None
         self._handle(plain, peer, link, now)
         return None
@@ -257,7 +257,7 @@ class Knet:
             last = PING_BODY.unpack_from(plain)[5]
             if not last or (not peer.reachable and peer.is_past(last)):
                 # The peer has restarted: it has sent nothing yet, or so little that we must have missed the restart.
-                peer.begins_anew()
+                peer.note_restart()
             peer.has_sent(last)
             self._send_control(link, "pong", encode_pong(self.nodeid, plain))
             link.pinged(now, self, begins=not last)
@@ -294,7 +294,7 @@ class Knet:
             # corosync accepts a token only if the target field holds its node id.
             packet = packet[: _TARGET.start] + nodeid.to_bytes(4, "little") + packet[_TARGET.stop :]
         self._number = number = self._number % SEQUENCE_MAX + 1
-        if (number - self._announced_number) % SEQUENCE_MAX >= COUNT_TOLD_EVERY:
+        if (number - self._announced_number) % SEQUENCE_MAX >= SEQUENCE_PING_INTERVAL:
             self._announce_number(now)
         model = 0
         if self._compression is not None:
@@ -381,7 +381,7 @@ class Knet:
 
     def changed(self, link: Link) -> None:
         peer = self.peers[link.nodeid]
-        peer.ways = choose_ways(peer.links.values(), self._mode)
+        peer.ways = choose_links(peer.links.values(), self._mode)
         self._update_fragment_size()
         self._changed(link)
 
@@ -395,7 +395,7 @@ class Knet:
         self._mode = LinkMode.ACTIVE if self._watch.misses_something else self._configured_mode
         self._round_robin = self._mode is LinkMode.RR
         for peer in self.peers.values():
-            peer.ways = choose_ways(peer.links.values(), self._mode)
+            peer.ways = choose_links(peer.links.values(), self._mode)
         self._update_fragment_size()
 
     def _update_fragment_size(self) -> None:

@@ -30,7 +30,7 @@ MTU_USUAL: Final = 1500
 PROBE_S: Final = 0.15
 """Timeout for an MTU probe, on top of the latency. An unanswered probe was lost or too large."""
 PROBE_TRIES: Final = 2
-GRAIN_BYTES: Final = 8
+MTU_PRECISION_BYTES: Final = 8
 """Precision of the path MTU search."""
 
 NO_ANSWER: Final = "the other end does not answer"
@@ -253,7 +253,7 @@ class Link:
         if size != self.mtu_bytes:
             self.mtu_bytes = size
             wire.changed(self)
-        if self._too_large - size > GRAIN_BYTES:
+        if self._too_large - size > MTU_PRECISION_BYTES:
             self._send_probe((self._too_large + size) // 2, now, wire)
         self._reschedule()
 
@@ -299,7 +299,7 @@ class Link:
         if size <= self.mtu_bytes:
             self.mtu_bytes = self._mtu_min
             wire.changed(self)
-        if size - self.mtu_bytes > GRAIN_BYTES:
+        if size - self.mtu_bytes > MTU_PRECISION_BYTES:
             self._send_probe((size + self.mtu_bytes) // 2, now, wire)
 
 

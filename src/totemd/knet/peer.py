@@ -36,7 +36,7 @@ class Peer:
         """Whether any link to the peer is up."""
         return any(link.up for link in self.links.values())
 
-    def begins_anew(self) -> None:
+    def note_restart(self) -> None:
         """Treat all sequence numbers as new, because the peer may have restarted."""
         self._highest += SEQUENCE_MAX
         self._unfinished.clear()

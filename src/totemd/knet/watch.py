@@ -27,7 +27,7 @@ _FLAGS: Final = 4
 _TOKENS: Final = (PacketType.ORF_TOKEN, PacketType.COMMIT_TOKEN, PacketType.TOKEN_LOAN)
 
 
-class Watch:
+class LinkMonitor:
     """The monitor for all links of this node."""
 
     def __init__(self, wire: Wire, choose: Callable[[], None]) -> None:

@@ -21,9 +21,9 @@ from totemd.config.identity import is_low_order
 from totemd.errors import BadPacket, OperatorError
 from totemd.ids import NodeId
 from totemd.managed.boxes import BOX_DATA_MAX, BOX_OVERHEAD_BYTES, open_box, seal_boxes
-from totemd.managed.carried_text import candidates
 from totemd.managed.change import TEXT_MAX_BYTES
 from totemd.managed.identity import KEY_SIZE, UUID_SIZE, Identity
+from totemd.managed.pasted_codes import candidates
 from totemd.record import record
 
 GROUP: Final = b"totemd cluster adopt"
@@ -36,7 +36,7 @@ _TEXT_MAX: Final = 1024
 
 
 @record
-class Here:
+class LeaderAnnouncement:
     """The message by which the leading `totemctl cluster adopt` command announces itself to those on the other nodes.
 
     It is sent whenever one of them joins their process group. `digest` is a hash of the leader's configuration that
@@ -47,7 +47,7 @@ class Here:
 
 
 @record
-class Card:
+class Registration:
     """A node's registration for `totemctl cluster adopt`: its identity, totemd version and configuration digest."""
 
     name: str
@@ -79,7 +79,7 @@ class Ready:
 
 
 @record
-class Unfit:
+class OfferRejected:
     """A node's rejection of the configuration proposed during `totemctl cluster adopt`, with the reason."""
 
     ident: bytes
@@ -95,7 +95,7 @@ class Go:
     ident: bytes
 
 
-Message: TypeAlias = Here | Card | Offer | Ready | Unfit | Go
+Message: TypeAlias = LeaderAnnouncement | Registration | Offer | Ready | OfferRejected | Go
 
 
 class WrongCode(OperatorError):
@@ -142,7 +142,7 @@ def decode(secret: bytes, sender: NodeId, data: bytes) -> Message | None:
         fields = msgpack.unpackb(body, strict_map_key=False)
         type_name = fields.pop("do")
         if not hmac.compare_digest(mac, _mac(secret, sender, body)):
-            if type_name == _TYPE_NAMES[Here]:
+            if type_name == _TYPE_NAMES[LeaderAnnouncement]:
                 raise WrongCode(f"node {sender} is running totemctl cluster adopt with a different code")
             return None
         return _READERS[type_name](fields)
@@ -176,8 +176,8 @@ def _public_key(value: object) -> bytes:
     return key
 
 
-def _card(fields: dict[str, Any]) -> Card:
-    return Card(
+def _card(fields: dict[str, Any]) -> Registration:
+    return Registration(
         name=_text(fields["name"]),
         uuid=_octets(fields["uuid"], UUID_SIZE, UUID_SIZE),
         public_key=_public_key(fields["public_key"]),
@@ -200,19 +200,19 @@ def _ident(fields: dict[str, Any]) -> bytes:
 
 
 _TYPE_NAMES: Final[dict[type, str]] = {
-    Here: "here",
-    Card: "card",
+    LeaderAnnouncement: "here",
+    Registration: "card",
     Offer: "offer",
     Ready: "ready",
-    Unfit: "unfit",
+    OfferRejected: "unfit",
     Go: "go",
 }
 _READERS: Final[dict[object, Callable[[dict[str, Any]], Message]]] = {
-    "here": lambda fields: Here(_octets(fields["digest"], 0, 64)),
+    "here": lambda fields: LeaderAnnouncement(_octets(fields["digest"], 0, 64)),
     "card": _card,
     "offer": _offer,
     "ready": lambda fields: Ready(_ident(fields)),
-    "unfit": lambda fields: Unfit(_ident(fields), _text(fields["reason"])),
+    "unfit": lambda fields: OfferRejected(_ident(fields), _text(fields["reason"])),
     "go": lambda fields: Go(_ident(fields)),
 }
 
@@ -237,10 +237,10 @@ class Leader:
         self,
         nodeids: frozenset[NodeId],
         nodeid: NodeId,
-        card: Card,
+        card: Registration,
         identity: Identity,
         key_ring: bytes,
-        compose: Callable[[Mapping[NodeId, Card]], str],
+        compose: Callable[[Mapping[NodeId, Registration]], str],
         random_bytes: Callable[[int], bytes],
     ) -> None:
         self.cards = {nodeid: card}
@@ -268,12 +268,12 @@ class Leader:
     def receive(self, sender: NodeId, message: Message) -> None:
         """Record the identity that node `sender` announces, or its reply to the proposed configuration."""
         match message:
-            case Card() if sender in self._nodeids and self.cards.get(sender) != message:
+            case Registration() if sender in self._nodeids and self.cards.get(sender) != message:
                 self.cards[sender] = message
                 self._forget_offer()
             case Ready() if self.offer is not None and message.ident == self.offer.ident:
                 self._ready.add(sender)
-            case Unfit() if self.offer is not None and message.ident == self.offer.ident:
+            case OfferRejected() if self.offer is not None and message.ident == self.offer.ident:
                 self.unfit[sender] = message.reason
 
     def gone(self, nodeid: NodeId) -> None:

@@ -7,7 +7,7 @@ configuration", section "Catching up").
     FETCH(nonce, version, 8)        ---->
                                     <----    PIECE(nonce, 8..n-1 of n)
 
-The payload, called a parcel (`totemd.managed.handover`), is encrypted from the member's node key to the stale
+The payload, called a parcel (`totemd.managed.catchup_payload`), is encrypted from the member's node key to the stale
 node's, so the cluster key alone is not enough to forge or read it. The parcel is bound to the nonce, so an
 old reply cannot be replayed. The messages travel in the encryption layer's control datagrams, which pass
 between nodes that have authenticated each other and differ only in their configuration version.
@@ -20,7 +20,7 @@ from typing import Final, Protocol
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
-from totemd.managed.handover import PARCEL_SIZE_MAX, Handover, unwrap, wrap
+from totemd.managed.catchup_payload import PARCEL_SIZE_MAX, Handover, unwrap, wrap
 from totemd.managed.identity import Identity
 from totemd.seal.limiter import Limiter
 
@@ -35,7 +35,7 @@ PIECE_SIZE: Final = 1100
 WINDOW_PIECES: Final = 8
 """Maximum number of configuration chunks that a member sends in reply to one request."""
 
-ANSWER_S: Final = 0.3
+REPLY_TIMEOUT_S: Final = 0.3
 """How long to wait for the reply to a FETCH request before sending the request again."""
 
 TRIES_MAX: Final = 10
@@ -210,7 +210,7 @@ class CatchUp:
         return self._identity is None or self._environment.public_key(nodeid) is not None
 
     def _ask(self, fetch: "_Fetch", now: float) -> None:
-        self._deadline = now + ANSWER_S
+        self._deadline = now + REPLY_TIMEOUT_S
         body = _FETCH.pack(FETCH, fetch.nonce, self._environment.version, fetch.first_missing())
         self._environment.send(fetch.source, body)
 

@@ -8,11 +8,11 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
 from totemd.ids import NodeId
-from totemd.managed.probe import ASK_ALONE, ASK_GROUP, IGMP_ADVICE, Probe, parse_probe, probe_key
+from totemd.managed.join.probe import ASK_MULTICAST, ASK_UNICAST, IGMP_ADVICE, Probe, parse_probe, probe_key
 from totemd.record import record
 
 PERIOD_S: Final = 0.1
-PATIENCE_S: Final = 3.0
+TRIAL_TIMEOUT_S: Final = 3.0
 """How long a member waits for the other members' test datagrams on a new link before it reports its result."""
 
 
@@ -27,7 +27,7 @@ class Trial:
 
 
 @record
-class Heard:
+class TrialResult:
     """One member's result of a link test: the nodes that it heard by unicast (`alone`) and by multicast (`to_all`).
 
     `problem` says why the member could not listen on the link, if it could not.
@@ -65,26 +65,26 @@ class Participant:
         self._network = network
         self._cluster_id = cluster_id
         self._secrets = secrets
-        self._heard: dict[int, set[NodeId]] = {ASK_ALONE: set(), ASK_GROUP: set()}
+        self._heard: dict[int, set[NodeId]] = {ASK_UNICAST: set(), ASK_MULTICAST: set()}
         self._others = set(trial.addresses) - {me}
 
     @property
     def complete(self) -> bool:
         """Whether all other members have been heard by unicast and, if it is used, by multicast."""
-        kinds = (ASK_ALONE,) if self._network.group is None else (ASK_ALONE, ASK_GROUP)
+        kinds = (ASK_UNICAST,) if self._network.group is None else (ASK_UNICAST, ASK_MULTICAST)
         return all(self._others <= self._heard[way] for way in kinds)
 
     @property
-    def heard(self) -> Heard:
+    def heard(self) -> TrialResult:
         """The members from which test datagrams have arrived so far, by unicast and by multicast."""
-        return Heard(frozenset(self._heard[ASK_ALONE]), frozenset(self._heard[ASK_GROUP]))
+        return TrialResult(frozenset(self._heard[ASK_UNICAST]), frozenset(self._heard[ASK_MULTICAST]))
 
     def due(self) -> list[tuple[str | None, bytes]]:
         """Return the (address, datagram) pairs to send now. An address of None means the multicast group."""
         sends: list[tuple[str | None, bytes]] = [
-            (self._trial.addresses[nodeid], self._datagram(ASK_ALONE)) for nodeid in sorted(self._others)
+            (self._trial.addresses[nodeid], self._datagram(ASK_UNICAST)) for nodeid in sorted(self._others)
         ]
-        return sends if self._network.group is None else [*sends, (None, self._datagram(ASK_GROUP))]
+        return sends if self._network.group is None else [*sends, (None, self._datagram(ASK_MULTICAST))]
 
     def receive(self, data: bytes) -> None:
         """Record the sender of a datagram received on the link under test, if it is a valid test datagram."""
@@ -104,7 +104,7 @@ class Participant:
 
 
 def trial_problems(
-    trial: Trial, heard: Mapping[NodeId, Heard], network: TriedLink, names: Callable[[NodeId], str]
+    trial: Trial, heard: Mapping[NodeId, TrialResult], network: TriedLink, names: Callable[[NodeId], str]
 ) -> list[str]:
     """Describe what failed in the test of a new link, in sentences that name the nodes and say what to check."""
     problems = [
@@ -120,12 +120,14 @@ def trial_problems(
     return problems
 
 
-def _lost_kinds(one: NodeId, other: NodeId, heard: Mapping[NodeId, Heard]) -> tuple[Collection[int], Collection[int]]:
+def _lost_kinds(
+    one: NodeId, other: NodeId, heard: Mapping[NodeId, TrialResult]
+) -> tuple[Collection[int], Collection[int]]:
     """Return the kinds of test datagram (unicast, multicast) lost from `one` to `other`, and from `other` to `one`."""
 
     def kinds(sender: NodeId, receiver: NodeId) -> set[int]:
         found = heard[receiver]
-        return {way for way, who in ((ASK_ALONE, found.alone), (ASK_GROUP, found.to_all)) if sender not in who}
+        return {way for way, who in ((ASK_UNICAST, found.alone), (ASK_MULTICAST, found.to_all)) if sender not in who}
 
     return kinds(one, other), kinds(other, one)
 
@@ -137,11 +139,11 @@ def _pair_problems(
     ports = f"UDP ports {port - 1} and {port}" if network.group is not None else f"UDP port {port}"
     size = f"and check that datagrams of {network.size_bytes} bytes pass"
     there, back = lost
-    if ASK_ALONE in there and ASK_ALONE in back:
+    if ASK_UNICAST in there and ASK_UNICAST in back:
         yield f"{one} and {other} cannot reach each other: check that both are connected, allow {ports} on both, {size}"
         return
     for sender, receiver, kinds in ((one, other, there), (other, one, back)):
-        if ASK_ALONE in kinds:
+        if ASK_UNICAST in kinds:
             yield f"{sender} cannot reach {receiver}, but the reverse works: allow {ports} on the receiver, {size}"
-        elif ASK_GROUP in kinds and network.group is not None:
+        elif ASK_MULTICAST in kinds and network.group is not None:
             yield f"multicasts from {sender} to {network.group} port {port} do not reach {receiver}: {IGMP_ADVICE}"

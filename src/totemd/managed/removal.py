@@ -6,7 +6,7 @@ from typing import Final
 from totemd.config.model import Configuration, NodeEntry
 from totemd.errors import OperatorError
 from totemd.ids import NodeId
-from totemd.managed.nodelist_text import remove_node
+from totemd.managed.editing.nodelist import remove_node
 from totemd.record import record
 
 _SHOWN_MAX: Final = 20
@@ -75,7 +75,7 @@ def plan_leaving(configuration: Configuration) -> Removal:
     return Removal(local.nodeid, local.name or local.address, is_member=True)
 
 
-def advice_without(configuration: Configuration, nodeid: NodeId) -> str:
+def removal_advice(configuration: Configuration, nodeid: NodeId) -> str:
     """Return a warning if removing `nodeid` leaves two nodes that are both needed for quorum; else an empty string."""
     left = [node for node in configuration.nodes if node.nodeid != nodeid]
     quorum = configuration.quorum

@@ -69,7 +69,7 @@ def digest(text: str) -> bytes:
     return hashed.digest()[:DIGEST_SIZE_BYTES]
 
 
-def forgotten(old: str, new: str) -> list[str]:
+def dropped_tombstones(old: str, new: str) -> list[str]:
     """Return the names or ids of the nodes that are in section `removed` of configuration `old`, but not of `new`.
 
     Raises ConfigError if either text does not parse.

@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.managed.catchup import CatchUp
-from totemd.managed.handover import Handover
+from totemd.managed.catchup_payload import Handover
 from totemd.managed.identity import Identity
 from totemd.node.context import NodeContext
 from totemd.seal import Credentials, Reason, Verdict
 from totemd.services.changes.api import Outcome
 
 if TYPE_CHECKING:
-    from totemd.node.links.encryption import Sealing
+    from totemd.node.links.encryption import EncryptedEnvelope
     from totemd.services.changes.service import ReplicatedConfiguration
 
 _TIMER: Final = "catching up"
@@ -30,7 +30,7 @@ class ManagedNode(Protocol):
     def context(self) -> NodeContext: ...
 
     @property
-    def sealing(self) -> "Sealing | None": ...
+    def sealing(self) -> "EncryptedEnvelope | None": ...
 
     @property
     def changes(self) -> "ReplicatedConfiguration | None": ...

@@ -5,8 +5,8 @@ datagram that decoded to a plain process group message is therefore cached as a 
 with it instead of being parsed by each layer. Only the per-message work remains: ordering, and looking up the group's
 current receivers. Datagrams that do not match take the normal path.
 
-The node's driver may handle a run of matching datagrams itself while nothing else happens: `next_known` returns the
-template, and `were_taken` updates the node afterwards. When the sender or the ring is busy, one datagram carries
+The node's driver may handle a run of matching datagrams itself while nothing else happens: `next_template` returns the
+template, and `record_delivered` updates the node afterwards. When the sender or the ring is busy, one datagram carries
 several such messages.
 """
 
@@ -23,7 +23,7 @@ from totemd.node.links.gate import Gate
 from totemd.services.base import ServiceId
 from totemd.services.cpg import Cpg
 from totemd.services.cpg.run import McastHead
-from totemd.totem.ordering.plain_messages import room_in_a_row, take_next
+from totemd.totem.ordering.fast_messages import fast_path_capacity, take_next
 from totemd.totem.ring import Ring
 from totemd.wire.cpg import MCAST_OVERHEAD, CpgFunction
 from totemd.wire.groups import (
@@ -45,7 +45,7 @@ _MESSAGES_AT: Final = _LENGTHS_AT + PIECE_OVERHEAD
 """Datagram offsets of the message count, of the message lengths, and of the message if there is only one."""
 
 
-class Known:
+class DatagramTemplate:
     """A cached single-message datagram and its decoded header. Later datagrams are compared with this template instead
     of being parsed."""
 
@@ -111,7 +111,7 @@ class Known:
         return [datagram[end - size : end] for end in range(begin + each, len(datagram) + 1, each)]
 
 
-class Alike:
+class ReceiveFastPath:
     """The receive fast path: caches a datagram per sender, and delivers later ones with the same headers without
     parsing them."""
 
@@ -124,10 +124,10 @@ class Alike:
         self._groups = groups
         self._cpg = cpg
         self._traffic = traffic
-        self._templates: dict[Sender, Known] = {}
+        self._templates: dict[Sender, DatagramTemplate] = {}
         """The cached datagram (template) for each datagram source."""
         self._last_length = b""
-        self._last: Known | None = None
+        self._last: DatagramTemplate | None = None
         """The cached datagram that the last received datagram matched, if any."""
 
     def take(self, datagram: bytes, source: Sender, now: float) -> bool:
@@ -155,12 +155,12 @@ class Alike:
         self._cpg.receive_known(sender, known.head, datagram[known.body_at :])
         return True
 
-    def next_known(self) -> Known | None:
+    def next_template(self) -> DatagramTemplate | None:
         """Return the cached datagram that the next one is expected to match; None if there is none or the fast path
         does not apply.
 
         The caller may deliver a matching datagram itself: it passes the payload to the group's receivers, and calls
-        `were_taken` before giving the node any other input.
+        `record_delivered` before giving the node any other input.
         """
         known = self._last
         if (
@@ -168,21 +168,21 @@ class Alike:
             or not self._is_valid(known)
             or known.sender in self._groups.reassembly.current
             or self._context.stale_joins
-            or not room_in_a_row(self._ring.core)
+            or not fast_path_capacity(self._ring.core)
         ):
             return None
         return known
 
-    def _is_valid(self, known: Known) -> bool:
+    def _is_valid(self, known: DatagramTemplate) -> bool:
         """Return whether a cached datagram is still usable: it is from the current ring, and the mapping from sources
         to node ids has not changed."""
         return self._gate.node_of is known.node_of and self._ring.core.membership.ring is known.ring
 
-    def were_taken(self, known: Known, datagrams: list[bytes], now: float) -> None:
+    def record_delivered(self, known: DatagramTemplate, datagrams: list[bytes], now: float) -> None:
         """Update the ring state and the counters for datagrams that the caller delivered itself on the fast path.
 
-        They must be next in sequence, contain only messages that match `known` (from `next_known`), and number at most
-        `room_in_a_row`.
+        They must be next in sequence, contain only messages that match `known` (from `next_template`), and number at
+        most `fast_path_capacity`.
         """
         core = self._ring.core
         for datagram in datagrams:
@@ -224,6 +224,6 @@ class Alike:
             self._templates.clear()
         if len(bodies) > 1:
             datagram = datagram[:MCAST_HEADER_SIZE] + encode_group_packet(0, 0, [_HEADER + bodies[0]])
-        self._templates[source] = Known(
+        self._templates[source] = DatagramTemplate(
             datagram, len(datagram) - head.size, source, sender, core.membership.ring, head, node_of
         )

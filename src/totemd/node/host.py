@@ -9,7 +9,7 @@ from totemd.node.context import NodeContext
 from totemd.node.effects import ReopenLogs
 from totemd.node.files import Files
 from totemd.node.registry import ServiceRegistry
-from totemd.node.unicast import Whispers
+from totemd.node.unicast import UnorderedUnicasts
 from totemd.totem.core import State
 from totemd.totem.effects import Log
 from totemd.totem.ring import Ring
@@ -36,7 +36,7 @@ class ServiceHost:
         ring: Ring,
         groups: Groups,
         registry: ServiceRegistry,
-        unicasts: Whispers,
+        unicasts: UnorderedUnicasts,
         files: Files,
         control: NodeControl,
         subsystem: str,

@@ -29,15 +29,15 @@ from totemd.ipc.native.services import Services
 from totemd.ipc.native.session import Session
 from totemd.node.context import NodeContext
 from totemd.node.effects import NodeEffect
-from totemd.node.fast_path import Alike
+from totemd.node.fast_path import ReceiveFastPath
 from totemd.node.files import Files, Load
 from totemd.node.host import ServiceHost
 from totemd.node.keys import publish_services
 from totemd.node.links.arrival import arrange
 from totemd.node.links.envelope import Datagram, Envelope, MonitoredLinks, Plain, Sender
 from totemd.node.links.gate import KEPT_OUT, Gate
-from totemd.node.links.mtu_exclusion import KeptOut
-from totemd.node.links.reachability import Beats
+from totemd.node.links.mtu_exclusion import MtuExclusion
+from totemd.node.links.reachability import LinkQuality
 from totemd.node.links.unlisted_peers import UnlistedPeers
 from totemd.node.nodelist.in_force import Nodelists
 from totemd.node.nodelist.service import NodelistService
@@ -45,12 +45,12 @@ from totemd.node.presence import Presence
 from totemd.node.registry import ServiceRegistry
 from totemd.node.reload import ReloadDone, Reloads, is_granted
 from totemd.node.reporting import metrics, status
-from totemd.node.reporting.cpu_report import Processor
+from totemd.node.reporting.cpu_report import CpuMonitor
 from totemd.node.reporting.statistics import add_sources
 from totemd.node.settings import LiveSettings
-from totemd.node.shutdown import Ending
+from totemd.node.shutdown import NodeShutdown
 from totemd.node.sync_watchdog import SyncWatchdog
-from totemd.node.unicast import Whispers
+from totemd.node.unicast import UnorderedUnicasts
 from totemd.node.upcalls import Upcalls
 from totemd.node.voting import NodeVoting
 from totemd.services import FURTHER_SERVICES
@@ -68,7 +68,7 @@ from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import RING_SEQ_MARGIN, Random
 from totemd.totem.ring import Ring
-from totemd.wire.cfg import TOLD_RELOAD
+from totemd.wire.cfg import RELOAD_RESULT_FUNCTION
 from totemd.wire.cpg import CpgFunction
 from totemd.wire.groups import SERVICE_GROUP, SYNC_GROUP
 from totemd.wire.packets import FEATURE_AT_ONCE, FEATURE_GAPS, Join
@@ -76,7 +76,7 @@ from totemd.wire.service import decode_service_header
 
 if TYPE_CHECKING:
     from totemd.knet.link import Link
-    from totemd.node.links.encryption import Sealing, SealMaker
+    from totemd.node.links.encryption import EncryptedEnvelope, SealMaker
     from totemd.node.links.knet_links import KnetLinks, KnetMaker
     from totemd.node.replication import OpenBox
     from totemd.node.reporting.reporter import Reporter
@@ -144,7 +144,7 @@ class Node:
         self._membership_listeners: list[Listener] = []
         self.sessions: dict[Session, None] = {}
         self._expected_wakeup = inf
-        self.processor = Processor()
+        self.processor = CpuMonitor()
         """Tracks how long the daemon waits for a CPU, to warn of an overloaded host."""
         self.reporter: Reporter | None = None
         """Records this node's events in the cluster history."""
@@ -172,7 +172,7 @@ class Node:
             self._make_history(boot)
         self.sync = self._registry.create_sync(context, self.ring, self.groups, self._synchronized)
         self._sync_watchdog = SyncWatchdog(context, self.ring, self.sync)
-        self.alike = Alike(context, self.gate, self.ring, self.groups, self.cpg, self.traffic)
+        self.alike = ReceiveFastPath(context, self.gate, self.ring, self.groups, self.cpg, self.traffic)
         self._make_sessions(own_uid)
         self._fill_cmap()
 
@@ -182,13 +182,15 @@ class Node:
         self.gate: Gate = Gate(self.nodeid, context.configuration)
         self.envelope: Envelope = Plain()
         self.unlisted_peers = UnlistedPeers(context, lambda nodeid: nodeid in self.envelope.refusals)
-        self.sealing: Sealing | None = None
+        self.sealing: EncryptedEnvelope | None = None
         """The encryption layer between the sockets and the ring; None unless the ring uses totemd's own encryption."""
         if seal is not None:
             # Imported lazily, because an unencrypted ring does not need it.
             from totemd.node.links import encryption
 
-            self.envelope = self.sealing = encryption.Sealing(context, self.unlisted_peers, self._link_changed, seal)
+            self.envelope = self.sealing = encryption.EncryptedEnvelope(
+                context, self.unlisted_peers, self._link_changed, seal
+            )
         self.knet: KnetLinks | None = None
         """The knet layer between the sockets and the ring; None on other transports."""
         if knet is not None:
@@ -206,9 +208,9 @@ class Node:
         self.ring.core.membership.announce(FEATURE_AT_ONCE | FEATURE_GAPS)
         self.groups: Groups = Groups(self.ring, self, self.ring.payload_size)
         upcalls.connect(self.groups)
-        self.kept_out = KeptOut(context, self.ring, self.gate, self.envelope)
-        self.beats = Beats(context, self.ring, self.envelope)
-        self.whispers = Whispers(context, self.ring)
+        self.kept_out = MtuExclusion(context, self.ring, self.gate, self.envelope)
+        self.beats = LinkQuality(context, self.ring, self.envelope)
+        self.whispers = UnorderedUnicasts(context, self.ring)
         self.gate.on_beat = self.beats.heard
         self.gate.on_whisper = self.whispers.heard
         self.gate.on_unlisted_join = lambda join: self.ring.note_release(join, context.now)
@@ -223,7 +225,7 @@ class Node:
         configuration = self.context.configuration
         self.cmap = Cmap(self.service_host("CMAP"), self.network.addresses)
         self.cfg = Cfg(
-            self.service_host("CFG"), self.cmap, self.network, lambda nodeid: self.nodelists.can_tell(nodeid)
+            self.service_host("CFG"), self.cmap, self.network, lambda nodeid: self.nodelists.supports_extensions(nodeid)
         )
         self.envelope.attach(self.ring, self.groups, self.cfg)
         self.cpg: Cpg = Cpg(self.service_host("CPG"))
@@ -286,7 +288,7 @@ class Node:
         self.pauses = Pauses(self.service_host("PAUSE"), self.ring, self._pause_announced)
         self.readmissions = Readmissions(self.service_host("TOTEM"), self.ring)
         handlers: dict[int, Callable[[NodeId, bytes], None]] = {
-            TOLD_RELOAD: self.cfg.rounds.receive,
+            RELOAD_RESULT_FUNCTION: self.cfg.rounds.receive,
             PAUSE_FUNCTION: self.pauses.receive,
             READMIT_FUNCTION: self.readmissions.receive,
         }
@@ -330,7 +332,7 @@ class Node:
             history=None if self.reporter is None else self.reporter.history,
         )
         self.qb = QbSessions(self.api, self)
-        self._shutdown = Ending(self.context, self.ring, self.cpg, self.votequorum, self.sessions, self.reporter)
+        self._shutdown = NodeShutdown(self.context, self.ring, self.cpg, self.votequorum, self.sessions, self.reporter)
 
     def _fill_cmap(self) -> None:
         """Publish the services, the configuration and the statistics in the cmap, and watch it for changed settings."""
@@ -479,7 +481,7 @@ class Node:
                     self.gate.dropped["join from before a pause"] += 1
                     continue
                 if not packet.nodelist and not packet.is_leave:
-                    self.nodelists.heard_nothing(packet.system_from)
+                    self.nodelists.join_without_nodelist(packet.system_from)
                 if packet.is_leave:
                     self.envelope.left(packet.system_from)
             self.ring.receive(packet, now)

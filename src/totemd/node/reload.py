@@ -96,5 +96,5 @@ class Reloads:
     def _refused(self, why: str) -> str:
         self._context.log("err", "CONFIG", f"the configuration was not reloaded: {why}")
         if self._reporter is not None:
-            self._reporter.not_configured(why)
+            self._reporter.reload_rejected(why)
         return why

@@ -13,7 +13,7 @@ from totemd.config import timing
 from totemd.config.directives import SCHEMA
 from totemd.config.logs import logging_of
 from totemd.config.model import CmapEntry, CmapType, TimeoutSource, TotemParameters
-from totemd.config.reload import judge_quorum
+from totemd.config.reload import evaluate_quorum
 from totemd.config.schema import typed
 from totemd.errors import ConfigError, ServiceError
 from totemd.node.context import NodeContext
@@ -135,7 +135,7 @@ class LiveSettings:
                 directive, entry = SCHEMA.find("quorum", key.removeprefix("quorum.")), self._cmap.find(key)
                 if directive is not None and entry is not None:
                     entries[key] = typed(directive, str(entry.value))
-            quorum, warnings = judge_quorum(before, entries, before.quorum)
+            quorum, warnings = evaluate_quorum(before, entries, before.quorum)
         except (ConfigError, ValueError) as error:
             context.log(
                 "err", "CONFIG", f"invalid quorum setting in the cmap: {error}; the previous values stay in effect"

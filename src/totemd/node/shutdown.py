@@ -14,15 +14,15 @@ from totemd.totem.ring import Ring
 if TYPE_CHECKING:
     from totemd.node.reporting.reporter import Reporter
 
-LEAVE_PATIENCE_S: Final = 0.5
+LEAVE_TIMEOUT_S: Final = 0.5
 """How long a clean shutdown waits for its leave messages to votequorum and process groups to be ordered."""
 
-FORMING_PATIENCE_S: Final = 0.3
+FORMING_TIMEOUT_S: Final = 0.3
 """How long a clean shutdown waits for a ring to form: corosync members exit if they get a leave during recovery."""
-LOOK_S: Final = 0.01
+POLL_INTERVAL_S: Final = 0.01
 
 
-class Ending:
+class NodeShutdown:
     """Shuts a node down exactly once, however often that is requested."""
 
     def __init__(
@@ -53,15 +53,15 @@ class Ending:
             self.end(reason, status, leave=False)
         elif self._waits_for_ring():
             now = self._context.now
-            self._context.timers.set("leave", now + LOOK_S, lambda: self.shut_down(reason, status=status))
+            self._context.timers.set("leave", now + POLL_INTERVAL_S, lambda: self.shut_down(reason, status=status))
         elif self._context.stopping or not self._announce_leave(reason, status):
             self.end(reason, status, leave=True)
 
     def _waits_for_ring(self) -> bool:
-        if self._context.stopping or not self._ring.recovers_with_real_nodes:
+        if self._context.stopping or not self._ring.corosync_may_be_recovering:
             return False
         if not self._forming_until:
-            self._forming_until = self._context.now + FORMING_PATIENCE_S
+            self._forming_until = self._context.now + FORMING_TIMEOUT_S
         return self._context.now < self._forming_until
 
     def _announce_leave(self, reason: str, status: int) -> bool:
@@ -89,7 +89,7 @@ class Ending:
         elif processes:
             self._leave_now = leave_now
         if votes or processes:
-            leave_at(context.now + LEAVE_PATIENCE_S)
+            leave_at(context.now + LEAVE_TIMEOUT_S)
         return votes or processes
 
     def look(self) -> None:

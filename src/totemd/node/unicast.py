@@ -11,10 +11,10 @@ from totemd.services.cpg import Cpg
 from totemd.totem.core import State
 from totemd.totem.effects import Unicast
 from totemd.totem.ring import Ring
-from totemd.wire.packets import FEATURE_BEATS, Whisper, encode_whisper
+from totemd.wire.packets import FEATURE_BEATS, UnorderedUnicast, encode_unordered_unicast
 
 
-class Whispers:
+class UnorderedUnicasts:
     """Sends and receives one node's unordered unicasts."""
 
     def __init__(self, context: NodeContext, ring: Ring) -> None:
@@ -39,13 +39,13 @@ class Whispers:
             or not core.membership.features.get(nodeid, 0) & FEATURE_BEATS
         ):
             return False
-        packet = encode_whisper(Whisper(context.nodeid, core.membership.ring, pid, group, data))
+        packet = encode_unordered_unicast(UnorderedUnicast(context.nodeid, core.membership.ring, pid, group, data))
         if len(packet) > core.parameters.netmtu_bytes - IP_UDP_HEADERS[True]:
             return False
         context.emit(Unicast(nodeid, packet))
         return True
 
-    def heard(self, whisper: Whisper) -> None:
+    def heard(self, whisper: UnorderedUnicast) -> None:
         """Deliver a received unicast, unless it is a late one from another ring."""
         if whisper.ring == self._ring.ring and not self._context.synchronizing:
             self._cpg.whispered(whisper.sender, whisper.pid, whisper.group, whisper.data)

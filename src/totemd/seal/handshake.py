@@ -13,16 +13,16 @@ from typing import Final, Protocol
 from totemd.errors import printable
 from totemd.ids import NodeId
 from totemd.seal.datagram import Header
+from totemd.seal.handshake_log import HandshakeLog, who
 from totemd.seal.limiter import Limiter
 from totemd.seal.messages import NONCE_SIZE, Body, Challenge, Credentials, Hello, Message, Response, Ruling
-from totemd.seal.peers import Dealings, Peer, Peers, Session
-from totemd.seal.telling import Telling, who
+from totemd.seal.peers import HandshakeState, Peer, Peers, Session
 from totemd.seal.verdict import Reason, Verdict, refused
 
 ASK_REFUSED_INTERVAL_S: Final = 1.0
 """Interval between authentication requests to a peer daemon that was rejected. It is retried because its configuration
 or ours may have changed since."""
-NONCE_LIFE_S: Final = 2.0
+NONCE_LIFETIME_S: Final = 2.0
 """Time within which a peer must answer an authentication request by echoing its nonce."""
 TAKEOVER_S: Final = 0.3
 """Time that an authenticated peer daemon has to prove that it is alive when another daemon claims the same node id."""
@@ -76,7 +76,7 @@ class Handshake:
         self._credentials = credentials
         self._judge = judge
         self._random_bytes = random_bytes
-        self._logger = Telling(log)
+        self._logger = HandshakeLog(log)
         self._counters = counters
         self._waiting: dict[NodeId, Peer] = {}
         """The nodes whose id is claimed by a second daemon, which takes over unless the first proves that it is
@@ -101,8 +101,8 @@ class Handshake:
         if dealings.asks.allow(now) and self._budgets[retired].allow(now):
             self._challenge(nodeid, dealings, key_ident, now)
 
-    def _challenge(self, nodeid: NodeId, dealings: Dealings, key_ident: bytes, now: float) -> None:
-        if dealings.nonce is None or now - dealings.made_s >= NONCE_LIFE_S:
+    def _challenge(self, nodeid: NodeId, dealings: HandshakeState, key_ident: bytes, now: float) -> None:
+        if dealings.nonce is None or now - dealings.made_s >= NONCE_LIFETIME_S:
             dealings.nonce = self._random_bytes(NONCE_SIZE)
             dealings.made_s = now
         dealings.asked_s = now
@@ -235,13 +235,13 @@ class Handshake:
         self._send_verdict(session, nonce)
         self._logger.admitted(session, now)
 
-    def _refuse(self, peer: Peer, dealings: Dealings, session: Session, nonce: bytes, now: float) -> None:
+    def _refuse(self, peer: Peer, dealings: HandshakeState, session: Session, nonce: bytes, now: float) -> None:
         """Tell a peer daemon that it is rejected, and keep the state that it needs to update its configuration."""
         self._demote(peer, dealings, session)
         self._send_verdict(session, nonce)
         self._logger.refused(peer, session.verdict, f"{who(session)} is refused", now, here=True)
 
-    def _demote(self, peer: Peer, dealings: Dealings, session: Session) -> None:
+    def _demote(self, peer: Peer, dealings: HandshakeState, session: Session) -> None:
         """Record that a peer daemon is rejected, and stop accepting its ring packets if it had been admitted."""
         if session is peer.full:
             self._environment.session_lost(session)
@@ -294,7 +294,7 @@ class Handshake:
         The nodes in `activated` have made the same change, so they are treated as having this node's configuration.
         """
         mine = self._credentials()
-        self.start_afresh()
+        self.forget_rejections()
         for peer in self.peers:
             if peer.nodeid in activated:
                 for each in filter(None, (peer.full, peer.candidate)):
@@ -319,7 +319,7 @@ class Handshake:
         for peer in list(self.peers):
             self.forget(peer.nodeid)
 
-    def start_afresh(self) -> None:
+    def forget_rejections(self) -> None:
         """Forget rejections by other nodes, because this node's keys or configuration have changed."""
         for peer in self.peers:
             peer.shunned_until_s = -inf
@@ -355,8 +355,8 @@ class Handshake:
         peer.probe_at_s = now + PROBE_INTERVAL_S
 
 
-def _is_answered(dealings: Dealings, response: Response, now: float) -> bool:
-    return dealings.nonce == response.nonce and now - dealings.made_s < NONCE_LIFE_S
+def _is_answered(dealings: HandshakeState, response: Response, now: float) -> bool:
+    return dealings.nonce == response.nonce and now - dealings.made_s < NONCE_LIFETIME_S
 
 
 def _with_configuration(credentials: Credentials, other: Credentials) -> Credentials:

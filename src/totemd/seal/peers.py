@@ -34,7 +34,7 @@ class Session:
         """Decryption contexts, by key id and by whether the datagram is addressed to this node alone."""
 
 
-class Dealings:
+class HandshakeState:
     """The handshake state with one node under one class of keys: active or retired.
 
     The two are kept separate, so that an old key, or a replay under one, can neither crowd out nor impersonate the
@@ -81,7 +81,7 @@ class Peer:
         self.candidate_nonce = b""
         self.candidate_until_s = inf
         self.probe_at_s = inf
-        self.dealings = (Dealings(), Dealings())
+        self.dealings = (HandshakeState(), HandshakeState())
         """The handshake state under active keys, and under retired keys."""
         self.shunned_until_s = -inf
         """The time until which the peer's packets are ignored, because it has rejected this node."""

@@ -352,7 +352,7 @@ class Seal:
         self._encrypt = self._own_aead(keys.sending, TO_ALL).encrypt
         self._encrypt_to = {}
         self._openers = {}
-        self._handshake.start_afresh()
+        self._handshake.forget_rejections()
         for peer in self._handshake.peers:
             for session in peer.sessions():
                 session.openers = {}

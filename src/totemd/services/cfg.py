@@ -19,7 +19,7 @@ from totemd.record import record
 from totemd.services.base import Host, Listener, ServiceId
 from totemd.services.cmap import Cmap
 from totemd.services.links import LinkStatus, Network, NodeStatus, NoNetwork
-from totemd.services.reload_rounds import OutcomeDone, ReloadRounds
+from totemd.services.reload_results import OutcomeDone, ReloadResults
 from totemd.totem.api import RingMembership
 from totemd.wire import cfg as wire
 from totemd.wire.cfg import CfgFunction
@@ -111,7 +111,7 @@ class Cfg:
         self._vote: _Vote | None = None
         self._shutdown_unsent = False
         self._cookies = count(1)
-        self.rounds = ReloadRounds(host, tells)
+        self.rounds = ReloadResults(host, tells)
         self.on_crypto_reconfig: Callable[[NodeId, wire.CryptoReconfig], None] = _ignore_crypto_reconfig
         """Callback for the members' rekeying messages, in total order."""
         self._reload_callers: dict[int, ReloadDone] = {}

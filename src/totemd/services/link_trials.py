@@ -18,7 +18,7 @@ from totemd.config.addresses import numeric
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.limits import LINKS_MAX, PROCESSOR_COUNT_MAX
-from totemd.managed.link_trial import Heard, Trial
+from totemd.managed.link_trial import Trial, TrialResult
 from totemd.services.base import Host, ServiceId
 from totemd.totem.api import RingMembership
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
@@ -46,7 +46,7 @@ class LinkTrials:
         self._host = host
         self._outbox: list[bytes] = []
         self.trial: Trial | None = None
-        self.heard: dict[NodeId, Heard] = {}
+        self.heard: dict[NodeId, TrialResult] = {}
         self.on_change: Callable[[Trial | None], None] = _ignore
         """Callback that gets the network test when one begins, and None when it ends."""
 
@@ -54,7 +54,7 @@ class LinkTrials:
         """Start a test of a new network on all members, unless another test is running."""
         self._send(Function.BEGIN, [trial.ident, trial.number, dict(trial.addresses)])
 
-    def tell(self, trial: Trial, heard: Heard) -> None:
+    def tell(self, trial: Trial, heard: TrialResult) -> None:
         """Multicast this member's result of the network test: the nodes from which it has received packets."""
         self._send(
             Function.HEARD, [trial.ident, sorted(heard.alone), sorted(heard.to_all), heard.problem[:PROBLEM_MAX]]
@@ -91,7 +91,7 @@ class LinkTrials:
         elif self.trial is None or self.trial.ident != ident:
             return
         elif function is Function.HEARD:
-            self.heard[sender] = Heard(_nodes(fields[1]), _nodes(fields[2]), str(fields[3])[:PROBLEM_MAX])
+            self.heard[sender] = TrialResult(_nodes(fields[1]), _nodes(fields[2]), str(fields[3])[:PROBLEM_MAX])
         else:
             self._end()
 

@@ -12,7 +12,7 @@ LINK_NUMBER: Final = 0
 
 
 @record
-class Way:
+class PeerLink:
     """A link to a node."""
 
     number: int
@@ -30,7 +30,7 @@ class NodeStatus:
 
     nodeid: NodeId
     reachable: bool
-    ways: tuple[Way, ...]
+    ways: tuple[PeerLink, ...]
 
 
 @record
@@ -106,7 +106,7 @@ class OneLink:
         """Return a node's link status. An unlisted node has no links."""
         reachable = self._ring.in_ring(nodeid)
         mtu_bytes = max(self._ring.netmtu_bytes - 2 * MCAST_HEADER_SIZE, 0)
-        ways = tuple(Way(LINK_NUMBER, address, "", reachable, mtu_bytes) for address in self.addresses(nodeid))
+        ways = tuple(PeerLink(LINK_NUMBER, address, "", reachable, mtu_bytes) for address in self.addresses(nodeid))
         return NodeStatus(nodeid, reachable, ways)
 
 

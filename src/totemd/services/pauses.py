@@ -13,8 +13,8 @@ from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 PAUSE_MAX_S: Final = 60
 """The longest host stall that a node may announce. The whole ring delivers no messages while it waits for the node."""
 
-LOOK_S: Final = 0.02
-LOOKS: Final = 150
+GRANT_POLL_S: Final = 0.02
+GRANT_POLLS_MAX: Final = 150
 """Maximum number of polls for the members' consent to keep this node's quorum during a planned host stall.
 
 After that, the client that announced the stall gets its reply anyway.
@@ -24,7 +24,7 @@ PAUSE_FUNCTION: Final = 2
 _SECONDS: Final = Struct("<H")
 
 
-class SilentRing(Protocol):
+class PausableRing(Protocol):
     """The failure detector operations that let a ring wait for a node that has announced a stall of its host."""
 
     @property
@@ -42,7 +42,7 @@ class Pauses:
     """Announces this node's pauses and handles those of all members."""
 
     def __init__(
-        self, host: Host, ring: SilentRing, announced: Callable[[NodeId, int], None] = lambda nodeid, seconds: None
+        self, host: Host, ring: PausableRing, announced: Callable[[NodeId, int], None] = lambda nodeid, seconds: None
     ) -> None:
         """Set up pause handling. The callback `announced` gets the id of each node that announces a pause, and the
         pause's length in seconds."""
@@ -80,11 +80,11 @@ class Pauses:
         self._announced(sender, seconds)
         if sender == self._host.nodeid and self._callers:
             self._granting.append(self._callers.pop(0))
-            self._reply_when_granted(LOOKS)
+            self._reply_when_granted(GRANT_POLLS_MAX)
 
     def _reply_when_granted(self, polls_left: int) -> None:
         if polls_left and not self._ring.pause_is_granted():
-            self._host.set_timer("granted", LOOK_S, lambda: self._reply_when_granted(polls_left - 1))
+            self._host.set_timer("granted", GRANT_POLL_S, lambda: self._reply_when_granted(polls_left - 1))
             return
         callers, self._granting = self._granting, []
         for done in callers:

@@ -17,7 +17,7 @@ from totemd.services.base import Host
 from totemd.wire.transfer import Piece, decode_piece, encode_piece
 
 PIECE_BYTES: Final = 32 * 1024
-PIECES_UNDER_WAY: Final = 8
+PIECES_IN_FLIGHT_MAX: Final = 8
 
 
 class Transfer:
@@ -69,7 +69,7 @@ class Transfer:
     def retry_pending(self) -> bool:
         """Send more chunks. Return False if the send queue is full."""
         self._send_chunks()
-        return self._in_flight >= PIECES_UNDER_WAY or self._sent >= len(self._sending)
+        return self._in_flight >= PIECES_IN_FLIGHT_MAX or self._sent >= len(self._sending)
 
     def receive(self, sender: NodeId, message: bytes) -> None:
         """Handle a chunk. Raise BadPacket if it is invalid."""
@@ -100,7 +100,7 @@ class Transfer:
 
     def _send_chunks(self) -> None:
         """Multicast the next chunks while there is room."""
-        while self._sent < len(self._sending) and self._in_flight < PIECES_UNDER_WAY:
+        while self._sent < len(self._sending) and self._in_flight < PIECES_IN_FLIGHT_MAX:
             data = self._sending[self._sent : self._sent + PIECE_BYTES]
             piece = Piece(self._digest, self._sent, len(self._sending), data)
             if not self._host.multicast(encode_piece(self._service_id, self._function, piece)):

@@ -19,8 +19,8 @@ from totemd.sim.history import (
 )
 from totemd.sim.host import Host
 from totemd.sim.impairments import Impairments
-from totemd.sim.knet_life import KnetLife
-from totemd.sim.life import Environment, Life
+from totemd.sim.incarnation import Environment, Incarnation
+from totemd.sim.knet_incarnation import KnetIncarnation
 from totemd.sim.links import Links
 from totemd.sim.network import Network
 from totemd.sim.process import Process
@@ -28,7 +28,7 @@ from totemd.sim.replicated import has_settled
 from totemd.sim.schedules.schedule import LINK_VERBS, Schedule
 from totemd.sim.seals import Seals
 from totemd.sim.simulation import CLEAR_S, Simulation, running
-from totemd.sim.stores import Witness
+from totemd.sim.stores import FileChecker
 from totemd.sim.trace import Trace
 from totemd.totem.core import RING_SEQ_MARGIN, State
 
@@ -71,7 +71,7 @@ class Cluster(Simulation):
         super().__init__(schedule, trace)
         verbs = {action.verb for action in schedule.actions}
         self.files = ConfigFiles(schedule)
-        self.lives: dict[NodeId, Life] = {}
+        self.lives: dict[NodeId, Incarnation] = {}
         """The latest incarnation of each node's daemon, running or not."""
         self.arbiter = Arbiter(self, self.lives) if configured_votes(schedule) else None
         self.network = Network(schedule.seed, schedule.nodes, schedule.path)
@@ -82,7 +82,7 @@ class Cluster(Simulation):
             strict = verbs <= WORKLOAD | {*LINK_VERBS, "start", "crash"}
             self.links = Links(self, self.lives, self.network, partial(self.arrivals, unicast=True), strict=strict)
         self.health = HealthLog(self, self.lives, self.networks, self.impairments, self.links)
-        self.witness = Witness(self) if verbs & {"work", "hold"} else None
+        self.witness = FileChecker(self) if verbs & {"work", "hold"} else None
         """The checker of the shared files; None if the schedule does not use them."""
         self.guests = 0
         """The number of short-lived clients that have been started so far, used to give each its own pid."""
@@ -118,7 +118,7 @@ class Cluster(Simulation):
 
     # Daemons
 
-    def new_process(self, life: Life) -> Process:
+    def new_process(self, life: Incarnation) -> Process:
         """Create the client process of an incarnation."""
         return Process(life)
 
@@ -131,9 +131,9 @@ class Cluster(Simulation):
         )
         try:
             if self.links is None:
-                life = Life(self, env, host, number)
+                life = Incarnation(self, env, host, number)
             else:
-                life = KnetLife(self, env, host, number, self.links)
+                life = KnetIncarnation(self, env, host, number, self.links)
         except ConfigError:
             # The node was removed from the cluster, and its configuration says so.
             return
@@ -147,14 +147,14 @@ class Cluster(Simulation):
             self.arbiter.start(life)
 
     @property
-    def living(self) -> list[Life]:
+    def living(self) -> list[Incarnation]:
         """The running incarnations, sorted by node id."""
         return running(self.lives)
 
-    def knet_life(self, nodeid: NodeId) -> KnetLife | None:
+    def knet_life(self, nodeid: NodeId) -> KnetIncarnation | None:
         """Return a node's running incarnation, if its ring runs on knet."""
         life = self.lives.get(nodeid)
-        return life if isinstance(life, KnetLife) and life.alive else None
+        return life if isinstance(life, KnetIncarnation) and life.alive else None
 
     # Traffic between nodes
 
@@ -167,7 +167,7 @@ class Cluster(Simulation):
         """Send a packet from `host` to node `target` over the simulated network, unless a fault drops it."""
         if not host.link_up or host.chokes(self.now):
             return
-        if self.loses_farewell(host, target):
+        if self.drops_leave(host, target):
             return
         self.packets += 1
         if self.seals is not None:
@@ -186,7 +186,7 @@ class Cluster(Simulation):
         delay_s = self.impairments.ring_delay_s(source, target, self.now, size, unicast=unicast)
         return () if delay_s is None else tuple(arrival + delay_s for arrival in arrivals)
 
-    def loses_farewell(self, host: Host, target: NodeId) -> bool:
+    def drops_leave(self, host: Host, target: NodeId) -> bool:
         """Return whether to drop this packet because the schedule wants `target` to miss the
         sender's first leave message."""
         if self._lost_leaves and (host.nodeid, target) in self._lost_leaves and self.lives[host.nodeid].node.ended:
@@ -194,7 +194,7 @@ class Cluster(Simulation):
             return True
         return False
 
-    def ask_machine(self, asker: Life, target: NodeId, *, wants_daemon: bool) -> None:
+    def probe_host(self, asker: Incarnation, target: NodeId, *, wants_daemon: bool) -> None:
         """Simulate the probe with which daemon `asker` tests whether the host of node `target` is up.
 
         The host's kernel answers if the probe and the reply get past the network cuts and the network faults of both
@@ -216,7 +216,7 @@ class Cluster(Simulation):
             if delay_s is not None:
                 back = self.now + 2 * routes[0].path.delay_s + delay_s
                 if not (delay_s and back > self.schedule.calm_s + CLEAR_S):
-                    self.at(back, asker.hear_of_machine, target, has_daemon)
+                    self.at(back, asker.host_probe_answered, target, has_daemon)
 
     def node_at(self, where: str) -> NodeId | None:
         """Return the node with this address, or None."""
@@ -273,7 +273,7 @@ class Cluster(Simulation):
             and life.process.settled
             and not life.guests
             and not life.leaving
-            and not life.expects_by_force
+            and not life.has_forced_votes
             for life in living
         )
 
@@ -287,6 +287,6 @@ class Cluster(Simulation):
                 f"{','.join(map(str, ring.members))}, sync {life.node.sync.phase}, delivered {process.own_heard} of "
                 f"{process.accepted} own messages, {'in' if process.joined else 'not in'} the group"
                 + ", its expected votes are forced"
-                * life.expects_by_force
+                * life.has_forced_votes
             )
         return "; ".join(parts)

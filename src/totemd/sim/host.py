@@ -30,7 +30,7 @@ class Host:
         """The files of the replicated configuration on this host's disk, by name."""
         self.disk_delay_s = 0.0
         """The extra latency of the disk."""
-        self.disk_hesitates = True
+        self.disk_has_spikes = True
         """Whether the disk has occasional latency spikes."""
         self.disk_refuses = False
         """Whether the next write of a ring sequence number fails."""
@@ -39,7 +39,7 @@ class Host:
         self.in_flight_survives = True
         """Whether a disk write in progress survives a crash. Files are replaced by renaming, so
         they are never half written."""
-        self.dislikes_until = 0.0
+        self.rejects_config_until = 0.0
         """The time until which this host rejects every new configuration."""
         self.is_on = True
         """Whether the host has power. Without it, its daemon is dead too."""
@@ -91,7 +91,7 @@ class Host:
         """Return whether the host's CPU, disk or interface has a fault."""
         if self.slowness > 1 or self.disk_delay_s or self.disk_refuses or not self.link_up:
             return True
-        return now < max(self.choke_until, self.full_until, self.dislikes_until)
+        return now < max(self.choke_until, self.full_until, self.rejects_config_until)
 
     def free_at(self, now: float) -> float:
         """Return the time at which to check whether the busy or paused daemon can run.
@@ -104,10 +104,10 @@ class Host:
         """Return whether a packet that is sent now is lost to a full send buffer."""
         return now < self.choke_until and self.random.random() < self.choke_share
 
-    def disk_answers_after(self) -> float:
+    def draw_write_latency_s(self) -> float:
         """Return a random duration for one disk write, in seconds."""
         random = self.random.random
-        usual = 0.02 + 0.18 * random() if random() < 0.02 and self.disk_hesitates else 0.0001 + 0.003 * random()
+        usual = 0.02 + 0.18 * random() if random() < 0.02 and self.disk_has_spikes else 0.0001 + 0.003 * random()
         return usual + self.disk_delay_s
 
     def calm(self, now: float) -> None:
@@ -119,6 +119,6 @@ class Host:
         self.disk_delay_s = 0.0
         self.disk_refuses = False
         self.full_until = 0.0
-        self.dislikes_until = 0.0
+        self.rejects_config_until = 0.0
         self.choke_until = 0.0
         self.set_rate(1.0, now)

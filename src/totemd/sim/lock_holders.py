@@ -5,7 +5,7 @@ from typing import Final
 from totemd.files.core.operations import Acquire, Renew
 from totemd.ids import NodeId
 from totemd.sim.simulation import Simulation
-from totemd.sim.stores import Witness
+from totemd.sim.stores import FileChecker
 
 NAME: Final = "held"
 """The name of the lock that all simulated lock clients compete for."""
@@ -22,7 +22,13 @@ class Holder:
     """
 
     def __init__(
-        self, sim: Simulation, witness: Witness, nodeid: NodeId, lease_s: float, killed_at: float, survives_until: float
+        self,
+        sim: Simulation,
+        witness: FileChecker,
+        nodeid: NodeId,
+        lease_s: float,
+        killed_at: float,
+        survives_until: float,
     ) -> None:
         self._sim = sim
         self._witness = witness
@@ -79,7 +85,7 @@ class Holder:
         store.when_running(sim.now, arrive)
 
 
-def expect_failover(sim: Simulation, witness: Witness, seconds: float) -> None:
+def expect_failover(sim: Simulation, witness: FileChecker, seconds: float) -> None:
     """Check that the lock is taken from its current holder, which has failed, within `seconds`."""
 
     def tokens() -> list[tuple[int, int]]:

@@ -24,7 +24,7 @@ from totemd.node.effects import (
 )
 from totemd.totem.api import RingMembership
 from totemd.totem.core import Core
-from totemd.totem.effects import AskMachines, Broadcast, LastWill, Log, PersistRingSeq, Unicast
+from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
 from totemd.wire.heartbeat import Heartbeat, Probe
 from totemd.wire.packets import (
     ENCAPSULATED,
@@ -44,7 +44,7 @@ from totemd.wire.packets import (
     TokenAsk,
     TokenLoan,
     TokenTaken,
-    Whisper,
+    UnorderedUnicast,
     decode_packet,
 )
 
@@ -95,7 +95,7 @@ def packet_line(packet: Packet) -> str:
     if isinstance(packet, Beat):
         heard = " ".join(f"{number}" for number, _, _ in packet.heard)
         return f"beat from={packet.sender} ring={ring_text(packet.ring)} number={packet.number} heard=[{heard}]"
-    if isinstance(packet, Whisper):
+    if isinstance(packet, UnorderedUnicast):
         return f"whisper from={packet.sender} ring={ring_text(packet.ring)} bytes={len(packet.data)}"
     kind = "merge" if isinstance(packet, MergeDetect) else "cancel"
     return f"{kind} from={packet.sender} ring={ring_text(packet.ring)}"
@@ -119,7 +119,7 @@ def effect_line(effect: NodeEffect) -> str:
         return f"now to {effect.address or 'all'}: {len(effect.data)} bytes of the seal"
     if isinstance(effect, PersistRingSeq):
         return f"persist ring number {effect.seq}"
-    if isinstance(effect, AskMachines):
+    if isinstance(effect, ProbeHosts):
         return f"ask the machines of {nodes_text(effect.nodes)}"
     if isinstance(effect, LastWill):
         return f"keep the last will: {datagram_line(effect.data) if effect.data else 'none'}"

@@ -13,7 +13,7 @@ from totemd.config.model import Configuration
 from totemd.errors import ConfigError, OperatorError
 from totemd.ids import NodeId
 from totemd.managed.change import IDENT_SIZE, Change
-from totemd.managed.nodelist_text import remove_node, set_votes
+from totemd.managed.editing.nodelist import remove_node, set_votes
 from totemd.managed.text import digest
 from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfiguration
 from totemd.services.changes.api import Outcome
@@ -82,7 +82,7 @@ class Replicated:
         elif isinstance(effect, StoreChange):
             self._disk.append(effect)
             if len(self._disk) == 1:
-                sim.at(sim.now + host.disk_answers_after(), self._stored, effect)
+                sim.at(sim.now + host.draw_write_latency_s(), self._stored, effect)
 
     def _checked(self, effect: CheckConfiguration) -> None:
         life, sim = self.life, self.life.sim
@@ -90,7 +90,7 @@ class Replicated:
             sim.at(life.host.free_at(sim.now), self._checked, effect)
             return
         result: Configuration | str
-        if sim.now < life.host.dislikes_until:
+        if sim.now < life.host.rejects_config_until:
             result = "this host does not like it now"
         else:
             try:
@@ -113,7 +113,7 @@ class Replicated:
         if not error:
             life.host.changes[effect.name] = effect.data
         if self._disk:
-            sim.at(sim.now + life.host.disk_answers_after(), self._stored, self._disk[0])
+            sim.at(sim.now + life.host.draw_write_latency_s(), self._stored, self._disk[0])
         life.call(lambda: life.node.change_stored(effect.ident, error or None, life.host.clock(sim.now)))
 
     def crashed(self, *, survives: bool) -> None:

@@ -123,12 +123,12 @@ def _own_checks(world: World) -> list[Violation]:
         text = f"the cluster has not recovered {world.now - world.schedule.calm_s:.1f} s after the last fault: "
         text += world.unfinished()
         found.append(Violation("settles", "MEM-25", text, world.now))
-    elif world.unwell is not None:
-        text = f"the cluster recovered after {world.settled_s:.1f} s, but did not stay stable: {world.unwell}"
+    elif world.instability is not None:
+        text = f"the cluster recovered after {world.settled_s:.1f} s, but did not stay stable: {world.instability}"
         found.append(Violation("settles", "MEM-25", text, world.now))
     else:
         found += _expects_other_votes(world)
-    ended = world.ended_unasked()
+    ended = world.unexpected_exit()
     if ended is not None:
         text = f"node {ended.node} (incarnation {ended.life}) exited unexpectedly: {ended.reason}"
         found.append(Violation("stays alive", "MEM-25", text, ended.time))

@@ -12,7 +12,16 @@ from random import Random
 from typing import Final
 
 from totemd.errors import BadPacket, ServiceError
-from totemd.files.core.effects import Answer, Effect, Promise, PutAside, Send, ShareCountdowns, Store, Whisper
+from totemd.files.core.effects import (
+    Answer,
+    Effect,
+    Promise,
+    SaveConflictCopies,
+    Send,
+    SendUnicast,
+    ShareCountdowns,
+    Store,
+)
 from totemd.files.core.entry import Entry, entry_from
 from totemd.files.core.errors import FileError
 from totemd.files.core.extensions import AGAIN_S, POLLS, Extensions
@@ -37,14 +46,14 @@ from totemd.wire.cpg import MCAST_OVERHEAD
 PID: Final = 2_000_000
 """The first pid of the simulated file stores. It is above the incarnation numbers, which other clients use as pids."""
 
-HEARS_S: Final = 0.00005, 0.0005
+IPC_LATENCY_S: Final = 0.00005, 0.0005
 """The range of the latency between a daemon and its store."""
 
-STANDS: Final = 0.002
-"""The probability that a simulated file store stalls before it handles an event. STANDS_S is the
+STALL_PROBABILITY: Final = 0.002
+"""The probability that a simulated file store stalls before it handles an event. STALL_RANGE_S is the
 range of the duration."""
 
-STANDS_S: Final = 0.01, 2.5
+STALL_RANGE_S: Final = 0.01, 2.5
 RETRY_S: Final = 0.02
 RECONNECT_S: Final = 0.5
 TIMEOUT_S: Final = 2.0
@@ -103,7 +112,7 @@ class Disk:
         return state
 
 
-class Witness:
+class FileChecker:
     """An observer of all simulated file stores, which checks the guarantees of the shared files and locks."""
 
     def __init__(self, sim: Simulation) -> None:
@@ -176,12 +185,12 @@ class Witness:
             self._sim.violated("a lock is one's at a time", "FIL-12", text)
         self._held[name] = token, max(until, last_until) if token == last else until
 
-    def gives_back(self, name: str, token: int) -> None:
+    def lock_released(self, name: str, token: int) -> None:
         """Record that a client has stopped using a lock."""
         if self._held.get(name, (0, 0.0))[0] == token:
             self._held[name] = token, 0.0
 
-    def put_aside(self, effect: PutAside) -> None:
+    def put_aside(self, effect: SaveConflictCopies) -> None:
         """Add the files that a replica has just saved as conflict copies to the total in `aside`."""
         self.aside += len(effect.files)
 
@@ -246,7 +255,7 @@ class SimulatedStore:
     the replicas resynchronize.
     """
 
-    def __init__(self, life: Daemon, witness: Witness, restarts: int = 0, *, is_old: bool = False) -> None:
+    def __init__(self, life: Daemon, witness: FileChecker, restarts: int = 0, *, is_old: bool = False) -> None:
         self.restarts = restarts
         self._is_old = is_old
         self._is_killed = False
@@ -364,7 +373,7 @@ class SimulatedStore:
         def handle() -> None:
             life.node.set_time(life.node.now)
             answer = life.node.presence.confirm(self._me[1], timeout_s)
-            self.when_running(sim.now + self._random.uniform(*HEARS_S), lambda: answered(answer))
+            self.when_running(sim.now + self._random.uniform(*IPC_LATENCY_S), lambda: answered(answer))
 
         def arrive() -> None:
             if life.host.busy_until > sim.now:
@@ -372,7 +381,7 @@ class SimulatedStore:
             elif self.alive:
                 life.call(handle)
 
-        sim.at(sim.now + self._random.uniform(*HEARS_S), arrive)
+        sim.at(sim.now + self._random.uniform(*IPC_LATENCY_S), arrive)
 
     # Events from the daemon
 
@@ -385,7 +394,7 @@ class SimulatedStore:
         """Queue an event, which the store handles after a small delay."""
         heard = CpgDelivered | CpgWhispered | CpgMembershipChanged | QuorumNotification | RingMembership
         if isinstance(event, heard) or event is _DISCONNECTED:
-            at = self._sim.now + self._random.uniform(*HEARS_S)
+            at = self._sim.now + self._random.uniform(*IPC_LATENCY_S)
             if self._inbox:
                 at = max(at, self._inbox[-1][0])
             self._inbox.append((at, event))
@@ -398,8 +407,8 @@ class SimulatedStore:
         if self._stalled_until > sim.now:
             sim.at(self._stalled_until, self._read_inbox)
             return
-        if self._random.random() < STANDS and not sim.is_calm and not sim.schedule.locks:
-            self._stalled_until = sim.now + self._random.uniform(*STANDS_S)
+        if self._random.random() < STALL_PROBABILITY and not sim.is_calm and not sim.schedule.locks:
+            self._stalled_until = sim.now + self._random.uniform(*STALL_RANGE_S)
             sim.at(self._stalled_until, self._read_inbox)
             return
         while self._inbox and self._inbox[0][0] <= sim.now:
@@ -417,7 +426,7 @@ class SimulatedStore:
         elif isinstance(event, CpgDelivered) and event.group == LOCKS:
             self.replica.leases.shared(event.data, self.replica.state.locks.all(), now)
         elif isinstance(event, CpgMembershipChanged) and event.group == LOCKS:
-            self.replica.leases.watched_are([(member.nodeid, member.pid) for member in event.members])
+            self.replica.leases.set_watched([(member.nodeid, member.pid) for member in event.members])
         elif isinstance(event, CpgDelivered):
             was_behind = self.replica.behind
             try:
@@ -436,7 +445,7 @@ class SimulatedStore:
         elif isinstance(event, QuorumNotification):
             self.replica.set_quorate(event.quorate, now)
         elif isinstance(event, RingMembership) and event.kind is MembershipKind.TRANSITIONAL:
-            self.replica.ring_ends(event.left, now)
+            self.replica.handle_transitional(event.left, now)
 
     # The replica's effects
 
@@ -445,11 +454,11 @@ class SimulatedStore:
             self._outbox.append(effect)
             if len(self._outbox) == 1 and not self._retrying:
                 self._retrying = True
-                self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._flush)
-        elif isinstance(effect, Whisper):
-            self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._send_unicast, effect)
+                self._sim.at(self._sim.now + self._random.uniform(*IPC_LATENCY_S), self._flush)
+        elif isinstance(effect, SendUnicast):
+            self._sim.at(self._sim.now + self._random.uniform(*IPC_LATENCY_S), self._send_unicast, effect)
         elif isinstance(effect, ShareCountdowns):
-            self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._share, effect.data)
+            self._sim.at(self._sim.now + self._random.uniform(*IPC_LATENCY_S), self._share, effect.data)
         elif isinstance(effect, Store | Promise):
             if isinstance(effect, Store):
                 self._applied(effect.changes)
@@ -458,7 +467,7 @@ class SimulatedStore:
                 self._write()
         elif isinstance(effect, Answer):
             self._answered(effect)
-        elif isinstance(effect, PutAside):
+        elif isinstance(effect, SaveConflictCopies):
             self._witness.put_aside(effect)
 
     def _applied(self, changes: Stored) -> None:
@@ -472,7 +481,7 @@ class SimulatedStore:
             if lock is not None and lock.holder.life == self.identity.life and lock.token not in self._known_tokens:
                 # A client that has waited does not know when its lease began, so it renews the lock first.
                 self._known_tokens.add(lock.token)
-                self._sim.at(self._sim.now + self._random.uniform(*HEARS_S), self._take_lock, name, lock.token)
+                self._sim.at(self._sim.now + self._random.uniform(*IPC_LATENCY_S), self._take_lock, name, lock.token)
 
     def _take_lock(self, name: str, token: int) -> None:
         if self.alive:
@@ -480,7 +489,7 @@ class SimulatedStore:
             self.submit(Renew(name, token))
             self._set_timer()
 
-    def _send_unicast(self, whisper: Whisper) -> None:
+    def _send_unicast(self, whisper: SendUnicast) -> None:
         if self.alive and not self._outbox:
             # If the unicast is rejected, a multicast might be too, so drop the message.
             with suppress(ServiceError):
@@ -512,7 +521,7 @@ class SimulatedStore:
 
     def _write(self) -> None:
         self._writing, self._unwritten = self._unwritten, []
-        self._sim.at(self._sim.now + self.life.host.disk_answers_after(), self._written)
+        self._sim.at(self._sim.now + self.life.host.draw_write_latency_s(), self._written)
 
     def _written(self) -> None:
         sim, host = self._sim, self.life.host
@@ -575,7 +584,7 @@ class SimulatedStore:
         """Submit a client's file or lock operation to the replica. If it yields a fencing token,
         call `granted` with it."""
         if isinstance(operation, Release):
-            self._witness.gives_back(operation.name, operation.token)
+            self._witness.lock_released(operation.name, operation.token)
         try:
             number = self.replica.submit(operation, self._sim.now, TIMEOUT_S)
         except FileError:

@@ -6,12 +6,12 @@ from typing import Final
 from totemd.sim.cluster import Cluster
 from totemd.sim.history import End
 from totemd.sim.host import Host
-from totemd.sim.knet_life import KnetLife
-from totemd.sim.life import KILLED, Life
+from totemd.sim.incarnation import KILLED, Incarnation
+from totemd.sim.knet_incarnation import KnetIncarnation
 from totemd.sim.links import PROTECTIONS
 from totemd.sim.lock_holders import Holder
 from totemd.sim.network import Network
-from totemd.sim.wills import say
+from totemd.sim.wills import send_will
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import State
 from totemd.totem.membership.gather import give_up
@@ -24,40 +24,40 @@ DOWNCHECK_S: Final = 0.1
 """The longest delay before a node notices a change of its interface."""
 
 
-def crash(world: Cluster, life: Life, survives: float) -> None:
+def crash(world: Cluster, life: Incarnation, survives: float) -> None:
     """Crash the daemon. `survives` says whether its writes in progress reach the disk."""
     life.host.in_flight_survives = bool(survives)
     life.end(End.CRASH, "killed")
 
 
-def off(world: Cluster, life: Life, survives: float) -> None:
+def off(world: Cluster, life: Incarnation, survives: float) -> None:
     """Power the host off: its kernel stops replying, and no last will is sent."""
     life.host.is_on = False
     crash(world, life, survives)
 
 
-def will(world: Cluster, life: Life, survives: float, late_s: float, older: float) -> None:
+def will(world: Cluster, life: Incarnation, survives: float, late_s: float, older: float) -> None:
     """Crash the daemon, and after `late_s` send its last will, the datagram that tells the other nodes of the crash.
 
     If `older` is not 0, send the will that was registered that many updates earlier.
     """
     crash(world, life, survives)
-    say(world, life, late_s, int(older))
+    send_will(world, life, late_s, int(older))
 
 
-def leave(world: Cluster, life: Life) -> None:
+def leave(world: Cluster, life: Incarnation) -> None:
     """Tell the daemon to stop."""
     life.leaving = True
     life.call(lambda: life.node.leave(life.host.clock(world.now)))
 
 
-def reload(world: Cluster, life: Life, token_ms: float) -> None:
+def reload(world: Cluster, life: Incarnation, token_ms: float) -> None:
     """Change the token timeout in the node's configuration file, and reload it."""
     world.set_totem(life.nodeid, "token", str(int(token_ms)))
     life.call(lambda: life.node.request_reload(lambda error: None))
 
 
-def rekey(world: Cluster, life: Life, which: float) -> None:
+def rekey(world: Cluster, life: Incarnation, which: float) -> None:
     """Change the encryption options in all configuration files, and request a cluster-wide reload."""
     for nodeid in world.hosts:
         for key, value in PROTECTIONS[int(which)].items():
@@ -100,21 +100,21 @@ def _reload_file(world: Cluster, host: Host) -> None:
         life.call(lambda: node.request_reload(lambda error: None))
 
 
-def expect(world: Cluster, life: Life, votes: float) -> None:
+def expect(world: Cluster, life: Incarnation, votes: float) -> None:
     """Set the expected votes of the whole cluster."""
     if life.node.votequorum is not None:
         votequorum = life.node.votequorum
         life.call(lambda: votequorum.set_expected(int(votes)))
 
 
-def force(world: Cluster, life: Life, votes: float, seconds: float, yes: float) -> None:
+def force(world: Cluster, life: Incarnation, votes: float, seconds: float, yes: float) -> None:
     """Override the expected votes of the nodes in the ring for `seconds`. `yes` is the operator's confirmation."""
     if life.node.votequorum is not None:
         votequorum = life.node.votequorum
         life.call(lambda: votequorum.force_expected(int(votes), int(seconds), yes=bool(yes)))
 
 
-def vote(world: Cluster, life: Life, nodeid: float, votes: float) -> None:
+def vote(world: Cluster, life: Incarnation, nodeid: float, votes: float) -> None:
     """Set a node's votes."""
     if life.node.votequorum is not None:
         votequorum = life.node.votequorum
@@ -164,7 +164,7 @@ def _interface_seen(world: Cluster, host: Host, up: bool) -> None:
     life = world.lives.get(host.nodeid)
     if host.busy_until > world.now:
         world.at(host.free_at(world.now), _interface_seen, world, host, up)
-    elif isinstance(life, KnetLife):
+    elif isinstance(life, KnetIncarnation):
         life.call(life.look_at_interfaces)
     elif life is not None and host.link_up == up:
         life.call(lambda: life.node.interface_changed(up=up, now=host.clock(world.now)))
@@ -221,7 +221,7 @@ def _choke(world: Cluster, host: Host, share: float, seconds: float) -> None:
     host.choke_until = world.now + seconds
 
 
-def _announce(world: Cluster, life: Life, seconds: float, stall_s: float) -> None:
+def _announce(world: Cluster, life: Incarnation, seconds: float, stall_s: float) -> None:
     """Make the daemon announce a pause of `seconds` to the ring, and stall its host for `stall_s`
     once all members know."""
     host = life.host
@@ -230,20 +230,20 @@ def _announce(world: Cluster, life: Life, seconds: float, stall_s: float) -> Non
     )
 
 
-def _burst(world: Cluster, life: Life, count: float, size: float) -> None:
+def _burst(world: Cluster, life: Incarnation, count: float, size: float) -> None:
     life.process.send_all(int(count), int(size))
 
 
-def _guest(world: Cluster, life: Life, seconds: float) -> None:
+def _guest(world: Cluster, life: Incarnation, seconds: float) -> None:
     world.guests += 1
     life.invite(GUEST_PID + world.guests, seconds)
 
 
-def _kill(world: Cluster, life: Life, nodeid: float) -> None:
+def _kill(world: Cluster, life: Incarnation, nodeid: float) -> None:
     life.call(lambda: life.node.cfg.kill_node(int(nodeid), KILLED))
 
 
-def _accuse(world: Cluster, life: Life, nodeid: float) -> None:
+def _accuse(world: Cluster, life: Incarnation, nodeid: float) -> None:
     """Make the node declare `nodeid` failed, as its failure detector would."""
     core, accused = life.node.ring.core, int(nodeid)
 
@@ -257,7 +257,7 @@ def _accuse(world: Cluster, life: Life, nodeid: float) -> None:
     life.call(lie)
 
 
-def _work(world: Cluster, life: Life, count: float) -> None:
+def _work(world: Cluster, life: Incarnation, count: float) -> None:
     if life.store is not None:
         life.store.work(int(count))
 
@@ -269,18 +269,18 @@ def _hold(world: Cluster, host: Host, lease_s: float, seconds: float, survives_s
     )
 
 
-def _freeze(world: Cluster, life: Life, seconds: float) -> None:
+def _freeze(world: Cluster, life: Incarnation, seconds: float) -> None:
     if life.store is not None:
         life.store.freeze(seconds)
 
 
-def _respawn(world: Cluster, life: Life, seconds: float, is_old: float) -> None:
+def _respawn(world: Cluster, life: Incarnation, seconds: float, is_old: float) -> None:
     if life.store is not None and life.store.alive:
         life.store.kill()
         world.at(world.now + seconds, life.restart_store, bool(is_old))
 
 
-def _send(world: Cluster, life: Life, count: float, size: float, safe: float) -> None:
+def _send(world: Cluster, life: Incarnation, count: float, size: float, safe: float) -> None:
     accepted = life.process.accepted
     life.process.send(int(count), int(size), bool(safe))
     if count and life.process.joined and life.process.accepted == accepted:
@@ -297,20 +297,20 @@ NETWORK_ACTIONS: Final[dict[str, Callable[..., None]]] = {
 
 
 def _dislike(world: Cluster, host: Host, seconds: float) -> None:
-    host.dislikes_until = world.now + seconds
+    host.rejects_config_until = world.now + seconds
 
 
-def _edit(world: Cluster, life: Life, token_ms: float, seconds: float) -> None:
+def _edit(world: Cluster, life: Incarnation, token_ms: float, seconds: float) -> None:
     if life.replicated is not None:
         life.replicated.edit(int(token_ms), int(seconds))
 
 
-def _revote(world: Cluster, life: Life, nodeid: float, votes: float) -> None:
+def _revote(world: Cluster, life: Incarnation, nodeid: float, votes: float) -> None:
     if life.replicated is not None:
         life.replicated.revote(int(nodeid), int(votes))
 
 
-def _unlist(world: Cluster, life: Life, nodeid: float) -> None:
+def _unlist(world: Cluster, life: Incarnation, nodeid: float) -> None:
     if life.replicated is not None:
         life.replicated.unlist(int(nodeid))
 

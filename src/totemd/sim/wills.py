@@ -8,11 +8,11 @@ from typing import Final
 
 from totemd.sim.cluster import Cluster
 from totemd.sim.history import Calm, End
-from totemd.sim.knet_life import KnetLife
-from totemd.sim.life import Life
+from totemd.sim.incarnation import Incarnation
+from totemd.sim.knet_incarnation import KnetIncarnation
 from totemd.sim.links import USED_S
 
-SAID_S: Final = (0.0005, 0.01, 0.05)
+SEND_AFTER_S: Final = (0.0005, 0.01, 0.05)
 """The times at which a crashed daemon's last will is sent to the other nodes, in seconds after the crash."""
 
 COPY_S: Final = 0.001
@@ -21,21 +21,21 @@ COPY_S: Final = 0.001
 PROPERTY: Final = "last wills"
 
 
-def say(world: Cluster, life: Life, late_s: float = 0.0, older: int = 0) -> None:
+def send_will(world: Cluster, life: Incarnation, late_s: float = 0.0, older: int = 0) -> None:
     """Send the last will (crash notice) of a daemon that has ended to the other nodes, after a delay of `late_s`.
 
     If `older` is not 0, send the will that was registered that many updates earlier.
     """
     data, repeat = life.wills[max(0, len(life.wills) - 1 - older)]
-    for after_s in SAID_S if repeat else SAID_S[:1]:
+    for after_s in SEND_AFTER_S if repeat else SEND_AFTER_S[:1]:
         world.at(world.now + late_s + after_s, _send_will, world, life, data)
 
 
-def _send_will(world: Cluster, life: Life, data: bytes) -> None:
+def _send_will(world: Cluster, life: Incarnation, data: bytes) -> None:
     if not data or not life.host.link_up:
         return
-    if isinstance(life, KnetLife):
-        life.say_will(data)
+    if isinstance(life, KnetIncarnation):
+        life.transmit_will(data)
         return
     for target in world.hosts:
         if target != life.nodeid:
@@ -58,10 +58,10 @@ def kill_each(world: Cluster) -> None:
         network.quicken()
     for victim in living:
         for life in world.living:
-            life.host.disk_hesitates = False
+            life.host.disk_has_spikes = False
         within_s = victim.node.configuration.totem.token_timeout_s
         victim.end(End.CRASH, "killed")
-        say(world, victim)
+        send_will(world, victim)
         if not world.run_until(world.now + within_s, world.whole):
             _violated(world, f"node {victim.nodeid} was killed, but no new ring formed within {within_s:.3f} s")
         world.start_daemon(victim.host)

@@ -7,7 +7,7 @@ from totemd.errors import ServiceError
 from totemd.ids import NodeId
 from totemd.limits import MESSAGE_SIZE_MAX, REASSEMBLY_SIZE_MAX
 from totemd.node.held_effects import HELD_EFFECTS_MAX
-from totemd.node.shutdown import LEAVE_PATIENCE_S
+from totemd.node.shutdown import LEAVE_TIMEOUT_S
 from totemd.sim import cluster, config_files, simulation
 from totemd.sim.cluster import WORKLOAD, Cluster
 from totemd.sim.device import POLL_S
@@ -22,7 +22,7 @@ from totemd.sim.history import (
 )
 from totemd.sim.host import LOOK_AGAIN_S, Host
 from totemd.sim.impairments import IMPAIRMENT_ACTIONS
-from totemd.sim.life import TAKEN_OUT, Life
+from totemd.sim.incarnation import TAKEN_OUT, Incarnation
 from totemd.sim.links import USED_S
 from totemd.sim.lock_holders import expect_failover
 from totemd.sim.process import GROUP
@@ -77,7 +77,7 @@ class World(Cluster):
         super().__init__(schedule, trace)
         self.settled_s: float | None = None
         """How long after the end of all faults the cluster was in one ring and idle; None if that never happened."""
-        self.unwell: str | None = None
+        self.instability: str | None = None
         """A description of the nodes' states if the cluster recovered from the faults but did not stay stable;
         otherwise None."""
         self.peaks: dict[str, int] = {}
@@ -103,7 +103,7 @@ class World(Cluster):
             if self.apart:
                 self._check_rings_stable()
             if not self.settled():
-                self.unwell = self.unfinished()
+                self.instability = self.unfinished()
             elif not self.apart:
                 self._check_group()
                 if self.schedule.history:
@@ -200,7 +200,7 @@ class World(Cluster):
         if action.verb not in WORKLOAD:
             self.health.fault(action)
 
-    def _perform(self, action: Action, life: Life | None) -> None:
+    def _perform(self, action: Action, life: Incarnation | None) -> None:
         if action.verb == "start":
             if life is None or not life.alive:
                 self.start_daemon(self.hosts[action.node])
@@ -294,13 +294,13 @@ class World(Cluster):
         for network in self.networks:
             network.quicken()
         for life in self.living:
-            life.host.disk_hesitates = False
+            life.host.disk_has_spikes = False
             if life.process.joined:
                 life.process.send(stop.messages, 30, safe=False)
         self._lost_leaves = {(life.nodeid, to) for life in stopping for to in self.hosts if self._random() < stop.lost}
         self.note(Calm(self.now, tuple(life.nodeid for life in self.living)))
         configuration = stopping[0].node.configuration
-        takes_s = stop.spread_s + (LEAVE_PATIENCE_S if configuration.quorum.allow_downscale else 0.0)
+        takes_s = stop.spread_s + (LEAVE_TIMEOUT_S if configuration.quorum.allow_downscale else 0.0)
         # A new ring waits for the quorum device.
         takes_s += 2 * POLL_S if self.arbiter is not None else 0.0
         bound_s = takes_s + STOP_TOKENS * configuration.totem.token_timeout_s
@@ -310,7 +310,7 @@ class World(Cluster):
         self.run_until(self.now + bound_s)
         self.run_until(self.now + settle_s, self.whole)
 
-    def _tell_to_stop(self, life: Life) -> None:
+    def _tell_to_stop(self, life: Incarnation) -> None:
         if life.host.busy_until > self.now:
             self.at(life.host.busy_until, self._tell_to_stop, life)
         else:
@@ -352,7 +352,7 @@ class World(Cluster):
                     self.peaks[name] = value
                     self.note(Measured(self.now, life.nodeid, life.number, name, value, bound))
 
-    def ended_unasked(self) -> Ended | None:
+    def unexpected_exit(self) -> Ended | None:
         """Return the first exit of a daemon that neither the schedule nor a host fault explains."""
         return next(
             (

@@ -50,7 +50,7 @@ class LastWill:
 
 
 @record
-class AskMachines:
+class ProbeHosts:
     """A request to probe the hosts of these nodes by ICMP, independently of their daemons.
 
     Replies are reported to `Ring.machine_answered`. If `data` holds a packet, also send it to the ring's UDP port, to
@@ -70,4 +70,4 @@ class Log:
     text: str
 
 
-RingEffect: TypeAlias = Broadcast | Unicast | PersistRingSeq | LastWill | AskMachines | Log
+RingEffect: TypeAlias = Broadcast | Unicast | PersistRingSeq | LastWill | ProbeHosts | Log

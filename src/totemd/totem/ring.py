@@ -18,11 +18,11 @@ from totemd.totem.detector import grants, heartbeats, rings, watch
 from totemd.totem.detector.state import Voting
 from totemd.totem.effects import RingEffect
 from totemd.totem.lending import direct
-from totemd.totem.membership import commit, gather, last_will, recovery, showing, stored_number, timeouts
+from totemd.totem.membership import commit, gather, last_will, merging, recovery, stored_number, timeouts
 from totemd.totem.membership.farewell import Farewell
 from totemd.totem.ordering import circulation, gaps, receiving
-from totemd.totem.ordering.plain import visit_plainly
-from totemd.totem.ordering.plain_messages import take_in_order
+from totemd.totem.ordering.fast_messages import take_in_order
+from totemd.totem.ordering.fast_token import handle_token_fast
 from totemd.totem.ordering.token import handle_token
 from totemd.totem.stats import RingStats
 from totemd.wire.heartbeat import Heartbeat, Probe
@@ -154,7 +154,7 @@ class Ring:
         if core.loopback:
             return False
         core.now = now
-        if not visit_plainly(core, data, sender):
+        if not handle_token_fast(core, data, sender):
             return False
         self._run_loopback()
         return True
@@ -218,7 +218,7 @@ class Ring:
         self._farewell = Farewell(core, others, gone)
 
     @property
-    def recovers_with_real_nodes(self) -> bool:
+    def corosync_may_be_recovering(self) -> bool:
         """Whether members that run corosync may currently be in RECOVERY.
 
         corosync crashes if a join or leave interrupts its recovery and the abandoned ring's token then reaches it.
@@ -267,7 +267,7 @@ class Ring:
         if not self._core.membership.has_left:
             last_will.renew_will(self._core)
 
-    def hand_will_over(self) -> None:
+    def reissue_last_will(self) -> None:
         """Emit the last will (the leave sent if the daemon crashes) once more, so that it is encrypted with the current
         key."""
         if self._core.membership.will is not None:
@@ -292,7 +292,7 @@ class Ring:
         core = self._core
         if core.membership.state is not State.OPERATIONAL or not core.membership.is_representative:
             return None
-        return showing.merge_detect(core)
+        return merging.merge_detect(core)
 
     def use_voting(self, voting: Voting) -> None:
         """Connect the quorum service, before `start`."""
@@ -358,7 +358,7 @@ class Ring:
         done."""
         core = self._core
         core.now = now
-        stored_number.is_durable(core)
+        stored_number.note_durable(core)
         self._run_loopback()
 
     def set_parameters(self, parameters: TotemParameters) -> None:
@@ -408,11 +408,11 @@ class Ring:
         if ordering.retransmit_deadline <= now:
             circulation.resend_token(core)
         if membership.merge_deadline <= now:
-            showing.announce_idle_ring(core)
+            merging.announce_idle_ring(core)
         if detector.hosts.survey_deadline <= now:
             rings.survey_hosts(core)
         if detector.roll_call.deadline <= now:
-            showing.answer_roll_call(core)
+            merging.answer_roll_call(core)
         if lending.wanted:
             direct.use_token(core)
         self._run_loopback()
@@ -460,14 +460,14 @@ class Ring:
         elif isinstance(packet, Probe):
             heartbeats.receive_probe(core, packet)
         elif isinstance(packet, MergeDetect):
-            showing.handle_merge_detect(core, packet)
+            merging.handle_merge_detect(core, packet)
 
     def _mcast(self, message: Mcast) -> None:
         core = self._core
         core.stats.mcast_rx += 1
         if message.ring != core.membership.ring:
             installed = message.encapsulated != ENCAPSULATED
-            showing.handle_other_ring(core, message.system_from, message.ring, "message", installed=installed)
+            merging.handle_other_ring(core, message.system_from, message.ring, "message", installed=installed)
             return
         receiving.handle_message(core, message)
 

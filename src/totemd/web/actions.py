@@ -77,7 +77,7 @@ _TERMINAL_ONLY: Final = ("totemctl cluster config edit", "totemctl cluster expec
 """Commands that cannot be run from the web UI, because they are interactive or need a number."""
 
 
-def words_of(entry: object, nodeid: object) -> list[str] | None:
+def arguments_for(entry: object, nodeid: object) -> list[str] | None:
     """Return the totemctl arguments for the command `entry` chosen in the web UI, with `nodeid` filled in.
 
     Return None if the command is not on the list of those that the web UI may run, or if it needs a node id and has
@@ -91,7 +91,7 @@ def words_of(entry: object, nodeid: object) -> list[str] | None:
     return [str(nodeid) if word == NODE else word for word in str(entry).split()[1:]]
 
 
-def about_all(parser: argparse.ArgumentParser) -> list[Action]:
+def cluster_actions(parser: argparse.ArgumentParser) -> list[Action]:
     """Return the totemctl commands that the web UI offers for the cluster as a whole."""
     return [
         Action(command, _description(parser, command), risk, "" if command in _TERMINAL_ONLY else command)
@@ -99,7 +99,7 @@ def about_all(parser: argparse.ArgumentParser) -> list[Action]:
     ]
 
 
-def about_node(parser: argparse.ArgumentParser, node: Node, status: Status) -> list[Action]:
+def node_actions(parser: argparse.ArgumentParser, node: Node, status: Status) -> list[Action]:
     """Return the totemctl commands that the web UI offers for `node`, with the node's name filled in."""
     found = []
     for command, risk in _LOCAL_ACTIONS if node.local else _REMOTE_ACTIONS[node.state != "member" :]:

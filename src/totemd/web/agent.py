@@ -16,7 +16,7 @@ import trio
 
 from totemd.client.errors import ConnectionLost
 from totemd.errors import printable
-from totemd.web.actions import words_of
+from totemd.web.actions import arguments_for
 
 LINE_BYTES_MAX: Final = 256 * 1024
 
@@ -99,7 +99,7 @@ class Agent:
 
 def carry_out(request: Mapping[str, Any]) -> Mapping[str, object]:
     """Run a command requested by the web server if it is on the allowlist, and return the reply."""
-    words = words_of(request.get("command"), request.get("nodeid"))
+    words = arguments_for(request.get("command"), request.get("nodeid"))
     if words is None:
         return {"number": request.get("number"), "text": "The web UI is not allowed to run this command."}
     print(f"{time.strftime('%H:%M:%S')} totemctl {' '.join(words)}", flush=True)

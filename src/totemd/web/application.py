@@ -40,12 +40,12 @@ FILES: Final = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg"
 BODY_BYTES_MAX: Final = 1000
 """The size limit for a request body, which holds a login link's secret or a command to run."""
 
-SENDING_S: Final = 5.0
+BODY_TIMEOUT_S: Final = 5.0
 """How long a browser may take to send a request body."""
 
 LOG_IN: Final = "Log in first: totemctl web login\n"
 
-WRONG_S: Final = 1.0
+FAILED_LOGIN_DELAY_S: Final = 1.0
 """The delay before an invalid login link is rejected."""
 
 
@@ -84,7 +84,7 @@ class Application:
         link = (await _body(request)).decode("ascii", "replace")
         session = self._logins.redeem(link, trio.current_time())
         if session is None:
-            await trio.sleep(WRONG_S)
+            await trio.sleep(FAILED_LOGIN_DELAY_S)
             return PlainTextResponse("This link has expired or was already used.\n", 403)
         login = self._logins.find(session, trio.current_time())
         self._log(f"{login.user if login else 'nobody'} has logged in")
@@ -140,7 +140,7 @@ class Application:
 async def _body(request: Request) -> bytes:
     """Read the request body, up to the size and time limits."""
     body = b""
-    with trio.move_on_after(SENDING_S), suppress(ClientDisconnect):
+    with trio.move_on_after(BODY_TIMEOUT_S), suppress(ClientDisconnect):
         async for piece in request.stream():
             body += piece
             if len(body) > BODY_BYTES_MAX:

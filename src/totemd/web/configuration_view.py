@@ -13,10 +13,10 @@ from totemd.client.records import Status
 from totemd.errors import ConfigError
 from totemd.managed.text import difference
 from totemd.web.source import Source
-from totemd.web.view import Filled, Query, nothing, number
+from totemd.web.view import Query, ViewResult, message_page, number
 
 
-async def configuration(source: Source, file: str, query: Query) -> Filled:
+async def configuration(source: Source, file: str, query: Query) -> ViewResult:
     """Build the configuration view. `file` is the path to use if the daemon does not report one."""
     seen = await source.seen()
     status = seen.status
@@ -27,7 +27,7 @@ async def configuration(source: Source, file: str, query: Query) -> Filled:
     except Refused as refusal:
         if refusal.code == "not_supported":
             return await _unmanaged_view(status, file)
-        return nothing(refusal.message, "/configuration")
+        return message_page(refusal.message, "/configuration")
     before = await _previous_version(source, shown)
     edited = ""
     if wanted is None and shown.edited and shown.text is not None:
@@ -44,11 +44,11 @@ async def configuration(source: Source, file: str, query: Query) -> Filled:
     }
 
 
-async def _unmanaged_view(status: Status, file: str) -> Filled:
+async def _unmanaged_view(status: Status, file: str) -> ViewResult:
     """Build the view for an unmanaged cluster, which has only a file and no earlier versions."""
     file = status.configuration.file if status.configuration else file
     text, reason = await trio.to_thread.run_sync(_text_of, file)
-    waiting = list(render.waiting_lines(status.configuration))
+    waiting = list(render.pending_restart_lines(status.configuration))
     return "file.html", {"file": file, "text": text, "reason": reason, "waiting": waiting}
 
 

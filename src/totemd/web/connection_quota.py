@@ -10,10 +10,10 @@ from collections import defaultdict
 from contextlib import suppress
 from typing import Final
 
-LOOK_S: Final = 1.0
+SCAN_INTERVAL_S: Final = 1.0
 
 
-class Room:
+class ConnectionQuota:
     """A limiter for the number of browser connections to the web server's port.
 
     It finds the connections by scanning this process's file descriptors below `files_max`.

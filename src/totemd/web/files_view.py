@@ -5,14 +5,14 @@ from typing import Final
 
 from totemd.client import AsyncFiles, open_files_async
 from totemd.client.errors import CannotConnect, Refused, TotemdClientError
-from totemd.web.view import Filled, Query, nothing
+from totemd.web.view import Query, ViewResult, message_page
 
 FILE_BYTES_SHOWN: Final = 65536
 
 ENTRIES_SHOWN: Final = 1000
 
 
-async def files(query: Query) -> Filled:
+async def files(query: Query) -> ViewResult:
     """Build the page that shows a directory or file of the shared files.
 
     An error from totemd-files is shown as a message on that page, since the daemon itself may be fine.
@@ -22,17 +22,17 @@ async def files(query: Query) -> Filled:
         async with open_files_async(None, name="totemctl web") as store:
             return await _path_view(store, path)
     except CannotConnect as error:
-        return nothing(f"{error}. To enable the shared files on this node: systemctl enable --now totemd-files")
+        return message_page(f"{error}. To enable the shared files on this node: systemctl enable --now totemd-files")
     except Refused as refusal:
-        return nothing(f"{path}: {refusal.message}", "/files")
+        return message_page(f"{path}: {refusal.message}", "/files")
     except TotemdClientError as error:
-        return nothing(str(error), "/files")
+        return message_page(str(error), "/files")
 
 
-async def _path_view(store: AsyncFiles, path: str) -> Filled:
+async def _path_view(store: AsyncFiles, path: str) -> ViewResult:
     status = await store.status()
     if not await _is_world_readable(store, path):
-        return nothing(f"{path} is not world-readable.", "/files")
+        return message_page(f"{path} is not world-readable.", "/files")
     entry = await store.stat(path) if path != "/" else None
     is_directory = entry is None or entry.kind == "directory"
     listed = await store.list(path) if is_directory else ()

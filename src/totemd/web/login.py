@@ -9,10 +9,10 @@ from collections.abc import Mapping
 from typing import Any, Final, Self
 
 from totemd.cli.command import CommandError, print_json, progress
-from totemd.cli.secret_words import secret_word
+from totemd.cli.secret_words import read_secret
 from totemd.web.paths import GROUP, LOGIN_SOCKET, SOCKET_VARIABLE
 
-PATIENCE_S: Final = 10.0
+REPLY_TIMEOUT_S: Final = 10.0
 
 ANSWER_BYTES_MAX: Final = 65536
 
@@ -56,7 +56,7 @@ def _act(service: "_Service", arguments: Namespace) -> None:
 
 def token(arguments: Namespace) -> int:
     """Run `totemctl web token`."""
-    given = None if arguments.token is None else secret_word(arguments.token, "Token", 1000).strip()
+    given = None if arguments.token is None else read_secret(arguments.token, "Token", 1000).strip()
     with _Service(arguments) as service:
         reply = service.ask(do="token", token=given)
     if arguments.json:
@@ -78,7 +78,7 @@ class _Service:
         """
         self._path = arguments.socket or os.environ.get(SOCKET_VARIABLE) or LOGIN_SOCKET
         self._connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self._connection.settimeout(PATIENCE_S)
+        self._connection.settimeout(REPLY_TIMEOUT_S)
         try:
             self._connection.connect(self._path)
         except OSError as error:

@@ -13,12 +13,12 @@ from typing import Any, Final, TypeAlias
 import trio
 
 from totemd.errors import TotemdError
-from totemd.files.store.callers import numbers_of
+from totemd.files.store.callers import peer_credentials
 from totemd.host.listener import Listener
 from totemd.web.agent import Agent, Lines
 from totemd.web.paths import SOCKET_NAME
 
-PATIENCE_S: Final = 5.0
+REQUEST_TIMEOUT_S: Final = 5.0
 """How long a client may take to send its request."""
 
 Answer: TypeAlias = Callable[[str, Mapping[str, Any], Agent | None], Mapping[str, object]]
@@ -47,11 +47,11 @@ class LoginSocket:
 
     async def _serve(self, stream: trio.SocketStream) -> None:
         async with stream:
-            user = _name_of(numbers_of(stream.socket)[0])
+            user = _name_of(peer_credentials(stream.socket)[0])
             lines = Lines(stream)
             agent = None
             try:
-                with trio.move_on_after(PATIENCE_S):
+                with trio.move_on_after(REQUEST_TIMEOUT_S):
                     request = _read(await lines.take())
                     agent = Agent(stream, lines) if request.get("acts") is True else None
                     await stream.send_all(json.dumps(self._reply(user, request, agent)).encode() + b"\n")

@@ -16,12 +16,12 @@ LINK_S: Final = 600.0
 
 SESSION_S: Final = 12 * 3600.0
 
-OF_USER_MAX: Final = 10
+PER_USER_MAX: Final = 10
 """The maximum number of login links, and of browser sessions, per user. Beyond that the oldest is revoked."""
 
 
 @record
-class Given:
+class IssuedSecret:
     """The record of a login link or browser session: the user it was issued to, and its expiry time."""
 
     user: str
@@ -35,25 +35,25 @@ class Secrets:
 
     def __init__(self, valid_s: float) -> None:
         self._valid_s = valid_s
-        self._issued: dict[bytes, Given] = {}
+        self._issued: dict[bytes, IssuedSecret] = {}
         """The issued secrets by hash, oldest first."""
 
     def give(self, user: str, now: float, agent: Agent | None = None) -> str:
         """Create and return a random secret that identifies a new login link or browser session of `user`."""
         self._issued = {hashed: issued for hashed, issued in self._issued.items() if issued.until > now}
         theirs = [hashed for hashed, issued in self._issued.items() if issued.user == user]
-        if len(theirs) >= OF_USER_MAX:
+        if len(theirs) >= PER_USER_MAX:
             del self._issued[theirs[0]]
         secret = secrets.token_urlsafe(32)
-        self._issued[_hashed(secret)] = Given(user, now + self._valid_s, agent)
+        self._issued[_hashed(secret)] = IssuedSecret(user, now + self._valid_s, agent)
         return secret
 
-    def find(self, secret: str, now: float) -> Given | None:
+    def find(self, secret: str, now: float) -> IssuedSecret | None:
         """Return the user and expiry time that belong to a login or session secret, or None if it is not valid."""
         issued = self._issued.get(_hashed(secret))
         return None if issued is None or issued.until <= now else issued
 
-    def take_back(self, secret: str) -> None:
+    def revoke(self, secret: str) -> None:
         """Revoke the login link or browser session that `secret` identifies."""
         self._issued.pop(_hashed(secret), None)
 
@@ -75,16 +75,16 @@ class Logins:
         Return None if the link is invalid or has expired.
         """
         issued = self._links.find(link, now)
-        self._links.take_back(link)
+        self._links.revoke(link)
         return None if issued is None else self._sessions.give(issued.user, now, issued.agent)
 
-    def find(self, session: str, now: float) -> Given | None:
+    def find(self, session: str, now: float) -> IssuedSecret | None:
         """Return the user and expiry of the browser session with this secret, or None if it is unknown or expired."""
         return self._sessions.find(session, now)
 
     def end(self, session: str) -> None:
         """Log a browser out by revoking its session secret."""
-        self._sessions.take_back(session)
+        self._sessions.revoke(session)
 
 
 def _hashed(secret: str) -> bytes:

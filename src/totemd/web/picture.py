@@ -11,7 +11,7 @@ from totemd.record import record
 RADIUS: Final = 110.0
 LABEL_AT: Final = 128.0
 
-LEVEL_MAX: Final = 10
+HORIZONTAL_LABELS_MAX: Final = 10
 """The largest number of nodes for which the ring diagram uses horizontal labels.
 
 With more nodes the labels would overlap, so they are rotated to point outwards.
@@ -41,7 +41,7 @@ class Dot:
 
 
 @record
-class Way:
+class FaultyPath:
     """A line in the ring diagram that marks a broken or lossy network path from this node to another one."""
 
     dot: Dot
@@ -56,7 +56,7 @@ class Picture:
     dots: tuple[Dot, ...]
     path: str
     here: Dot | None
-    ways: tuple[Way, ...]
+    ways: tuple[FaultyPath, ...]
     width: float
     height: float
 
@@ -69,7 +69,7 @@ def draw(nodes: Sequence[Node], names: Mapping[int, str]) -> Picture:
     here = next((dot for dot in dots if dot.node.local), None)
     ways = tuple(way for dot in dots if not dot.node.local and (way := _faulty_path(dot)) is not None)
     label_space = 2 * LETTER * max((len(dot.name) for dot in dots), default=0) + 10
-    height = 2 * LABEL_AT + (44 if len(known) <= LEVEL_MAX else label_space)
+    height = 2 * LABEL_AT + (44 if len(known) <= HORIZONTAL_LABELS_MAX else label_space)
     return Picture(dots, " ".join(members), here, ways, 2 * LABEL_AT + label_space, height)
 
 
@@ -78,7 +78,7 @@ def _dot(node: Node, number: int, count: int, names: Mapping[int, str]) -> Dot:
     x, y = sin(angle), -cos(angle)
     name = names.get(node.nodeid) or str(node.nodeid)
     name = name if len(name) <= NAME_MAX else f"{name[: NAME_MAX - 1]}\N{HORIZONTAL ELLIPSIS}"
-    if count <= LEVEL_MAX:
+    if count <= HORIZONTAL_LABELS_MAX:
         anchor = "middle" if abs(x) < 0.1 else "start" if x > 0 else "end"
         return Dot(node, RADIUS * x, RADIUS * y, name, 0.0, anchor, LABEL_AT * x, LABEL_AT * y + 4)
     # Flip the labels on the left half, so that all of them read from left to right.
@@ -87,9 +87,9 @@ def _dot(node: Node, number: int, count: int, names: Mapping[int, str]) -> Dot:
     return Dot(node, RADIUS * x, RADIUS * y, name, turn - 180 * is_left, "end" if is_left else "start", at, 4)
 
 
-def _faulty_path(dot: Dot) -> Way | None:
+def _faulty_path(dot: Dot) -> FaultyPath | None:
     if dot.node.state != "member":
         return None
     _, loss_percent, _ = figures(dot.node)
     broken = any(not link.up for link in dot.node.links)
-    return Way(dot, broken) if broken or (loss_percent or 0.0) >= LOSS_PERCENT else None
+    return FaultyPath(dot, broken) if broken or (loss_percent or 0.0) >= LOSS_PERCENT else None

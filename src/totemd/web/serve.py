@@ -27,7 +27,7 @@ CONNECTIONS_MAX: Final = 128
 
 IDLE_S: Final = 5
 
-SILENT_S: Final = 120
+READ_TIMEOUT_S: Final = 120
 """The HTTP server's read timeout, which also runs while a browser waits for a response."""
 
 TOKEN_FILE: Final = "metrics_token.sha256"
@@ -35,7 +35,7 @@ TOKEN_LENGTH_MIN: Final = 32
 
 
 @record
-class Place:
+class Endpoint:
     """The URL at which browsers reach the web UI."""
 
     link: str
@@ -55,11 +55,11 @@ def serve(arguments: Namespace) -> int:
     del hypercorn, jinja2, starlette
     import trio
 
-    from totemd.host.core_files import keep_memory_secret
+    from totemd.host.core_files import disable_core_dumps
 
     names = ["localhost", socket.gethostname(), *arguments.name]
     listening = _listen(arguments.listen, arguments.port)
-    keep_memory_secret()
+    disable_core_dumps()
     os.umask(0o077)
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(FILES_MAX, hard_limit), hard_limit))
@@ -106,13 +106,13 @@ def _certificate(arguments: Namespace, names: list[str]) -> tuple[Path, bytes]:
         raise CommandError(f"--certificate {arguments.certificate}: {error}") from None
 
 
-def _endpoint(listening: socket.socket, names: list[str], fingerprint: bytes) -> Place:
+def _endpoint(listening: socket.socket, names: list[str], fingerprint: bytes) -> Endpoint:
     address, port = listening.getsockname()[:2]
     if not fingerprint:
         # Avoid "localhost", because another user could listen on its other address (IPv4 or IPv6).
-        return Place(f"http://{_in_url(address)}:{port}/", "", port)
+        return Endpoint(f"http://{_in_url(address)}:{port}/", "", port)
     host = names[-1] if ipaddress.ip_address(address).is_unspecified or len(names) > 2 else _in_url(address)
-    return Place(f"https://{host}:{port}/", fingerprint.hex(":").upper(), port)
+    return Endpoint(f"https://{host}:{port}/", fingerprint.hex(":").upper(), port)
 
 
 def _in_url(address: str) -> str:
@@ -120,16 +120,16 @@ def _in_url(address: str) -> str:
 
 
 async def _run(
-    arguments: Namespace, listening: socket.socket, certificate: Path | None, names: list[str], endpoint: Place
+    arguments: Namespace, listening: socket.socket, certificate: Path | None, names: list[str], endpoint: Endpoint
 ) -> None:
     import trio
     from hypercorn.config import Config
     from hypercorn.trio import serve as serve_http
 
-    from totemd.host.service_manager import keep_informed, notify_service_manager
+    from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
     from totemd.web.agent import Agent
     from totemd.web.application import Application
-    from totemd.web.connection_quota import LOOK_S, Room
+    from totemd.web.connection_quota import SCAN_INTERVAL_S, ConnectionQuota
     from totemd.web.login_socket import LoginSocket
     from totemd.web.logins import LINK_S, Logins
     from totemd.web.source import Source
@@ -153,7 +153,7 @@ async def _run(
     config.bind = [f"fd://{listening.detach()}"]
     config.alpn_protocols = ["http/1.1"]
     config.keep_alive_timeout = config.ssl_handshake_timeout = IDLE_S
-    config.read_timeout = SILENT_S
+    config.read_timeout = READ_TIMEOUT_S
     config.include_server_header = False
     config.loglevel = "WARNING"
     if certificate is not None:
@@ -162,9 +162,9 @@ async def _run(
     logging.getLogger("trio.serve_listeners").disabled = True
 
     async def enforce_quota() -> None:
-        quota = Room(endpoint.port, FILES_MAX, CONNECTIONS_MAX)
+        quota = ConnectionQuota(endpoint.port, FILES_MAX, CONNECTIONS_MAX)
         while True:
-            await trio.sleep(LOOK_S)
+            await trio.sleep(SCAN_INTERVAL_S)
             quota.make()
 
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
@@ -174,7 +174,7 @@ async def _run(
             nursery.start_soon(login_socket.run)
             await nursery.start(partial(serve_http, application.asgi, config))
             _log(f"the web UI is at {endpoint.link}")
-            nursery.start_soon(keep_informed, lambda: f"the web UI is at {endpoint.link}")
+            nursery.start_soon(send_watchdog_and_status, lambda: f"the web UI is at {endpoint.link}")
             notify_service_manager("READY=1")
             async for _ in signals:
                 break

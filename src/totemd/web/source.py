@@ -20,18 +20,18 @@ T = TypeVar("T")
 EVENTS_MAX: Final = 1000
 """The number of recent history events kept. The daemon returns no more than this per request."""
 
-KEPT_S: Final = 2.0
+CACHE_TTL_S: Final = 2.0
 """How long the web server caches the daemon's replies about status, nodes and metrics."""
 
-PATIENCE_S: Final = 5.0
+REPLY_TIMEOUT_S: Final = 5.0
 """The timeout for one reply from the daemon."""
 
-AGAIN_S: Final = 2.0
+RECONNECT_S: Final = 2.0
 """The delay before reconnecting to the daemon."""
 
 
 @record
-class Seen:
+class ClusterSnapshot:
     """A snapshot of the cluster for the web UI: the daemon's status, its nodes, the history and the diagnosis."""
 
     time: float
@@ -44,7 +44,7 @@ class Seen:
     """The current problems or the last change, as `totemctl why` reports them."""
 
 
-class Shared(Generic[T]):
+class QueryCache(Generic[T]):
     """A cache that keeps the result or error of one query for a short time, so that concurrent callers share it."""
 
     def __init__(self, ask: Callable[[], Awaitable[T]], kept_s: float) -> None:
@@ -82,9 +82,9 @@ class Source:
         self._client: Client | None = None
         self._problem = "the daemon has not been queried yet"
         self._events: dict[tuple[int, int], HistoryEvent] = {}
-        self._snapshot = Shared(self._fetch_snapshot, KEPT_S)
-        self._metrics = Shared(self._fetch_metrics, KEPT_S)
-        self.last: Seen | None = None
+        self._snapshot = QueryCache(self._fetch_snapshot, CACHE_TTL_S)
+        self._metrics = QueryCache(self._fetch_metrics, CACHE_TTL_S)
+        self.last: ClusterSnapshot | None = None
         """The last snapshot that was fetched successfully."""
 
     async def run(self) -> None:
@@ -105,7 +105,7 @@ class Source:
                 self._problem = str(error)
             finally:
                 self._client = None
-            await trio.sleep(AGAIN_S)
+            await trio.sleep(RECONNECT_S)
 
     def _add_events(self, events: Iterable[HistoryEvent]) -> None:
         self._events |= {(event.node, event.number): event for event in events}
@@ -121,7 +121,7 @@ class Source:
             sorted(self._events.values(), key=lambda event: (event.time, event.node, event.number))[-EVENTS_MAX:]
         )
 
-    async def seen(self) -> Seen:
+    async def seen(self) -> ClusterSnapshot:
         """Return a current snapshot of the cluster. Raise TotemdClientError if the daemon does not answer."""
         return await self._snapshot.get()
 
@@ -133,14 +133,16 @@ class Source:
         """Run an uncached query against the daemon. Raise TotemdClientError on failure or timeout."""
         if self._client is None:
             raise ConnectionLost(self._problem)
-        with trio.move_on_after(PATIENCE_S):
+        with trio.move_on_after(REPLY_TIMEOUT_S):
             return await question(self._client)
-        raise ConnectionLost(f"the daemon has not answered within {PATIENCE_S:g} s")
+        raise ConnectionLost(f"the daemon has not answered within {REPLY_TIMEOUT_S:g} s")
 
-    async def _fetch_snapshot(self) -> Seen:
+    async def _fetch_snapshot(self) -> ClusterSnapshot:
         now, status = time.time(), await self.ask(lambda client: client.status())
         nodes, events = await self.ask(lambda client: client.nodes()), self._latest()
-        self.last = Seen(now, status, nodes, events, tuple(map(with_daemon_unit, explain(status, nodes, events, now))))
+        self.last = ClusterSnapshot(
+            now, status, nodes, events, tuple(map(with_daemon_unit, explain(status, nodes, events, now)))
+        )
         return self.last
 
     async def _fetch_metrics(self) -> tuple[Metric, ...]:

@@ -6,10 +6,10 @@ from typing import Any, TypeAlias
 Query: TypeAlias = Mapping[str, str]
 """The query parameters of a request."""
 
-Filled: TypeAlias = tuple[str, dict[str, Any]]
+ViewResult: TypeAlias = tuple[str, dict[str, Any]]
 
 
-def nothing(text: str, back: str = "/") -> Filled:
+def message_page(text: str, back: str = "/") -> ViewResult:
     """Return the template name and context for a page that shows only the message `text` and a link to `back`."""
     return "nothing.html", {"text": f"{text[:1].upper()}{text[1:]}", "back": back}
 

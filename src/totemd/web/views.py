@@ -24,8 +24,8 @@ from totemd.web import actions
 from totemd.web.configuration_view import configuration
 from totemd.web.files_view import files
 from totemd.web.picture import draw
-from totemd.web.source import Seen, Shared, Source
-from totemd.web.view import Filled, Query, nothing, number
+from totemd.web.source import ClusterSnapshot, QueryCache, Source
+from totemd.web.view import Query, ViewResult, message_page, number
 
 EVENTS_SHOWN: Final = 100
 """The number of events on one page of the history."""
@@ -49,8 +49,8 @@ class Views:
         self._parser = build_parser()
         words = ["cluster", "doctor", *(("--socket", daemon_socket) if daemon_socket else ())]
         self._doctor_arguments = self._parser.parse_args(words)
-        self._diagnosis = Shared(self._examine, DIAGNOSIS_KEPT_S)
-        self.by_path: Final[Mapping[str, Callable[[Query], Awaitable[Filled]]]] = {
+        self._diagnosis = QueryCache(self._examine, DIAGNOSIS_KEPT_S)
+        self.by_path: Final[Mapping[str, Callable[[Query], Awaitable[ViewResult]]]] = {
             "/": self.cluster,
             "/node": self.node,
             "/history": self.history,
@@ -60,7 +60,7 @@ class Views:
             "/commands": self.commands,
         }
 
-    async def cluster(self, query: Query) -> Filled:
+    async def cluster(self, query: Query) -> ViewResult:
         """Build the cluster overview."""
         seen, problem = await self._latest_snapshot()
         if seen is None:
@@ -84,7 +84,7 @@ class Views:
             "linked": any(node.links for node in seen.nodes),
         }
 
-    async def _latest_snapshot(self) -> tuple[Seen | None, str]:
+    async def _latest_snapshot(self) -> tuple[ClusterSnapshot | None, str]:
         """Return a snapshot of the cluster and an error message, which is empty if the daemon answered.
 
         If the daemon is unreachable, the snapshot is the last one that was fetched, or None.
@@ -94,14 +94,14 @@ class Views:
         except TotemdClientError as error:
             return self._source.last, str(error)
 
-    async def node(self, query: Query) -> Filled:
+    async def node(self, query: Query) -> ViewResult:
         """Build the view of one node, with its links and the available actions."""
         seen, problem = await self._latest_snapshot()
         if seen is None:
             return "away.html", {"problem": problem}
         node = next((node for node in seen.nodes if str(node.nodeid) == query.get("id")), None)
         if node is None:
-            return nothing("There is no such node.")
+            return message_page("There is no such node.")
         about = [event for event in reversed(seen.events) if node.nodeid in (event.node, *event.nodes)]
         return "node.html", {
             "problem": problem,
@@ -109,10 +109,10 @@ class Views:
             "row": _row(node),
             "found": [one for one in seen.found if node.nodeid in one.nodes],
             "events": about[:OF_NODE_SHOWN],
-            "actions": actions.about_node(self._parser, node, seen.status),
+            "actions": actions.node_actions(self._parser, node, seen.status),
         }
 
-    async def history(self, query: Query) -> Filled:
+    async def history(self, query: Query) -> ViewResult:
         """Build the history view, newest event first."""
         seen, problem = await self._latest_snapshot()
         if seen is None:
@@ -131,7 +131,7 @@ class Views:
             "newer": max(0, first - EVENTS_SHOWN) if first else None,
         }
 
-    async def doctor(self, query: Query) -> Filled:
+    async def doctor(self, query: Query) -> ViewResult:
         """Build the view of `totemctl cluster doctor`, without the checks that send packets to other nodes."""
         when, findings = await self._diagnosis.get()
         return "doctor.html", {
@@ -148,9 +148,9 @@ class Views:
             arguments.config = status.configuration.file if status.configuration else arguments.config
         return time.time(), await trio.to_thread.run_sync(_diagnose, arguments)
 
-    async def commands(self, query: Query) -> Filled:
+    async def commands(self, query: Query) -> ViewResult:
         """Build the list of cluster-wide actions and their risks."""
-        return "commands.html", {"actions": actions.about_all(self._parser)}
+        return "commands.html", {"actions": actions.cluster_actions(self._parser)}
 
 
 def colour(event: HistoryEvent) -> str:
@@ -160,7 +160,7 @@ def colour(event: HistoryEvent) -> str:
     return "good" if event.kind in _GOOD else ""
 
 
-def _state(seen: Seen) -> str:
+def _state(seen: ClusterSnapshot) -> str:
     """Return the cluster's overall health: "good", "care" or "bad"."""
     status = seen.status
     if not status.quorate and status.provider is not None:

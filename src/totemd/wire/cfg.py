@@ -14,10 +14,10 @@ from totemd.wire.nodelists import SERVICE_NODELISTS
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 _SERVICE: Final = 1 << 16
-TOLD_SERVICE: Final = SERVICE_NODELISTS
+RELOAD_RESULT_SERVICE: Final = SERVICE_NODELISTS
 """The service id of messages that report the result of a reload. They do not use cfg's id, because corosync logs
 unknown functions of its own services, but silently ignores unknown services."""
-TOLD_RELOAD: Final = 1
+RELOAD_RESULT_FUNCTION: Final = 1
 RELOAD_ERROR_MAX: Final = 1000
 """Maximum length in bytes of the reason why a reload was rejected."""
 
@@ -162,7 +162,7 @@ def encode_reload_result(result: ReloadResult) -> bytes:
     """Encode this node's result of a reload. The error text is truncated to RELOAD_ERROR_MAX bytes."""
     text = (result.error or "").encode("utf-8", "replace")[:RELOAD_ERROR_MAX].decode("utf-8", "ignore").encode()
     body = _RESULT.pack(result.asker, result.cookie, len(text), result.error is not None) + text
-    return encode_service_header(TOLD_SERVICE, TOLD_RELOAD, SERVICE_HEADER_SIZE + len(body)) + body
+    return encode_service_header(RELOAD_RESULT_SERVICE, RELOAD_RESULT_FUNCTION, SERVICE_HEADER_SIZE + len(body)) + body
 
 
 def decode_reload_result(data: bytes) -> ReloadResult:

@@ -31,7 +31,7 @@ no room for later versions."""
 FLAG_CONFIRMED: Final = 1
 FLAG_REVERTED: Final = 2
 FLAG_FIRM: Final = 4
-FLAG_SPARES: Final = 8
+FLAG_UNDERSTANDS_UNABLE: Final = 8
 """State flag: the sender understands the UNABLE message ("cannot store this change"), which is sent only if all members
 do."""
 

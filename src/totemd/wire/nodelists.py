@@ -25,7 +25,7 @@ FLAG_QUORATE: Final = 1
 FLAG_UNCONFIRMED: Final = 2
 RING_MASK: Final = 0xFFFF
 
-REMEMBERED: Final = 64
+DECODE_CACHE_SIZE: Final = 64
 """Size of the decoding cache. All members send the same few lists repeatedly."""
 
 _HEAD: Final = Struct(f"<BBBxHHQ{DIGEST_SIZE}s")
@@ -105,7 +105,7 @@ def encode_nodelist(nodelist: Nodelist) -> bytes:
     return b"".join(parts)
 
 
-@lru_cache(REMEMBERED)
+@lru_cache(DECODE_CACHE_SIZE)
 def decode_nodelist(data: bytes) -> Nodelist:
     """Decode the nodelist at the start of `data`. Raise BadPacket if it is missing or malformed."""
     if len(data) < _HEAD.size or data[0] != FORMAT:

@@ -87,7 +87,7 @@ FEATURE_LAST_WILL: Final = 8
 FEATURE_HISTORY: Final = 16
 """The sender takes part in the cluster's history (`services.history`)."""
 FEATURE_BEATS: Final = 32
-"""Feature bit: the sender understands periodic link statistics (`Beat`) and unordered unicasts (`Whisper`)."""
+"""Feature bit: the sender understands periodic link statistics (`Beat`) and unordered unicasts (`UnorderedUnicast`)."""
 FEATURE_AT_ONCE: Final = 64
 """Feature bit: after a membership change, the sender can synchronize all services together instead of one after
 another."""
@@ -333,7 +333,7 @@ NOT_KNOWN: Final = 0xFF
 
 
 @record
-class Whisper:
+class UnorderedUnicast:
     """An unordered unicast from a process to the members of its group on one other node."""
 
     sender: NodeId
@@ -356,7 +356,7 @@ Packet: TypeAlias = (
     | Gap
     | Alive
     | Beat
-    | Whisper
+    | UnorderedUnicast
     | Heartbeat
     | Probe
 )
@@ -692,17 +692,17 @@ def encode_beat(beat: Beat) -> bytes:
     return head + b"".join(_BEAT_ENTRY.pack(*heard) for heard in beat.heard)
 
 
-def _decode_whisper(data: bytes) -> Whisper:
+def _decode_whisper(data: bytes) -> UnorderedUnicast:
     if len(data) < _WHISPER.size:
         raise BadPacket("whisper truncated", f"{len(data)} bytes, expected at least {_WHISPER.size}")
     (_, _, _, _, sender, _, rep, seq, pid, length) = _WHISPER.unpack_from(data)
     begin = _WHISPER.size + length
     if len(data) < begin:
         raise BadPacket("whisper truncated", f"a packet of {len(data)} bytes cannot hold its {length}-byte group name")
-    return Whisper(sender, RingId(rep, seq), pid, data[_WHISPER.size : begin], data[begin:])
+    return UnorderedUnicast(sender, RingId(rep, seq), pid, data[_WHISPER.size : begin], data[begin:])
 
 
-def encode_whisper(whisper: Whisper) -> bytes:
+def encode_unordered_unicast(whisper: UnorderedUnicast) -> bytes:
     """Encode an unordered unicast."""
     ring = whisper.ring
     head = _WHISPER.pack(

@@ -6,7 +6,7 @@ beginning and cannot. Such a message is *torn*: nobody can be held to it. It is 
 """
 
 from totemd.ids import NodeId
-from totemd.sim.checkers.chronicle import Chronicle, Span, read
+from totemd.sim.checkers.chronicle import IndexedHistory, Span, read
 from totemd.sim.history import Accepted, Delivered, Event, GroupChanged, History, LifeId, MessageId, Process
 
 
@@ -20,7 +20,7 @@ def without(history: History, messages: frozenset[MessageId]) -> History:
     return [event for event in history if not _is_of(event, messages)]
 
 
-def _torn(chronicle: Chronicle, real: frozenset[NodeId]) -> set[MessageId]:
+def _torn(chronicle: IndexedHistory, real: frozenset[NodeId]) -> set[MessageId]:
     found: set[MessageId] = set()
     for spans in chronicle.by_ring.values():
         heads: dict[LifeId, Delivered] = {}
@@ -53,7 +53,7 @@ def _view_at(span: Span, message: MessageId) -> frozenset[Process] | None:
     return None
 
 
-def _could_not(chronicle: Chronicle, span: Span, head: Delivered) -> bool:
+def _could_not(chronicle: IndexedHistory, span: Span, head: Delivered) -> bool:
     """Whether the life has not delivered its sender's first message of the ring, and was not with the sender all the
     time since that had sent another message: there may be rings in between on which nothing was sent."""
     if any(event.message == head.message for event in span.delivered()):

@@ -16,8 +16,8 @@ from totemd.cli.cluster import join as cluster_join
 from totemd.cli.cluster.files import NodeFiles
 from totemd.cli.cluster.join import JoinFailed
 from totemd.cli.command import CommandError
-from totemd.managed.join_messages import Report, Reservation
-from totemd.managed.joining import Finish, Joiner, Send, Store
+from totemd.managed.join.joiner import Finish, Joiner, Send, Store
+from totemd.managed.join.messages import Report, Reservation
 from totemd.seal.keys import KeyRing
 from worlds.joining_world import World, identity, loaded, new_text
 
@@ -241,7 +241,7 @@ def test_a_retry_is_reported_once_with_its_cause(
         return outcome
 
     monkeypatch.setattr(attempt, "run", run)
-    monkeypatch.setattr(cluster_join, "AGAIN_S", 0.001)
+    monkeypatch.setattr(cluster_join, "RETRY_S", 0.001)
     assert cluster_join._join_in_time(attempt, inf) == Finish(2, 300)
     said = capsys.readouterr().err
     assert said.count("no way\ntrying again") == said.count("nearly\ntrying again") == 1

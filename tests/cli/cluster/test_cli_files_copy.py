@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from fake_daemon import SILENCE, FakeDaemon
-from totemd.cli.cluster import files_copy
+from totemd.cli.cluster import replica_setup
 from totemd.cli.command_line import DEFAULT_FILE
 from totemd.cli.ctl import main
 from totemd.cli.doctor import files as doctor
@@ -25,11 +25,11 @@ class Machine:
         self.unit = OWN_UNIT
         self.enabled = set()
         self.started = set()
-        monkeypatch.setattr(files_copy, "has_systemd", lambda: True)
-        monkeypatch.setattr(files_copy, "is_installed", lambda unit: True)
-        monkeypatch.setattr(files_copy, "daemon_unit", lambda: self.unit)
-        monkeypatch.setattr(files_copy, "is_enabled", self.enabled.__contains__)
-        monkeypatch.setattr(files_copy, "systemctl", self.systemctl)
+        monkeypatch.setattr(replica_setup, "has_systemd", lambda: True)
+        monkeypatch.setattr(replica_setup, "is_installed", lambda unit: True)
+        monkeypatch.setattr(replica_setup, "daemon_unit", lambda: self.unit)
+        monkeypatch.setattr(replica_setup, "is_enabled", self.enabled.__contains__)
+        monkeypatch.setattr(replica_setup, "systemctl", self.systemctl)
 
     def systemctl(self, word, *others):
         change = {
@@ -55,18 +55,18 @@ def store(tmp_path, monkeypatch):
 
 def test_files_service_is_enabled_once_and_may_stay_disabled(machine, tmp_path):
     state = tmp_path / "files"
-    assert files_copy.begin(DEFAULT_FILE, state) == ""
+    assert replica_setup.begin(DEFAULT_FILE, state) == ""
     assert machine.enabled == {FILES_UNIT}
     assert machine.started == set(), "it comes with the daemon"
     machine.enabled.clear()
-    assert files_copy.begin(DEFAULT_FILE, state) == ""
-    assert files_copy.switch_on(DEFAULT_FILE, state) == ""
+    assert replica_setup.begin(DEFAULT_FILE, state) == ""
+    assert replica_setup.switch_on(DEFAULT_FILE, state) == ""
     assert machine.enabled == set()
 
 
 def test_files_service_is_started_explicitly_when_replacing_corosync(machine, tmp_path):
     machine.unit = REPLACING_UNIT
-    files_copy.begin(DEFAULT_FILE, tmp_path / "files")
+    replica_setup.begin(DEFAULT_FILE, tmp_path / "files")
     assert machine.started == {FILES_UNIT}
 
 
@@ -75,7 +75,7 @@ def test_files_of_an_earlier_cluster_are_moved_aside(machine, tmp_path):
     for name in names:
         (tmp_path / name).write_text(name)
     machine.started.add(FILES_UNIT)
-    files_copy.begin(DEFAULT_FILE, tmp_path)
+    replica_setup.begin(DEFAULT_FILE, tmp_path)
     assert machine.started == set(), "it would go on writing"
     (aside,) = tmp_path.iterdir()
     assert {path.name: path.read_text() for path in aside.iterdir()} == {name: name for name in names}
@@ -83,27 +83,27 @@ def test_files_of_an_earlier_cluster_are_moved_aside(machine, tmp_path):
 
 def test_custom_config_path_leaves_the_service_alone(machine, tmp_path):
     (tmp_path / "files.sqlite").touch()
-    files_copy.begin(tmp_path / "corosync.conf", tmp_path)
+    replica_setup.begin(tmp_path / "corosync.conf", tmp_path)
     assert (tmp_path / "files.sqlite").exists()
     assert machine.enabled == set()
-    assert files_copy.start_hint(tmp_path / "corosync.conf") == "totemd-files serve"
-    assert files_copy.start_hint(DEFAULT_FILE) == ""
+    assert replica_setup.start_hint(tmp_path / "corosync.conf") == "totemd-files serve"
+    assert replica_setup.start_hint(DEFAULT_FILE) == ""
 
 
 def test_failure_to_enable_the_service_is_reported_and_retried(machine, tmp_path, monkeypatch):
     state = tmp_path / "files"
     with monkeypatch.context() as broken:
         broken.setattr(
-            files_copy, "systemctl", lambda *words: CompletedProcess(words, 1, "", "Read-only file system\n")
+            replica_setup, "systemctl", lambda *words: CompletedProcess(words, 1, "", "Read-only file system\n")
         )
-        assert files_copy.begin(DEFAULT_FILE, state).endswith("failed: Read-only file system")
-    assert files_copy.begin(DEFAULT_FILE, state) == ""
+        assert replica_setup.begin(DEFAULT_FILE, state).endswith("failed: Read-only file system")
+    assert replica_setup.begin(DEFAULT_FILE, state) == ""
     assert machine.enabled == {FILES_UNIT}
 
 
 def test_a_masked_service_is_left_alone(machine, tmp_path, monkeypatch):
-    monkeypatch.setattr(files_copy, "is_masked", lambda unit: True)
-    assert files_copy.begin(DEFAULT_FILE, tmp_path / "files") == ""
+    monkeypatch.setattr(replica_setup, "is_masked", lambda unit: True)
+    assert replica_setup.begin(DEFAULT_FILE, tmp_path / "files") == ""
     assert machine.enabled == set()
 
 
@@ -136,7 +136,7 @@ def test_a_removal_names_the_secrets_that_the_node_has_seen(store, tmp_path, cap
 
 @pytest.mark.parametrize("answer", [SILENCE, {}, None, [1], {"entries": [1]}, {"entries": 7}])
 def test_node_removal_works_without_a_store(store, tmp_path, monkeypatch, capsys, answer):
-    monkeypatch.setattr(files_copy, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(replica_setup, "REPLY_TIMEOUT_S", 0.1)
     store.on("files_list", answer)
     assert removed(tmp_path) == 0
     store.stop()
@@ -192,7 +192,7 @@ def test_the_doctor_names_what_is_wrong(changed, verdict, said):
 
 
 def test_the_doctor_asks_the_store_if_there_is_one(store, monkeypatch):
-    monkeypatch.setattr(files_copy, "PATIENCE_S", 0.1)
+    monkeypatch.setattr(replica_setup, "REPLY_TIMEOUT_S", 0.1)
     store.on("files_status", status())
     assert [finding.verdict for finding in doctor.check_files()] == [OK]
     for answer in ({}, {**status(), "copies": 3}):

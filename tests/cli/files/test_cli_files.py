@@ -16,7 +16,7 @@ from totemd.cli.command import CommandError
 from totemd.cli.ctl import main
 from totemd.cli.files import restoring, uploading
 from totemd.cli.files.sources import open_source
-from totemd.cli.files.times import moment, moment_from
+from totemd.cli.files.times import format_time, parse_time
 from totemd.client import open_files
 from totemd.client.errors import Refused
 from totemd.client.files import SOCKET_VARIABLE
@@ -188,7 +188,7 @@ def test_a_backup_is_restored_on_a_new_cluster(lonely, files, told, tmp_path, mo
 
 def test_ordinary_users_back_up_what_they_may_read(lonely, files, tmp_path, monkeypatch, capsys):
     fill(files)
-    monkeypatch.setattr(server, "numbers_of", lambda _: (1000, 1000))
+    monkeypatch.setattr(server, "peer_credentials", lambda _: (1000, 1000))
     monkeypatch.setattr(server, "caller_with", lambda *_: Caller("alice", ("alice",)))
     assert main(["files", "backup", str(tmp_path / "a.tar")]) == 0
     with tarfile.open(tmp_path / "a.tar") as found:
@@ -308,11 +308,11 @@ def test_removed_files_can_be_restored(told, files, capsys):
 
 def test_human_readable_times_are_parsed():
     now = time.time_ns()
-    assert abs(moment_from("2h") - (now - 7200 * 10**9)) < 60 * 10**9
-    written = moment(now - 86400 * 10**9)
-    assert moment(moment_from(written)) == written
-    assert moment_from(written.replace(" ", "T")) == moment_from(written)
-    assert moment(moment_from("00:00")) == f"{moment(now)[:10]} 00:00:00"
+    assert abs(parse_time("2h") - (now - 7200 * 10**9)) < 60 * 10**9
+    written = format_time(now - 86400 * 10**9)
+    assert format_time(parse_time(written)) == written
+    assert parse_time(written.replace(" ", "T")) == parse_time(written)
+    assert format_time(parse_time("00:00")) == f"{format_time(now)[:10]} 00:00:00"
 
 
 def test_watch_follows_changes(files, capsys):

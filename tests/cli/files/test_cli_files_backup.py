@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from lonely_files import LonelyFiles
 from totemd.cli.ctl import main
-from totemd.cli.files import arriving, progress, staging, uploading
+from totemd.cli.files import progress, staging, tree_upload, uploading
 from totemd.cli.files.sources import read_directory
 from totemd.client import Files, open_files
 from totemd.files.core.entry import DEPTH_MAX, PATH_BYTES_MAX
@@ -94,7 +94,7 @@ def killed_after(changes):
     with pytest.MonkeyPatch.context() as patch, suppress(Killed):
         patch.setattr(uploading, "STEPS_MAX", 4)
         patch.setattr(Files, "change", change_or_die)
-        patch.setattr(arriving, "_clear", lambda *_: None)
+        patch.setattr(tree_upload, "_clear", lambda *_: None)
         yield
 
 
@@ -270,7 +270,7 @@ def test_put_r_keeps_everything_in_a_new_and_in_an_existing_directory(store, dir
 def test_put_r_of_an_ordinary_user(store, directory, monkeypatch):
     (socket, files, _), (top, tree) = store, directory
     files.set_rights("/", mode=0o777)
-    monkeypatch.setattr(server, "numbers_of", lambda _: (4711, 4711))
+    monkeypatch.setattr(server, "peer_credentials", lambda _: (4711, 4711))
     monkeypatch.setattr(server, "caller_with", lambda *_: Caller("alice", ("staff",)))
     assert totemctl(socket, "put", "-r", "/new", top)[1]["metadata_refused"] == []
     assert (

@@ -226,7 +226,7 @@ async def test_client_disconnects_in_the_middle_of_a_frame(daemon: Daemon) -> No
 @pytest.mark.trio
 @pytest.mark.usefixtures("small_backlog")
 async def test_slow_reader_is_disconnected_and_others_continue(daemon: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(clients, "FAREWELL_S", 0.1)
+    monkeypatch.setattr(clients, "DRAIN_TIMEOUT_S", 0.1)
     await daemon.operational()
     slow, quick = await daemon.connect(), await daemon.connect()
     await slow.ask("cpg_join", group="g", pid=1)
@@ -277,7 +277,7 @@ async def test_client_ends_while_its_socket_is_full(daemon: Daemon, way: str) ->
 
 @pytest.mark.trio
 async def test_client_that_never_reads_is_not_waited_for_long(daemon: Daemon, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(clients, "FAREWELL_S", 0.05)
+    monkeypatch.setattr(clients, "DRAIN_TIMEOUT_S", 0.05)
     slow = await fill(daemon, "g")
     slow.stream.socket.shutdown(socket.SHUT_WR)
     await daemon.count(0)

@@ -17,9 +17,9 @@ import trio.testing
 from probes.qb_raw import AUTHENTICATE, LOCAL_GET, REPLY, RawClient, request
 from totemd.daemon.clients import qb_clients, qb_datagrams, qb_memory
 from totemd.daemon.clients.qb_clients import QbClients
-from totemd.daemon.clients.qb_connection import HASTY_S, HASTY_TIMES, REQUESTS_PER_TURN
+from totemd.daemon.clients.qb_connection import BURST_COUNT_MIN, BURST_GAP_S, REQUESTS_PER_TURN
 from totemd.daemon.clients.qb_datagrams import Datagrams
-from totemd.daemon.clients.qb_memory import SharedMemory, check_machine, sweep
+from totemd.daemon.clients.qb_memory import SharedMemory, check_semaphore_support, sweep
 from totemd.daemon.clients.qb_sockets import QbSockets, abstract_address
 from totemd.errors import MachineError
 from totemd.ipc.libqb.codec import response
@@ -48,7 +48,7 @@ class World(TrioNode):
             listener.listen(128)
             self.sockets.by_name[service.name] = listener
         self.qb = QbClients(self.node, self.sockets, self.pump, self.epoll)
-        self.front = self.qb.door
+        self.front = self.qb.dispatcher
 
     async def connect(self) -> tuple[RawClient, QbSession]:
         """A client that was let in, and its session."""
@@ -142,8 +142,8 @@ async def test_client_with_a_backlog_gets_no_extra_turn(monkeypatch: pytest.Monk
         ask(client, count)
         for _ in range(5):
             client.notify()
-            world.qb.door.ready(client_descriptor := connection.descriptors[0], select.EPOLLIN)
-            assert client_descriptor in world.qb.door.by_descriptor
+            world.qb.dispatcher.ready(client_descriptor := connection.descriptors[0], select.EPOLLIN)
+            assert client_descriptor in world.qb.dispatcher.by_descriptor
         assert turns == 1
         await served(session, count)
         client.close()
@@ -152,18 +152,18 @@ async def test_client_with_a_backlog_gets_no_extra_turn(monkeypatch: pytest.Monk
 @pytest.mark.trio
 @pytest.mark.parametrize(
     ("reads", "apart_s", "gathers"),
-    [(False, HASTY_S / 2, True), (True, HASTY_S / 2, False), (False, 2 * HASTY_S, False)],
+    [(False, BURST_GAP_S / 2, True), (True, BURST_GAP_S / 2, False), (False, 2 * BURST_GAP_S, False)],
 )
 async def test_requests_are_batched_if_the_client_does_not_wait(reads: bool, apart_s: float, gathers: bool) -> None:
     async with running() as world:
         client, session = await world.connect()
-        (descriptor,), door = world.qb._by_session[session].descriptors, world.qb.door
+        (descriptor,), door = world.qb._by_session[session].descriptors, world.qb.dispatcher
         if not reads:
             session.send_event(response(5))
             world.pump()
         began = trio.current_time()
         with pytest.MonkeyPatch.context() as patch:
-            for number in range(HASTY_TIMES + 1):
+            for number in range(BURST_COUNT_MIN + 1):
                 patch.setattr(door, "_clock", partial(float, began + number * apart_s))
                 ask(client, 1)
                 door.ready(descriptor, select.EPOLLIN)
@@ -171,7 +171,7 @@ async def test_requests_are_batched_if_the_client_does_not_wait(reads: bool, apa
         assert (descriptor not in dict(world.epoll.poll(0))) is gathers
         assert (door.listen_at < inf) is gathers
         door.listen()
-        await served(session, HASTY_TIMES + 2)
+        await served(session, BURST_COUNT_MIN + 2)
         client.close()
 
 
@@ -217,8 +217,8 @@ async def test_clients_are_accepted_one_at_a_time(monkeypatch: pytest.MonkeyPatc
 
 @pytest.mark.trio
 async def test_unauthorized_users_cannot_lock_others_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(qb_clients, "UNINVITED_MAX", 3)
-    monkeypatch.setattr(qb_clients, "STRANGERS_MAX", 4)
+    monkeypatch.setattr(qb_clients, "UNAUTHORIZED_HANDSHAKES_MAX", 3)
+    monkeypatch.setattr(qb_clients, "PENDING_HANDSHAKES_MAX", 4)
     monkeypatch.setattr(qb_clients, "peer_credentials", lambda stream: STRANGER)
     async with running() as world:
         silent = []
@@ -270,7 +270,7 @@ def test_missing_memfd_support_is_a_clear_error(monkeypatch: pytest.MonkeyPatch)
 
     monkeypatch.setattr(qb_memory, "anonymous_file", refuse)
     with pytest.raises(MachineError, match="Function not implemented"):
-        check_machine()
+        check_semaphore_support()
 
 
 @pytest.mark.parametrize("page_size", [4096, 16384, 65536])

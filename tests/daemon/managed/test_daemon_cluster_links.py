@@ -8,7 +8,7 @@ import trio
 from totemd.config.reload import compare
 from totemd.daemon.managed.cluster import ClusterFront
 from totemd.errors import OperatorError
-from totemd.managed.link_changes import plan_link, without_link
+from totemd.managed.editing.links import plan_link, without_link
 from totemd.node.links.envelope import Plain
 from totemd.services.changes.api import Outcome
 from worlds.joining_world import cluster, loaded

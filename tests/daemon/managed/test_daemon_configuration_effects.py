@@ -14,7 +14,7 @@ import trio.testing
 from totemd.config import Configuration, load
 from totemd.config.model import LoggingSettings
 from totemd.daemon.managed import configuration_effects as configuration_keeper
-from totemd.daemon.managed.configuration_effects import ConfigurationKeeper
+from totemd.daemon.managed.configuration_effects import ConfigurationWriter
 from totemd.daemon.managed.configuration_files import FileState
 from totemd.errors import ConfigError, MachineError
 from totemd.host.logs import Logger
@@ -76,7 +76,7 @@ class World:
             configuration_checked=lambda ident, found, now: self.answers.append((ident, found)),
             change_stored=lambda ident, error, now: self.answers.append((ident, error)),
         )
-        self.keeper = ConfigurationKeeper(
+        self.keeper = ConfigurationWriter(
             node,  # type: ignore[arg-type]
             self.files,  # type: ignore[arg-type]
             lambda text: self.parse(text),
@@ -101,7 +101,7 @@ class World:
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
-    monkeypatch.setattr(configuration_keeper, "LOOK_PERIOD_S", 0.01)
+    monkeypatch.setattr(configuration_keeper, "FILE_CHECK_S", 0.01)
     monkeypatch.setattr(configuration_keeper, "RETRY_S", 0.01)
     made = World(tmp_path)
     yield made

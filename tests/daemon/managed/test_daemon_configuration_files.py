@@ -20,8 +20,8 @@ from totemd.errors import MachineError, OperatorError
 from totemd.host.state import replace_file
 from totemd.managed.boxes import seal_boxes
 from totemd.managed.change import Change, box_context
+from totemd.managed.editing.nodelist import ListedNode, add_node, new_cluster, remove_node
 from totemd.managed.identity import new_identity
-from totemd.managed.nodelist_text import ListedNode, add_node, new_cluster, remove_node
 from totemd.managed.text import with_version
 from totemd.seal.keys import KeyRing, new_key
 from totemd.services.changes.ledger import Ledger, decode_entries

@@ -10,9 +10,9 @@ import trio
 
 from totemd.daemon.managed import invitations
 from totemd.daemon.managed.invitations import Invitations
-from totemd.daemon.managed.join_server import Carry
+from totemd.daemon.managed.join_server import ProposeJoinChange
 from totemd.errors import OperatorError
-from totemd.managed.tickets import ALL, Tickets
+from totemd.managed.join.issued_tickets import ALL, Tickets
 
 HOUR = 3600
 
@@ -30,7 +30,7 @@ class Place:
             directory,
             where=lambda: ("127.0.0.1", self.port),
             new_sponsor=lambda tickets, fingerprint: pytest.fail("nobody came"),
-            carry=cast("Carry", None),
+            carry=cast("ProposeJoinChange", None),
             log=lambda level, text: self.logged.append(f"{level}: {text}"),
             unix_now=lambda: self.now,
         )

@@ -6,7 +6,7 @@ import pytest
 
 from totemd.config import Configuration, load
 from totemd.daemon.managed import path_allowlist as places
-from totemd.daemon.managed.path_allowlist import Places, is_below_log_directory
+from totemd.daemon.managed.path_allowlist import PathAllowlist, is_below_log_directory
 
 TEXT = """\
 totem {
@@ -52,7 +52,7 @@ def test_paths_below_the_log_directory_are_recognized(state: Path) -> None:
 def test_a_new_log_file_elsewhere_is_refused_and_not_written(state: Path) -> None:
     here, elsewhere = logging_to(state.parent / "log" / "a"), logging_to("/etc/cron.d/x")
     for begins in (True, False):
-        found = Places(state)
+        found = PathAllowlist(state)
         found.open(here)
         assert found.objections(here) == []
         (objection,) = found.objections(elsewhere)
@@ -60,11 +60,11 @@ def test_a_new_log_file_elsewhere_is_refused_and_not_written(state: Path) -> Non
         assert found.permitted(here.logging) == here.logging
         assert not found.permitted(elsewhere.logging).to_logfile
     # What was in force in the last life is no better at the next start.
-    assert not Places(state).permitted(elsewhere.logging).to_logfile
+    assert not PathAllowlist(state).permitted(elsewhere.logging).to_logfile
 
 
 def test_a_subsystem_log_file_elsewhere_is_rejected_too(state: Path) -> None:
-    found = Places(state)
+    found = PathAllowlist(state)
     found.open(logging_to(state.parent / "log" / "a"))
     more = "logging {\n logger_subsys {\n  subsys: TOTEM\n  logfile: /etc/cron.d/y\n }\n}\n"
     (objection,) = found.objections(logging_to(state.parent / "log" / "a", more))
@@ -74,9 +74,9 @@ def test_a_subsystem_log_file_elsewhere_is_rejected_too(state: Path) -> None:
 def test_an_existing_log_path_stays_allowed(state: Path) -> None:
     """A cluster that was made of a file, or by an earlier totemd, goes on to log where it did."""
     chosen = logging_to("/srv/logs/totemd.log")
-    assert Places(state).permitted(chosen.logging) == chosen.logging
-    Places(state).open(chosen)
-    later = Places(state)
+    assert PathAllowlist(state).permitted(chosen.logging) == chosen.logging
+    PathAllowlist(state).open(chosen)
+    later = PathAllowlist(state)
     later.open(logging_to("/srv/logs/another"))
     assert later.permitted(chosen.logging) == chosen.logging
     assert later.objections(chosen) == []
@@ -85,14 +85,14 @@ def test_an_existing_log_path_stays_allowed(state: Path) -> None:
 
 def test_an_unused_log_path_is_not_allowlisted(state: Path) -> None:
     unused = logging_to("/etc/cron.d/x", used="no")
-    found = Places(state)
+    found = PathAllowlist(state)
     found.open(unused)
     assert found.objections(unused) == []
     assert len(found.objections(logging_to("/etc/cron.d/x"))) == 1
 
 
 def test_the_state_directory_cannot_be_changed(state: Path) -> None:
-    found = Places(state)
+    found = PathAllowlist(state)
     found.open(logging_to("/a", used="no"))
     (objection,) = found.objections(logging_to("/a", "system {\n state_dir: /etc/x\n}\n", used="no"))
     assert objection.startswith("system.state_dir: ")

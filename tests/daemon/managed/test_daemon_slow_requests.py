@@ -13,7 +13,7 @@ from totemd.ipc.native.cluster_requests import Answer
 from totemd.managed.change import Change
 from totemd.managed.removal import NodeRuns
 from totemd.services.changes.api import Outcome, OutcomeDone
-from totemd.services.changes.proposals import NOBODY_WAITS
+from totemd.services.changes.proposals import CLIENT_DISCONNECTED
 
 pytestmark = pytest.mark.trio
 
@@ -71,7 +71,7 @@ async def test_a_queued_change_is_dropped_when_its_client_disconnects() -> None:
             trio.lowlevel.current_trio_token().run_sync_soon(lambda: gone[0]())
 
         def drop(self, ident: bytes) -> None:
-            self.done(Outcome(False, why=NOBODY_WAITS))
+            self.done(Outcome(False, why=CLIENT_DISCONNECTED))
 
     class Waiting(Answer):
         def __init__(self) -> None:
@@ -94,5 +94,5 @@ async def test_a_queued_change_is_dropped_when_its_client_disconnects() -> None:
 
     with trio.fail_after(5):
         await answer(node, lambda: None, work, Waiting())
-    assert answers == [{"why": [NOBODY_WAITS, NOBODY_WAITS]}]
+    assert answers == [{"why": [CLIENT_DISCONNECTED, CLIENT_DISCONNECTED]}]
     assert changes.proposed == 1

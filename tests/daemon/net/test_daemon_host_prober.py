@@ -12,7 +12,7 @@ import trio
 
 from totemd.config import load
 from totemd.config.model import TransportSettings
-from totemd.daemon.net.host_prober import NOBODYS_PORT, Machines, places_of
+from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET, HostProber, endpoints_of
 
 FILE = """
 totem {
@@ -44,9 +44,9 @@ CONFIGURATION = load(FILE, file="f", resolve=lambda name, version: [name], local
 
 def test_a_node_is_probed_on_each_knet_link() -> None:
     transport, other = CONFIGURATION.transport, CONFIGURATION.nodes[1]
-    assert places_of(other, transport) == [("127.0.0.2", 5405), ("127.0.1.2", 6000)]
-    assert places_of(replace(other, links=()), transport) == [("127.0.0.2", 5405)]
-    assert places_of(other, replace(transport, knet=None)) == [("127.0.0.2", 5405)]
+    assert endpoints_of(other, transport) == [("127.0.0.2", 5405), ("127.0.1.2", 6000)]
+    assert endpoints_of(replace(other, links=()), transport) == [("127.0.0.2", 5405)]
+    assert endpoints_of(other, replace(transport, knet=None)) == [("127.0.0.2", 5405)]
 
 
 @pytest.fixture
@@ -54,14 +54,14 @@ def transport() -> TransportSettings:
     """With a port such that nobody has the one that is asked at, either."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
         free.bind(("127.0.0.2", 0))
-        return replace(CONFIGURATION.transport, port=free.getsockname()[1] - NOBODYS_PORT)
+        return replace(CONFIGURATION.transport, port=free.getsockname()[1] - UNUSED_PORT_OFFSET)
 
 
 def test_an_answer_on_the_second_link_is_enough(transport: TransportSettings) -> None:
     """On the first one somebody takes the questions and says nothing."""
     answers: list[tuple[int, bool]] = []
 
-    async def ask(machines: Machines) -> None:
+    async def ask(machines: HostProber) -> None:
         with trio.fail_after(5):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(machines.watch)
@@ -70,9 +70,9 @@ def test_an_answer_on_the_second_link_is_enough(transport: TransportSettings) ->
                     await trio.sleep(0.01)
                 nursery.cancel_scope.cancel()
 
-    machines = Machines(transport, lambda nodeid, has_daemon: answers.append((nodeid, has_daemon)))
+    machines = HostProber(transport, lambda nodeid, has_daemon: answers.append((nodeid, has_daemon)))
     with closing(machines), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:
-        silent.bind(("127.0.0.2", transport.port + NOBODYS_PORT))
+        silent.bind(("127.0.0.2", transport.port + UNUSED_PORT_OFFSET))
         trio.run(ask, machines)
     assert answers == [(2, True)]
 
@@ -80,7 +80,7 @@ def test_an_answer_on_the_second_link_is_enough(transport: TransportSettings) ->
 def test_unsolicited_datagrams_are_discarded(transport: TransportSettings) -> None:
     """Else the socket would be readable for ever, and the daemon busy with it."""
 
-    async def hear(machines: Machines) -> None:
+    async def hear(machines: HostProber) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(machines.watch)
             machines.ask({2: [("127.0.0.2", transport.port)]}, {})
@@ -92,11 +92,11 @@ def test_unsolicited_datagrams_are_discarded(transport: TransportSettings) -> No
                     await trio.sleep(0.01)
             nursery.cancel_scope.cancel()
 
-    with closing(Machines(transport, lambda nodeid, has_daemon: None)) as machines:
+    with closing(HostProber(transport, lambda nodeid, has_daemon: None)) as machines:
         trio.run(hear, machines)
 
 
 def test_probing_works_with_the_highest_port() -> None:
-    with closing(Machines(replace(CONFIGURATION.transport, port=65535), lambda *_: None)) as machines:
+    with closing(HostProber(replace(CONFIGURATION.transport, port=65535), lambda *_: None)) as machines:
         machines.ask({2: [("127.0.0.2", 65535)]}, {})
         assert select.select([machines._socket], [], [], 5)[0], "the kernel's refusal"

@@ -5,7 +5,7 @@ from math import inf
 from random import Random
 
 from totemd.errors import BadPacket
-from totemd.files.core.effects import Answer, Promise, PutAside, Send, Store, Whisper
+from totemd.files.core.effects import Answer, Promise, SaveConflictCopies, Send, SendUnicast, Store
 from totemd.files.core.fragments import split
 from totemd.files.core.messages import decode_message, encode_message
 from totemd.files.core.operations import Change
@@ -49,13 +49,13 @@ class Member:
     def emit(self, effect):
         if isinstance(effect, Send):
             self.outbox.append(effect)
-        elif isinstance(effect, Whisper):
+        elif isinstance(effect, SendUnicast):
             self.group.whisper(self, effect)
         elif isinstance(effect, Store | Promise):
             self.unwritten.append(effect)
         elif isinstance(effect, Answer):
             self.answers[effect.number] = effect.outcome
-        elif isinstance(effect, PutAside):
+        elif isinstance(effect, SaveConflictCopies):
             self.aside += [path for path, _ in effect.files]
 
     def put(self, path, data=b"x", timeout_s=10.0):
@@ -135,7 +135,7 @@ class Group:
         for nodeid, member in self.members.items():
             left = next(part for part in before if nodeid in part) - self._part_of(nodeid)
             if left:
-                member.heard.append(("ring_ends", frozenset(left)))
+                member.heard.append(("handle_transitional", frozenset(left)))
         self._tell_views()
 
     def cut(self, *parts):

@@ -12,7 +12,7 @@ from totemd.files.core.extensions import TIMEOUT_S, Extensions
 from totemd.files.core.leases import GRACE, GRACE_S, Leases
 from totemd.files.core.locks import WAITERS_MAX
 from totemd.files.core.operations import Acquire, Expire, Release, Renew, Withdraw
-from totemd.files.core.state import Copy
+from totemd.files.core.state import VotingReplica
 from worlds.file_steps import new_state
 
 LIFE = b"12345678"
@@ -117,7 +117,7 @@ class Judge:
 
     def round(self, now, members, *, watched=None, silent=(), later_s=0.0, name=b"round"):
         self.leases.round_ended()
-        self.leases.watched_are(members if watched is None else watched)
+        self.leases.set_watched(members if watched is None else watched)
         self.leases.set_members(members)
         for member in set(members) - set(silent):
             self.leases.note_incarnation(member, LIFE if member == HOLDER else bytes(member))
@@ -200,7 +200,7 @@ def test_malformed_countdowns_are_refused(message):
 def holder():
     """The holder's store, one of three, after the lock was committed in term 7 at time 0."""
     judge = Judge(LIFE)
-    judge.state.copies = {bytes([nodeid]): Copy(nodeid, "") for nodeid in (1, 2, 3)}
+    judge.state.copies = {bytes([nodeid]): VotingReplica(nodeid, "") for nodeid in (1, 2, 3)}
     judge.round(0.0, [HOLDER], later_s=5.0)
     judge.extensions = Extensions(LIFE, judge.state, judge.leases)
     judge.extensions.confirmed(7, (1, 2))

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.files.core.errors import FileError
-from totemd.files.core.messages import LOG_MAX, LOG_TEXT_MAX, VALUES_BYTES_MAX, VALUES_MAX, Said, Values
+from totemd.files.core.messages import LOG_MAX, LOG_TEXT_MAX, VALUES_BYTES_MAX, VALUES_MAX, LogEntries, Values
 from totemd.files.core.notes import Notes
 
 
@@ -21,7 +21,7 @@ def test_the_log_is_independent_of_arrival_order(said, random):
     writers = {nodeid: notes(nodeid, sent) for nodeid in (1, 2)}
     for nodeid, text in said:
         writers[nodeid].say("info", text)
-    told = [note for note in sent if isinstance(note, Said)]
+    told = [note for note in sent if isinstance(note, LogEntries)]
     logs = []
     for _ in range(2):
         reader = notes(3)

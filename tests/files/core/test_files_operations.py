@@ -12,25 +12,25 @@ from hypothesis import strategies as st
 from totemd.errors import BadPacket
 from totemd.files.core.entry import Entry
 from totemd.files.core.errors import FileError
-from totemd.files.core.fragments import PART_BYTES, Joiner, is_followed, split
+from totemd.files.core.fragments import PART_BYTES, Reassembler, has_more_fragments, split
 from totemd.files.core.messages import (
-    LIFE_BYTES,
-    Ask,
+    INCARNATION_BYTES,
     Begin,
+    BucketRequest,
     CaughtUp,
     Digests,
     Hello,
+    LogDigest,
+    LogEntries,
     LogEntry,
-    LogIs,
-    Need,
-    Piece,
     Progress,
     Promised,
-    Said,
+    RoundRequest,
     Slow,
     Submitted,
+    TransferChunk,
+    TransferEnd,
     Values,
-    Whole,
     decode_message,
     encode_message,
     encode_submitted,
@@ -52,7 +52,7 @@ entries = st.builds(
 messages = st.one_of(
     st.builds(Begin, rounds, st.lists(members, max_size=2).map(tuple)),
     st.builds(
-        Hello, rounds, st.just(1), st.binary(min_size=LIFE_BYTES, max_size=LIFE_BYTES), copies, st.just("n"),
+        Hello, rounds, st.just(1), st.binary(min_size=INCARNATION_BYTES, max_size=INCARNATION_BYTES), copies, st.just("n"),
         st.booleans(), st.binary(), st.lists(copies, max_size=2).map(tuple), numbers, st.binary(), st.integers(0, 9),
         st.integers(0, 9), st.booleans(), st.booleans(),
     ),
@@ -61,13 +61,13 @@ messages = st.one_of(
     st.builds(Progress, rounds, numbers, numbers),
     st.builds(Slow, rounds, members),
     st.builds(Digests, rounds, st.just(bytes(8 * BUCKETS))),
-    st.builds(Need, rounds, st.just(bytes(BUCKETS // 8))),
-    st.builds(lambda round_, one: Piece(round_, ((bucket_of(one.ident), (one,)),)), rounds, entries),
-    st.builds(Whole, rounds, numbers, st.binary(), st.dictionaries(st.text(), st.binary(), max_size=2)),
+    st.builds(BucketRequest, rounds, st.just(bytes(BUCKETS // 8))),
+    st.builds(lambda round_, one: TransferChunk(round_, ((bucket_of(one.ident), (one,)),)), rounds, entries),
+    st.builds(TransferEnd, rounds, numbers, st.binary(), st.dictionaries(st.text(), st.binary(), max_size=2)),
     st.builds(CaughtUp, rounds),
-    st.just(Ask()),
-    st.builds(Said, st.lists(st.builds(LogEntry, numbers, numbers, numbers, st.just("info"), st.just("x"))).map(tuple)),
-    st.builds(LogIs, st.binary()),
+    st.just(RoundRequest()),
+    st.builds(LogEntries, st.lists(st.builds(LogEntry, numbers, numbers, numbers, st.just("info"), st.just("x"))).map(tuple)),
+    st.builds(LogDigest, st.binary()),
     st.builds(Values, st.dictionaries(st.text(), st.none() | st.binary(), max_size=2), st.booleans()),
 )  # fmt: skip
 
@@ -217,7 +217,7 @@ def test_applying_operations_is_deterministic_across_processes():
 @given(st.binary(max_size=20), st.integers(0, 3))
 def test_large_messages_are_reassembled(tail, parts):
     message = bytes(parts * PART_BYTES) + tail
-    joiner = Joiner()
+    joiner = Reassembler()
     found = [joiner.take((1, 1), part) for part in split(message)]
     assert found == [None] * (len(found) - 1) + [message]
 
@@ -228,7 +228,7 @@ def test_a_message_in_two_buffers_splits_the_same(size, data):
     at = data.draw(st.integers(0, size))
     parts = list(split(message[:at], message[at:]))
     assert parts == list(split(message))
-    assert [is_followed(part) for part in parts] == [True] * (len(parts) - 1) + [False]
+    assert [has_more_fragments(part) for part in parts] == [True] * (len(parts) - 1) + [False]
 
 
 @given(rounds, numbers, st.lists(st.tuples(numbers, st.binary(max_size=300)), min_size=1))
@@ -238,7 +238,7 @@ def test_operations_encoded_in_two_buffers_give_the_same_message(round_, time_ns
 
 
 def test_fragments_without_their_first_part_are_dropped():
-    joiner = Joiner()
+    joiner = Reassembler()
     first, *others = split(bytes(PART_BYTES + 1))
     for after, is_whole in [({(1, 1)}, True), ({(1, 1), (3, 3)}, False)]:
         joiner.take((1, 1), first)

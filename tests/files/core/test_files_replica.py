@@ -4,9 +4,9 @@ import pytest
 from replica_group import Group
 
 from totemd.files.core.errors import FileError
-from totemd.files.core.messages import Begin, CaughtUp, Piece, Progress, Submitted
-from totemd.files.core.operations import Acquire, Dismiss, Release
-from totemd.files.core.replica import SILENT_S
+from totemd.files.core.messages import Begin, CaughtUp, Progress, Submitted, TransferChunk
+from totemd.files.core.operations import Acquire, Release, RemoveReplica
+from totemd.files.core.replica import ROUND_TIMEOUT_S
 from totemd.files.core.state import EPOCH_BITS
 
 
@@ -68,7 +68,7 @@ def test_the_first_member_may_stall_during_membership_changes(group):
     group[1].stands = True
     group.end(3)
     group.start(3)
-    group.settle(5 * SILENT_S)
+    group.settle(5 * ROUND_TIMEOUT_S)
     assert group.writable >= {2, 3}
     number = group[3].put("a")
     group.settle(2)
@@ -139,19 +139,19 @@ def test_a_catching_up_replica_submits_each_operation_once(group):
 
 def test_catch_up_resumes_where_it_was_interrupted(group):
     behind(group)
-    while len(group.said(Piece)) < 6:
+    while len(group.said(TransferChunk)) < 6:
         assert group.step()
     group.end(1)
     group.start(1)
     group.settle(2)
     group.check_alike(1, 2, 3)
-    sent = [bucket for piece in group.said(Piece) for bucket, entries in piece.buckets if entries]
+    sent = [bucket for piece in group.said(TransferChunk) for bucket, entries in piece.buckets if entries]
     assert len(sent) <= len(set(sent)) + 4
 
 
 def test_invalid_messages_are_rejected_by_lagging_replicas_too(group):
     behind(group)
-    while not group.said(Piece):
+    while not group.said(TransferChunk):
         assert group.step()
     round_ = group.said(Begin)[-1].round
     group.say(2, Submitted(round_, 0, ((10**6, b"nonsense"),)))
@@ -250,8 +250,8 @@ def test_the_replica_set_changes_one_at_a_time(group):
     state = group[1].replica.state
     copies = sorted(state.copies)
     since = state.copies_since
-    assert state.apply(b"x" * 8, 1, 0, Dismiss(copies[2], since))[0].code == ""
-    assert state.apply(b"x" * 8, 2, 0, Dismiss(copies[1], since))[0].code == "busy"
+    assert state.apply(b"x" * 8, 1, 0, RemoveReplica(copies[2], since))[0].code == ""
+    assert state.apply(b"x" * 8, 2, 0, RemoveReplica(copies[1], since))[0].code == "busy"
     assert len(state.copies) == 2
 
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from totemd.files.core.messages import PROTOCOL, Hello
 from totemd.files.core.round import REASONS, Peer, decide
-from totemd.files.core.state import COPIES_MAX, first_version
+from totemd.files.core.state import REPLICAS_MAX, first_version
 
 COPIES = tuple(bytes([number]) * 16 for number in range(1, 6))
 
@@ -98,7 +98,9 @@ def test_intersecting_majorities_make_epochs_unique(data):
 
 
 def test_initial_replicas_are_capped_at_the_maximum():
-    many = [replace(none(1, listed=COPIES_MAX + 6), copy=bytes([number]) * 16) for number in range(1, COPIES_MAX + 7)]
+    many = [
+        replace(none(1, listed=REPLICAS_MAX + 6), copy=bytes([number]) * 16) for number in range(1, REPLICAS_MAX + 7)
+    ]
     found = decide({(number, 1): Peer(one) for number, one in enumerate(many, 1)}, b"round...")
-    assert len(found.founded) == len(found.copies) == COPIES_MAX
+    assert len(found.founded) == len(found.copies) == REPLICAS_MAX
     assert len(found.members) == len(many)

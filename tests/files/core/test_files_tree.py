@@ -257,8 +257,8 @@ def test_path_depth_is_limited():
     ids=["rename", "renames", "removal", "removals"],
 )
 def test_the_cost_of_a_user_change_is_bounded(monkeypatch, wanted, code):
-    monkeypatch.setattr(state, "LOOKS_MAX", 5)
-    monkeypatch.setattr(rights, "LOOKS_MAX", 5)
+    monkeypatch.setattr(state, "RECURSIVE_ENTRIES_MAX", 5)
+    monkeypatch.setattr(rights, "RECURSIVE_ENTRIES_MAX", 5)
     alice = rights.Caller("alice", ("alice",))
     found = new_state()
     assert make(found, MakeDirectory("home", rights=Rights(0o755, "alice", "alice"))) == ""

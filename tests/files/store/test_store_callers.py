@@ -23,7 +23,7 @@ LONG = "x" * 65
     ids=["another group", "the first group", "the user"],
 )
 def test_overlong_user_names_do_not_block_changes(monkeypatch, user, groups, found):
-    monkeypatch.setattr(callers, "has_all", lambda uid: False)
+    monkeypatch.setattr(callers, "is_privileged", lambda uid: False)
     monkeypatch.setattr(callers.pwd, "getpwuid", lambda uid: SimpleNamespace(pw_name=user))
     monkeypatch.setattr(callers.grp, "getgrgid", lambda gid: SimpleNamespace(gr_name=groups[gid]))
     monkeypatch.setattr(callers.os, "getgrouplist", lambda name, gid: list(groups))

@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from totemd.errors import MachineError
-from totemd.files.core.effects import Cause, Promise, Store
+from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.entry import Entry
 from totemd.files.core.operation_bytes import checked_operation
 from totemd.files.core.operations import Change
@@ -24,7 +24,7 @@ from totemd.files.store import database, journal
 from totemd.files.store import disk as disk_module
 from totemd.files.store.database import Database
 from totemd.files.store.disk import Disk
-from totemd.files.store.disk_worker import AGAIN_AFTER, SLEEPS_MAX, Helper
+from totemd.files.store.disk_worker import AGAIN_AFTER, BLOCKED_SUBMITS_MAX, DiskWorker
 from totemd.files.store.kernel_writes import KernelWrites
 from totemd.files.store.readiness import Readiness
 from worlds.file_steps import facts, operations
@@ -60,7 +60,7 @@ class Writer:
         await self.wait()
 
     def do(self, operation):
-        cause = Cause(LIFE, self.state.count + 1, 0, checked_operation(operation)[0])
+        cause = OperationRecord(LIFE, self.state.count + 1, 0, checked_operation(operation)[0])
         self.disk.announce([cause])
         _, changes = self.state.apply(LIFE, cause.number, 0, operation)
         self.disk.put(Store(changes, cause))
@@ -114,9 +114,9 @@ def test_the_journal_preallocates_only_with_enough_free_space(tmp_path, monkeypa
             return await images(writer, tmp_path / "a", 0), facts(writer.state)
 
     image, written = trio.run(write)
-    monkeypatch.setattr(journal, "ROOMY_BYTES", 0 if is_roomy else 1 << 62)
+    monkeypatch.setattr(journal, "PREALLOCATE_MIN_FREE_BYTES", 0 if is_roomy else 1 << 62)
     (path,) = image.glob("*-operations1")
-    helper = Helper()
+    helper = DiskWorker()
     opened = journal.Journal(str(path).removesuffix("-operations1"), COPY, helper)
     opened.lengthen()
     helper.close()
@@ -193,7 +193,7 @@ def test_a_disk_error_is_reported_and_retried(tmp_path, monkeypatch):
         end_well(helper)
         raise full
 
-    end_well = Helper.end
+    end_well = DiskWorker.end
     write_well = Database.write
     monkeypatch.setattr(Database, "write", write)
     monkeypatch.setattr(disk_module, "AGAIN_S", 0)
@@ -201,7 +201,7 @@ def test_a_disk_error_is_reported_and_retried(tmp_path, monkeypatch):
     async def work():
         async with writing(tmp_path / "a") as writer:
             await writer.begin()
-            monkeypatch.setattr(Helper, "end", end)
+            monkeypatch.setattr(DiskWorker, "end", end)
             await writer.put("a", b"1")
             assert writer.said == []
             refusing.extend([full, full])
@@ -370,12 +370,12 @@ def test_blocking_writes_wait_in_a_thread_not_in_the_store(tmp_path, monkeypatch
     async def write():
         async with writing(tmp_path / "a") as writer:
             await writer.begin()
-            for number in range(SLEEPS_MAX + 2 * AGAIN_AFTER):
+            for number in range(BLOCKED_SUBMITS_MAX + 2 * AGAIN_AFTER):
                 await writer.put("a", b"%d" % number)
             return facts(writer.state)
 
     wanted = trio.run(write)
-    assert len(begun) == SLEEPS_MAX + 1, "it is tried again, seldom"
+    assert len(begun) == BLOCKED_SUBMITS_MAX + 1, "it is tried again, seldom"
     assert facts(loaded(tmp_path / "a").state) == wanted
 
 
@@ -389,7 +389,7 @@ def test_startup_runs_at_a_lower_cpu_priority(tmp_path, monkeypatch):
     monkeypatch.setattr(Database, "load", watched)
     before = os.getpriority(os.PRIO_PROCESS, 0)
     disk = Disk(tmp_path / "files.sqlite", COPY)
-    assert priorities == [min(19, before + disk_module.BEGINS_NICER)]
+    assert priorities == [min(19, before + disk_module.STARTUP_NICE)]
     # Nobody else is slower for it, nor the thread that writes from then on.
     threads = {os.getpriority(os.PRIO_PROCESS, thread.native_id) for thread in threading.enumerate()}
     disk.close()

@@ -50,7 +50,7 @@ def files(lonely):
 @pytest.fixture
 def as_user(lonely, monkeypatch):
     """The files as an ordinary user has them."""
-    monkeypatch.setattr(server, "numbers_of", lambda _: (1000, 1000))
+    monkeypatch.setattr(server, "peer_credentials", lambda _: (1000, 1000))
     monkeypatch.setattr(server, "caller_with", lambda uid, gid: USER)
     with open_files(lonely.socket) as files:
         yield files
@@ -526,7 +526,7 @@ def test_a_watch_from_a_version_on_misses_nothing(files, lonely):
 
 
 def test_a_large_change_is_reported_as_one_event(files, monkeypatch):
-    monkeypatch.setattr(watching, "TELLS_MAX", 2)
+    monkeypatch.setattr(watching, "NOTIFICATIONS_MAX", 2)
     with files.watch() as changes:
         files.change([{"do": "put", "path": path, "data": b""} for path in ("/a", "/b")])
         files.change([{"do": "put", "path": path, "data": b""} for path in ("/a", "/b", "/c")])
@@ -581,7 +581,7 @@ def test_a_lock_with_an_unknown_outcome_is_released(lonely, files, monkeypatch):
     async def unsure(operation, timeout_s):
         done = await do(operation, timeout_s)
         if isinstance(operation, Acquire):
-            raise store.NotKnown("no answer", "x")
+            raise store.OutcomeUnknown("no answer", "x")
         return done
 
     monkeypatch.setattr(lonely.store, "do", unsure)
@@ -596,7 +596,7 @@ def test_cleanup_of_an_earlier_attempt_does_not_release_the_lock(lonely, files, 
     async def unsure(operation, timeout_s):
         asked.append(type(operation))
         if asked.count(type(operation)) < {Acquire: 2, Withdraw: 20}.get(type(operation), 0):
-            raise store.NotKnown("no answer", "x")
+            raise store.OutcomeUnknown("no answer", "x")
         return await do(operation, timeout_s)
 
     monkeypatch.setattr(lonely.store, "do", unsure)

@@ -4,11 +4,11 @@ from contextlib import closing
 
 import pytest
 
-from totemd_lab.fencing import STONITH_WATCHDOG_TIMEOUT_S, Fault, measure_failover, ring_settings
-from totemd_lab.pacemaker import INSTALLED
 from totemd_lab.places import Namespace, run
 from totemd_lab.ring import LabMaker
-from totemd_lab.sbd import NO_REBOOT
+from totemd_lab.stack.fencing import STONITH_WATCHDOG_TIMEOUT_S, Fault, measure_failover, ring_settings
+from totemd_lab.stack.pacemaker import INSTALLED
+from totemd_lab.stack.sbd import NO_REBOOT
 
 pytestmark = [
     pytest.mark.root,

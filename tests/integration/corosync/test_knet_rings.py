@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from totemd_lab import faults
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
+from totemd_lab.network import faults
 from totemd_lab.nodes import TotemdNode
 from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.upstream import again_when_a_real_node_aborts

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from totemd_lab.beside import Beside, Mask, wait_ready
-from totemd_lab.faults import heal, partition
+from totemd_lab.network.faults import heal, partition
 from totemd_lab.players import LIBRARIES, MASKS, Player, Stage
 from totemd_lab.ring import Lab
 

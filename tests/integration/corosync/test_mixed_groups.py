@@ -9,8 +9,8 @@ import pytest
 
 from totemd_lab.beside import wait_ready
 from totemd_lab.configuration import RingSettings
-from totemd_lab.faults import drop_multicasts
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
+from totemd_lab.network.faults import drop_multicasts
 from totemd_lab.ring import Lab, LabMaker, wait_until
 from totemd_lab.upstream import again_when_a_real_node_aborts
 

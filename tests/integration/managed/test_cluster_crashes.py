@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from totemd.managed.ticket import Ticket, parse_ticket
+from totemd.managed.join.ticket import Ticket, parse_ticket
 from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
 
 

@@ -18,9 +18,9 @@ from raw_joiner import RawJoiner, secured
 from totemd.cli.cluster.probing import probe
 from totemd.config import Configuration, load
 from totemd.managed.identity import Identity, new_identity
-from totemd.managed.join_messages import Hello, Refused, Report, Reservation, decode, encode
-from totemd.managed.probe import ProbeOrder
-from totemd.managed.ticket import Ticket, parse_ticket
+from totemd.managed.join.messages import Hello, Refused, Report, Reservation, decode, encode
+from totemd.managed.join.probe import ProbeOrder
+from totemd.managed.join.ticket import Ticket, parse_ticket
 from totemd.seal.keys import KeyRing
 from totemd_lab.machines import Machine, Machines, cluster_of, settled, ticket, wait_until
 

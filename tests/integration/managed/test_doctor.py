@@ -8,7 +8,7 @@ from typing import TypeAlias
 import pytest
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.faults import drop_multicasts
+from totemd_lab.network.faults import drop_multicasts
 from totemd_lab.nodes import TotemdNode
 from totemd_lab.places import run
 from totemd_lab.ring import Lab, LabMaker

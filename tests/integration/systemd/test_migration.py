@@ -15,9 +15,9 @@ from test_service_replaces_corosync import OPTIONS, RESOURCE, boot, is_totemd, p
 from totemd_lab.booted import BootedMachine, MachineRoom
 from totemd_lab.configuration import RingSettings
 from totemd_lab.nodes import CorosyncNode, Node, TotemdNode
-from totemd_lab.pacemaker import INSTALLED
 from totemd_lab.players import Player
 from totemd_lab.ring import Lab, LabMaker, wait_until
+from totemd_lab.stack.pacemaker import INSTALLED
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync]

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from totemd_lab import sbd
 from totemd_lab.booted import BootedMachine, MachineRoom
-from totemd_lab.device import device_section
-from totemd_lab.pacemaker import INSTALLED
 from totemd_lab.ring import wait_until
+from totemd_lab.stack import sbd
+from totemd_lab.stack.device import device_section
+from totemd_lab.stack.pacemaker import INSTALLED
 
 pytestmark = [
     pytest.mark.root,

@@ -85,7 +85,7 @@ def test_batch_reads_match_single_reads(
         assert many.broken == single.broken
         if single.broken:
             break
-        assert many.header.content[ring.READ_PLACE :] == single.header.content[ring.READ_PLACE :]
+        assert many.header.content[ring.READ_POSITION :] == single.header.content[ring.READ_POSITION :]
         assert many.semaphore.count == single.semaphore.count == 0
     if spoil is None:
         assert single.found == written

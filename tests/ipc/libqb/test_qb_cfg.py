@@ -12,7 +12,7 @@ from totemd.errors import Code
 from totemd.ids import NodeId
 from totemd.ipc.libqb.cfg import SERVICE
 from totemd.services.cfg import Cfg
-from totemd.services.links import LinkStatus, Network, NodeStatus, OneLink, Way
+from totemd.services.links import LinkStatus, Network, NodeStatus, OneLink, PeerLink
 from totemd.wire.cfg import ReloadConfig, encode_reload_config
 from worlds.ipc_world import World
 from worlds.library_client import LibraryClient
@@ -201,7 +201,7 @@ class TwoLinks:
         if nodeid not in (1, 2, 3):
             return None
         ends = zip((2, 4), self.addresses(1), self.addresses(nodeid), strict=True)
-        ways = (Way(number, own, other, nodeid == 2 or number == 2, 1397) for number, own, other in ends)
+        ways = (PeerLink(number, own, other, nodeid == 2 or number == 2, 1397) for number, own, other in ends)
         return NodeStatus(nodeid, True, () if nodeid == 1 else tuple(ways))
 
 

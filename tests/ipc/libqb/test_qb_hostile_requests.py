@@ -104,7 +104,7 @@ def test_any_request_is_survived(service: QbService, requests: list[tuple[int, b
             before = link.responses
             session.receive(REQUEST_HEADER.pack(ident, size) + body)
             assert link.responses <= before + 1
-        node.qb.tell_flow()
+        node.qb.update_flow_control()
         session.flush()
     assert session.closing in (None, "")
     now = run(node, now)

@@ -11,7 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, precondition, rule, run_state_machine_as_test
 
-from totemd.daemon.clients.qb_memory import SharedFile, SharedMemory, SharedSemaphore, check_machine, new_semaphore
+from totemd.daemon.clients.qb_memory import (
+    SharedFile,
+    SharedMemory,
+    SharedSemaphore,
+    check_semaphore_support,
+    new_semaphore,
+)
 from totemd.errors import BadRing
 from totemd.ipc.libqb import ring
 from totemd.ipc.libqb.ring import RingReader, RingWriter
@@ -121,7 +127,7 @@ def test_ring_buffer_matches_libqb(we_write: bool) -> None:
 
 
 def test_semaphore_layout_of_this_host_is_supported() -> None:
-    check_machine()
+    check_semaphore_support()
 
 
 @given(

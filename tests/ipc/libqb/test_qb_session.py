@@ -278,7 +278,7 @@ def test_a_throttled_client_that_must_send_first_is_not_blocked_forever(monkeypa
     assert not world.session.accepts
     assert world.session in world.with_work
     assert not world.session.flush()
-    world.now += session.PATIENCE_S
+    world.now += session.THROTTLE_MAX_S
     assert world.session.flush()
     assert world.session.accepts
 

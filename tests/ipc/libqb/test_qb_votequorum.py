@@ -18,7 +18,7 @@ from totemd.services.votequorum.events import (
     ExpectedVotesChanged,
     InfoFlag,
     NodelistChanged,
-    NodeStanding,
+    NodeVotes,
     QuorumChanged,
 )
 from totemd.wire.votequorum import NODE_QUORATE, NodeInfo, QdeviceReg, encode_nodeinfo, encode_qdevice_reg
@@ -393,12 +393,12 @@ def test_the_vote_of_a_disconnected_device_expires(world: World) -> None:
 
 
 @given(
-    st.lists(st.builds(NodeStanding, U32S, st.sampled_from(VoterState), U32S), max_size=9).map(tuple),
+    st.lists(st.builds(NodeVotes, U32S, st.sampled_from(VoterState), U32S), max_size=9).map(tuple),
     st.builds(RingId, U32S, st.integers(0, 2**64 - 1)),
     st.integers(0, 2**64 - 1),
     st.booleans(),
 )
-def test_events_of_any_content(nodes: tuple[NodeStanding, ...], ring: RingId, context: int, quorate: bool) -> None:
+def test_events_of_any_content(nodes: tuple[NodeVotes, ...], ring: RingId, context: int, quorate: bool) -> None:
     client = VotingClient(World())
     client.track(CHANGES_ONLY, context)
     ids = tuple(node.nodeid for node in nodes)

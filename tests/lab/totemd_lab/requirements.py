@@ -10,7 +10,7 @@ from typing import NoReturn
 
 import pytest
 
-from totemd_lab.device import missing_programs
+from totemd_lab.stack.device import missing_programs
 
 
 def require(item: pytest.Item) -> None:

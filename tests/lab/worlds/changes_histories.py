@@ -6,7 +6,7 @@ from itertools import pairwise
 from random import Random
 from typing import Any
 
-from totemd.managed.nodelist_text import set_votes
+from totemd.managed.editing.nodelist import set_votes
 from totemd.services.changes import Outcome
 from totemd.wire.changes import ChangesFunction
 from totemd.wire.service import decode_service_header

@@ -3,13 +3,13 @@
 from hypothesis import strategies as st
 
 from totemd.files.core.operations import (
-    COPY_BYTES,
+    REPLICA_ID_BYTES,
     Acquire,
-    Admit,
+    AddReplica,
     Change,
-    Dismiss,
     Expire,
     Release,
+    RemoveReplica,
     Renew,
     SetLimits,
     Withdraw,
@@ -43,15 +43,15 @@ changes = st.builds(Change, st.lists(steps, min_size=1, max_size=4).map(tuple), 
 locks = st.sampled_from("lm")
 sessions = st.integers(1, 3)
 tokens = st.integers(0, 30)
-copies = st.binary(min_size=COPY_BYTES, max_size=COPY_BYTES)
+copies = st.binary(min_size=REPLICA_ID_BYTES, max_size=REPLICA_ID_BYTES)
 others = st.one_of(
     st.builds(Acquire, locks, sessions, st.sampled_from((1, 500, 3000)), st.booleans()),
     st.builds(Renew, locks, tokens),
     st.builds(Release, locks, tokens),
     st.builds(Withdraw, sessions, st.sampled_from(("", "l"))),
     st.builds(Expire, locks, tokens, st.integers(0, 2)),
-    st.builds(Admit, copies, st.integers(1, 5), names, st.sampled_from((0, 7))),
-    st.builds(Dismiss, copies, st.sampled_from((0, 7))),
+    st.builds(AddReplica, copies, st.integers(1, 5), names, st.sampled_from((0, 7))),
+    st.builds(RemoveReplica, copies, st.sampled_from((0, 7))),
     st.builds(SetLimits, st.integers(0, 6), st.integers(1, 2**40), st.integers(1, 9)),
 )
 operations = changes | others

@@ -10,9 +10,11 @@ from random import Random
 from totemd.config import Configuration, load
 from totemd.errors import OperatorError
 from totemd.managed.change import Change
+from totemd.managed.editing.nodelist import Links, ListedNode, add_node, new_cluster
 from totemd.managed.identity import Identity
-from totemd.managed.join_messages import Hello, Prove, Report, Reservation, decode, encode
-from totemd.managed.joining import (
+from totemd.managed.join.authentication import Prover
+from totemd.managed.join.issued_tickets import IssuedTicket, Tickets
+from totemd.managed.join.joiner import (
     Close,
     Fail,
     Finish,
@@ -24,14 +26,12 @@ from totemd.managed.joining import (
     SponsorAction,
     Store,
 )
-from totemd.managed.nodelist_text import Links, ListedNode, add_node, new_cluster
-from totemd.managed.probe import ANSWER_PROOF_SIZE, ASK_ALONE, ProbeOrder, Proofs, targets
-from totemd.managed.proving import Prover
-from totemd.managed.sponsor import Sponsor
-from totemd.managed.standing import joining_votes
+from totemd.managed.join.messages import Hello, Prove, Report, Reservation, decode, encode
+from totemd.managed.join.probe import ANSWER_PROOF_SIZE, ASK_UNICAST, ProbeOrder, Proofs, targets
+from totemd.managed.join.sponsor import Sponsor
+from totemd.managed.join.ticket import Ticket, secret_digest
+from totemd.managed.node_status import joining_votes
 from totemd.managed.text import with_version
-from totemd.managed.ticket import Ticket, secret_digest
-from totemd.managed.tickets import IssuedTicket, Tickets
 
 NOW = 1_000_000
 CLUSTER_ID = bytes(range(16))
@@ -74,7 +74,7 @@ def new_text() -> str:
 
 def proofs_for(address: str) -> Proofs:
     """What node 1 answers to the probes of a joiner there."""
-    return ((1, ASK_ALONE, address.encode().ljust(ANSWER_PROOF_SIZE, b".")),)
+    return ((1, ASK_UNICAST, address.encode().ljust(ANSWER_PROOF_SIZE, b".")),)
 
 
 def report_of(number: int) -> Report:

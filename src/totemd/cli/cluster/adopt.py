@@ -13,14 +13,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.cli.cluster import files_copy
+from totemd.cli.cluster import replica_setup
 from totemd.cli.cluster.adoption_files import AdoptionFiles
-from totemd.cli.cluster.adoption_group import Leading, Led
-from totemd.cli.cluster.adoption_node import AdoptedMachine, check_pacemaker
-from totemd.cli.command import CommandError, NoQuorumError, asked, connect, progress, say
-from totemd.cli.command_line import EXIT_INTERRUPTED, tell_failure
-from totemd.cli.machine_configuration import read_configuration
-from totemd.cli.secret_words import secret_word
+from totemd.cli.cluster.adoption_group import AdoptionFollower, AdoptionLeader
+from totemd.cli.cluster.adoption_node import AdoptedHost, check_pacemaker
+from totemd.cli.command import CommandError, NoQuorumError, ask_yes_no, connect, print_result, progress
+from totemd.cli.command_line import EXIT_INTERRUPTED, print_error
+from totemd.cli.host_configuration import read_configuration
+from totemd.cli.secret_words import read_secret
 from totemd.cli.service_units import daemon_unit
 from totemd.client import blocking
 from totemd.client.errors import TotemdClientError
@@ -29,7 +29,7 @@ from totemd.config.document import Document
 from totemd.config.parser import parse, value_of
 from totemd.daemon.managed.configuration_files import committed_change
 from totemd.errors import ConfigError, printable
-from totemd.host.core_files import keep_memory_secret
+from totemd.host.core_files import disable_core_dumps
 from totemd.managed.adoption import GROUP, parse_code
 from totemd.services.changes.majorities import can_go_back
 
@@ -38,11 +38,11 @@ CODE_SIZE_MAX: Final = 65536
 
 It is large because the input may be the output of the first node's command, which lists all node names before the code.
 """
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 
 
 def adopt(arguments: Namespace) -> int:
-    keep_memory_secret()
+    disable_core_dumps()
     files = AdoptionFiles(_state_dir(arguments))
     if arguments.undo:
         return _undo(arguments, files)
@@ -55,17 +55,17 @@ def adopt(arguments: Namespace) -> int:
         return _switch_over(arguments, files)
     secret = None
     if arguments.code is not None:
-        secret = parse_code(secret_word(arguments.code, "Code", CODE_SIZE_MAX, parse_code))
+        secret = parse_code(read_secret(arguments.code, "Code", CODE_SIZE_MAX, parse_code))
     try:
         with connect(arguments) as client:
-            machine = AdoptedMachine(arguments, client, files)
+            machine = AdoptedHost(arguments, client, files)
             with client.join(GROUP) as group:
-                leader = Leading(arguments, machine, files, group) if secret is None else None
-                (leader or Led(arguments, machine, files, group, secret or b"")).run()
+                leader = AdoptionLeader(arguments, machine, files, group) if secret is None else None
+                (leader or AdoptionFollower(arguments, machine, files, group, secret or b"")).run()
     except KeyboardInterrupt:
         if files.prepared and not files.agreed:
             text = "interrupted; nothing was changed on this node. If the other nodes switch over anyway, run "
-            tell_failure(f"{text}totemctl cluster adopt --finish", EXIT_INTERRUPTED, as_json=arguments.json)
+            print_error(f"{text}totemctl cluster adopt --finish", EXIT_INTERRUPTED, as_json=arguments.json)
         raise
     return _switch_over(arguments, files)
 
@@ -88,7 +88,7 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
     running = _status(arguments)
     if running is None or running.configuration is None or running.configuration.cluster_id != cluster_id:
         files.install()
-        if problem := files_copy.switch_on(arguments.config):
+        if problem := replica_setup.switch_on(arguments.config):
             progress(arguments, problem)
         progress(arguments, "restarting the daemon")
         _restart(arguments)
@@ -114,7 +114,7 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
             f"\nNot switched over yet: {printable(', '.join(absent))}. The cluster continues without them; on each, "
             "run totemctl cluster adopt --finish"
         )
-    say(arguments, text, **facts, without_quorum_s=round(without_quorum_for_s, 1))
+    print_result(arguments, text, **facts, without_quorum_s=round(without_quorum_for_s, 1))
     return 0
 
 
@@ -135,7 +135,7 @@ def _await(arguments: Namespace, cluster_id: str | None, enough: Callable[[Statu
             found = status
             if enough(status):
                 break
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
     return found
 
 
@@ -179,7 +179,7 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
             )
     check_pacemaker()
     question = "This node will leave the managed cluster and return to its previous ring. Continue? [y/N] "
-    if not arguments.yes and not asked(question):
+    if not arguments.yes and not ask_yes_no(question):
         raise CommandError("--undo was not confirmed, so nothing was changed; without a terminal, use --yes")
     files.restore()
     _restart(arguments)
@@ -188,5 +188,5 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
         raise CommandError(f"the daemon is not responding after {arguments.timeout:g} s: see its log")
     files.forget()
     text = "This node is back in its previous ring. Continue with the next node: the side with most nodes has quorum."
-    say(arguments, text, undone=True)
+    print_result(arguments, text, undone=True)
     return 0

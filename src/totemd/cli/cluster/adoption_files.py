@@ -14,7 +14,7 @@ from typing import Final
 from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, FILE_SIZE_MAX, WRITTEN
 from totemd.daemon.managed.key_file import WRITTEN as KEYS_WRITTEN
 from totemd.daemon.managed.node_files import PUBLIC, SECRET, remove, store_identity, write_file
-from totemd.daemon.managed.path_allowlist import NOTED
+from totemd.daemon.managed.path_allowlist import ALLOWLIST_FILE
 from totemd.errors import MachineError
 from totemd.host.state import read_file
 from totemd.ids import NodeId
@@ -25,7 +25,7 @@ DIRECTORY: Final = "adoption"
 _CONFIGURATION: Final = "corosync.conf"
 _KEYS: Final = "authkey"
 _PATHS_FILE: Final = "places"
-_MANAGED: Final = (CHANGES_DIRECTORY, WRITTEN, KEYS_WRITTEN, NOTED, IDENTITY_FILE)
+_MANAGED: Final = (CHANGES_DIRECTORY, WRITTEN, KEYS_WRITTEN, ALLOWLIST_FILE, IDENTITY_FILE)
 """The entries of the state directory that exist only in a managed cluster."""
 
 

@@ -13,38 +13,38 @@ from collections.abc import Mapping
 from typing import Final
 
 from totemd.cli.cluster.adoption_files import AdoptionFiles
-from totemd.cli.cluster.adoption_node import AdoptedMachine
-from totemd.cli.command import CommandError, asked, counted, progress, say
+from totemd.cli.cluster.adoption_node import AdoptedHost
+from totemd.cli.command import CommandError, ask_yes_no, counted, print_result, progress
 from totemd.client.blocking import BlockingGroup
 from totemd.client.records import Delivered, MembersChanged
 from totemd.config.model import TransportKind
 from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.ids import NodeId
-from totemd.managed.adopted_text import AdoptedNode, adopted_text
 from totemd.managed.adoption import (
     SECRET_SIZE,
-    Card,
     Go,
-    Here,
     Leader,
+    LeaderAnnouncement,
     Message,
     Offer,
+    OfferRejected,
     Ready,
-    Unfit,
+    Registration,
     WrongCode,
     code_of,
     decode,
     encode,
 )
+from totemd.managed.editing.conversion import AdoptedNode, adopted_text
 from totemd.seal.keys import KeyRing, new_key
 
-STANDSTILL: Final = "2 to 5 seconds"
+EXPECTED_PAUSE: Final = "2 to 5 seconds"
 """The expected pause in messaging while all daemons restart into the managed cluster, as shown to the user."""
 
-LEADER_PATIENCE_S: Final = 10.0
+LEADER_TIMEOUT_S: Final = 10.0
 """How long `totemctl cluster adopt CODE` waits to hear from the node on which the adoption was started."""
 
-OTHERS_PATIENCE_S: Final = 1800.0
+FOLLOWERS_TIMEOUT_S: Final = 1800.0
 """How long the first `totemctl cluster adopt` waits for the command to be run on all other nodes."""
 
 SETTLE_S: Final = 0.1
@@ -59,7 +59,7 @@ class _Participant:
     """
 
     def __init__(
-        self, arguments: Namespace, machine: AdoptedMachine, files: AdoptionFiles, group: BlockingGroup, secret: bytes
+        self, arguments: Namespace, machine: AdoptedHost, files: AdoptionFiles, group: BlockingGroup, secret: bytes
     ) -> None:
         self.arguments = arguments
         self.machine = machine
@@ -92,7 +92,7 @@ class _Participant:
         try:
             self.machine.store(offer, same_file=same_file)
         except (BadPacket, OperatorError, MachineError, CommandError) as error:
-            self.send(Unfit(offer.ident, str(error)[:1000]))
+            self.send(OfferRejected(offer.ident, str(error)[:1000]))
             return
         self.stored = offer.ident
         progress(self.arguments, "this node is ready")
@@ -109,7 +109,7 @@ class _Participant:
         return False
 
 
-class Led(_Participant):
+class AdoptionFollower(_Participant):
     """The follower role in `totemctl cluster adopt`, taken by each node where the first node's code is entered."""
 
     def run(self) -> None:
@@ -117,7 +117,7 @@ class Led(_Participant):
 
         Raise CommandError on failure.
         """
-        deadline = time.monotonic() + LEADER_PATIENCE_S
+        deadline = time.monotonic() + LEADER_TIMEOUT_S
         leader, digest = self._wait_for_leader(deadline)
         progress(
             self.arguments, f"{self.machine.name_of(leader)} is leading the adoption; waiting until all nodes are ready"
@@ -154,7 +154,7 @@ class Led(_Participant):
                 raise CommandError(
                     f"wrong code: it is not the one that {self.machine.name_of(event.nodeid)} printed"
                 ) from None
-            if isinstance(message, Here):
+            if isinstance(message, LeaderAnnouncement):
                 self.send(self.machine.card)
                 return event.nodeid, message.digest
         raise CommandError(
@@ -163,12 +163,10 @@ class Led(_Participant):
         )
 
 
-class Leading(_Participant):
+class AdoptionLeader(_Participant):
     """The coordinator of a ring's conversion to a managed cluster: the first node to run `totemctl cluster adopt`."""
 
-    def __init__(
-        self, arguments: Namespace, machine: AdoptedMachine, files: AdoptionFiles, group: BlockingGroup
-    ) -> None:
+    def __init__(self, arguments: Namespace, machine: AdoptedHost, files: AdoptionFiles, group: BlockingGroup) -> None:
         super().__init__(arguments, machine, files, group, secrets.token_bytes(SECRET_SIZE))
         self._cluster_id = secrets.token_bytes(16)
         self._dropped_settings: list[str] = []
@@ -189,7 +187,7 @@ class Leading(_Participant):
             raise CommandError("cannot ask for confirmation without a terminal: use --yes")
         if len(self.machine.names) > 1:
             self._print_code()
-        deadline = time.monotonic() + OTHERS_PATIENCE_S
+        deadline = time.monotonic() + FOLLOWERS_TIMEOUT_S
         try:
             while not self._begun:
                 self._proceed()
@@ -198,7 +196,7 @@ class Leading(_Participant):
                 elif (event := self.group.next_event(max(0.0, deadline - time.monotonic()))) is not None:
                     self._handle_event(event)
                 else:
-                    minutes = f"{OTHERS_PATIENCE_S / 60:.0f} minutes"
+                    minutes = f"{FOLLOWERS_TIMEOUT_S / 60:.0f} minutes"
                     raise CommandError(f"not all nodes were ready within {minutes}; nothing was changed")
         finally:
             if not self._begun:
@@ -238,7 +236,7 @@ class Leading(_Participant):
         if isinstance(event, MembersChanged):
             own = self.machine.nodeid
             if any(change.nodeid != own for change in event.joined):
-                self.send(Here(self.machine.card.digest))
+                self.send(LeaderAnnouncement(self.machine.card.digest))
             for change in event.left:
                 if change.nodeid != own:
                     self._leader.gone(change.nodeid)
@@ -261,7 +259,7 @@ class Leading(_Participant):
             self.store(message, same_file=True)
         return self.goes(message)
 
-    def _compose(self, cards: Mapping[NodeId, Card]) -> str:
+    def _compose(self, cards: Mapping[NodeId, Registration]) -> str:
         configuration = self.machine.configuration
         own = self.machine.card.version
         for nodeid, card in cards.items():
@@ -290,7 +288,7 @@ class Leading(_Participant):
             f"Leave this running. On each other node ({', '.join(others)}), run:\n  totemctl cluster adopt {code}\n"
             "Nothing changes until all of them are ready and you confirm here."
         )
-        say(self.arguments, text, code=code, nodes=others)
+        print_result(self.arguments, text, code=code, nodes=others)
 
     def _confirm(self) -> None:
         """Print what the switch to a managed cluster will change, and raise CommandError unless the user confirms."""
@@ -311,9 +309,9 @@ class Leading(_Participant):
             lines.append(f"This node's configuration will replace a different one on: {', '.join(differing)}.")
         lines.append(
             "All daemons will restart now, along with services that require them (pacemaker). Messages pause for "
-            f"{STANDSTILL}."
+            f"{EXPECTED_PAUSE}."
         )
         if not self.arguments.json:
             print("\n".join(lines), flush=True)
-        if not self.arguments.yes and not asked("Switch over? [y/N] "):
+        if not self.arguments.yes and not ask_yes_no("Switch over? [y/N] "):
             raise CommandError("cancelled; nothing was changed")

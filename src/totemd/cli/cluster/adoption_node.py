@@ -11,14 +11,14 @@ from totemd.cli.cluster.adoption_files import AdoptionFiles
 from totemd.cli.cluster.files import NodeFiles, default_node_name
 from totemd.cli.command import CommandError
 from totemd.cli.corosync_stack import check_no_locks, resources
-from totemd.cli.machine_configuration import read_configuration, read_text
+from totemd.cli.host_configuration import read_configuration, read_text
 from totemd.cli.service_units import REPLACING_UNIT, daemon_unit, has_unit
 from totemd.client.blocking import BlockingClient
 from totemd.client.records import Status
 from totemd.config.model import QuorumSettings, TieBreaker
 from totemd.errors import printable
 from totemd.ids import NodeId
-from totemd.managed.adoption import Card, Offer, keys_in
+from totemd.managed.adoption import Offer, Registration, keys_in
 from totemd.managed.identity import new_identity
 from totemd.managed.text import digest
 from totemd.seal.keys import KeyRing
@@ -27,7 +27,7 @@ DIFFERENCES: Final = ("nodelist", "options", "transport")
 """The kinds of daemon warning that mean that corosync.conf differs between nodes. They block `cluster adopt`."""
 
 
-class AdoptedMachine:
+class AdoptedHost:
     """The local node during its conversion to a managed cluster: its current configuration and its new identity."""
 
     def __init__(self, arguments: Namespace, client: BlockingClient, files: AdoptionFiles) -> None:
@@ -48,7 +48,7 @@ class AdoptedMachine:
         self.text = read_text(Path(arguments.config))
         self.names = {node.nodeid: printable(node.name or node.address) for node in self.configuration.nodes}
         self.identity = new_identity(os.urandom)
-        self.card = Card(
+        self.card = Registration(
             name=self.configuration.local.name or default_node_name(),
             uuid=self.identity.uuid,
             public_key=self.identity.public_key,
@@ -100,7 +100,7 @@ def check_pacemaker() -> None:
     if daemon_unit() == REPLACING_UNIT and shutil.which("crm_mon"):
         pacemaker = resources()
         if pacemaker is not None:
-            pacemaker.check_left_alone()
+            pacemaker.check_resources_unaffected()
 
 
 def _check_nodes(client: BlockingClient, *, prepared: bool) -> None:

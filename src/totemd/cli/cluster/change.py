@@ -15,10 +15,18 @@ from typing import Final, TypeAlias
 import trio
 
 from totemd.cli import running
-from totemd.cli.cluster.config import NOT_QUORATE, REFUSED, new_warnings, print_refusal, read_text, shown, tell_restart
-from totemd.cli.command import CommandError, asked, connect, names_of, print_json, say
+from totemd.cli.cluster.config import (
+    NOT_QUORATE,
+    REFUSED,
+    new_warnings,
+    print_refusal,
+    print_restart_notice,
+    read_text,
+    shown,
+)
+from totemd.cli.command import CommandError, ask_yes_no, connect, names_of, print_json, print_result
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
-from totemd.cli.interrupted import telling_what_goes_on
+from totemd.cli.interrupted import report_pending_change
 from totemd.client import Client, open_client
 from totemd.client.config_records import ChangeOutcome, ChangeProgress, ConfigurationVersion
 from totemd.client.errors import TotemdClientError
@@ -66,7 +74,7 @@ def renew_session(arguments: Namespace) -> int:
     """Run `totemctl cluster renew-session`, which renews this node's encryption state after a VM clone or restore."""
     with connect(arguments) as client:
         client.renew_session()
-    say(arguments, "This node started a new encryption session.", renewed=True)
+    print_result(arguments, "This node started a new encryption session.", renewed=True)
     return EXIT_OK
 
 
@@ -155,7 +163,7 @@ def _print_dry_run(
         sys.stdout.write(shown(lines))
         if outcome.accepted:
             print("Every node that is present would accept this configuration. Nothing was changed.")
-            tell_restart(outcome)
+            print_restart_notice(outcome)
         else:
             print_refusal("this would be refused", outcome)
     return 0 if outcome.accepted else REFUSED
@@ -183,11 +191,11 @@ def _edited(copy: Path, now: ConfigurationVersion, arguments: Namespace) -> str 
             stream.flush()
             with connect(arguments) as client:
                 new_warnings(client, text, str(copy))
-            if arguments.yes or asked("Apply this to the whole cluster? [y/N] ", default=False):
+            if arguments.yes or ask_yes_no("Apply this to the whole cluster? [y/N] ", default=False):
                 return text
             raise CommandError("not applied" if sys.stdin.isatty() else "not applied: without a terminal, use --yes")
         print(f"totemctl: {problem}", file=sys.stderr)
-        if not asked("Edit it again? [Y/n] ", default=True):
+        if not ask_yes_no("Edit it again? [Y/n] ", default=True):
             raise CommandError("not applied")
 
 
@@ -217,7 +225,7 @@ def _run_editor(copy: Path) -> None:
 
 def _change(arguments: Namespace, propose: Propose, warnings: Sequence[str] = ()) -> int:
     """Propose a configuration change to the cluster, print its progress, and return the command's exit status."""
-    with telling_what_goes_on(arguments):
+    with report_pending_change(arguments):
         return running.run(_Change(arguments, propose, warnings).run)
 
 
@@ -251,7 +259,7 @@ class _Change:
             print_json({**facts, **waiting, "warnings": self._warnings})
         elif confirmed:
             print("Confirmed: the cluster has quorum with this version.")
-            tell_restart(outcome)
+            print_restart_notice(outcome)
         else:
             print(
                 "totemctl: no quorum with this version yet; nodes roll back to the previous version automatically "

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.cli.command import CommandError, connect, print_json
-from totemd.cli.machine_configuration import read_configuration
+from totemd.cli.host_configuration import read_configuration
 from totemd.cli.table import Table
 from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
@@ -19,7 +19,7 @@ from totemd.config.encoding import decode, legible
 from totemd.config.model import ConfigWarning
 from totemd.config.parser import FILE_SIZE_MAX, parse
 from totemd.errors import ConfigError, MachineError, printable
-from totemd.host.core_files import keep_memory_secret
+from totemd.host.core_files import disable_core_dumps
 from totemd.host.state import sync_directory
 from totemd.managed.text import difference, digest
 
@@ -84,7 +84,7 @@ def validate(arguments: Namespace) -> int:
         print_json({**facts, "after_restart": outcome.after_restart, "warnings": warnings})
     elif outcome.accepted:
         print(f"{path} is valid: every node that is present accepts it. Nothing was changed.")
-        tell_restart(outcome)
+        print_restart_notice(outcome)
     else:
         print_refusal(f"{path} would be refused", outcome)
     return 0 if outcome.accepted else REFUSED if outcome.quorate else NOT_QUORATE
@@ -120,7 +120,7 @@ def history_text(entries: tuple[HistoryEntry, ...], now: ConfigurationVersion) -
 
 def keygen(arguments: Namespace) -> int:
     """Run `totemctl cluster keygen`."""
-    keep_memory_secret()
+    disable_core_dumps()
     file = Path(arguments.file)
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -209,7 +209,7 @@ def shown(lines: str) -> str:
     return "".join(f"{printable(line.replace(chr(9), '    '))}\n" for line in lines.splitlines())
 
 
-def tell_restart(outcome: ChangeOutcome) -> None:
+def print_restart_notice(outcome: ChangeOutcome) -> None:
     """Print the settings that take effect only after a restart."""
     if outcome.after_restart:
         print(

@@ -9,22 +9,22 @@ from ipaddress import ip_address, ip_interface
 from itertools import combinations
 from typing import Final
 
-from totemd.cli.cluster import files_copy
+from totemd.cli.cluster import replica_setup
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
-from totemd.cli.command import CommandError, say
+from totemd.cli.command import CommandError, print_result
 from totemd.config.addresses import is_loopback, multicast_address, needs_zone, numeric
 from totemd.config.knet import DEFAULT_PORT
-from totemd.host.core_files import keep_memory_secret
+from totemd.host.core_files import disable_core_dumps
 from totemd.limits import LINKS_MAX
+from totemd.managed.editing.nodelist import ListedNode, check_cluster_name, new_cluster
 from totemd.managed.identity import new_identity
-from totemd.managed.nodelist_text import ListedNode, check_cluster_name, new_cluster
 
 LISTEN_S: Final = 1.0
 """How long to listen for another cluster on the chosen multicast address. A live ring sends several times a second."""
 
 
 def create(arguments: Namespace) -> int:
-    keep_memory_secret()
+    disable_core_dumps()
     files = NodeFiles.of(arguments)
     check_cluster_name(arguments.name)
     if not arguments.dry_run:
@@ -53,11 +53,11 @@ def create(arguments: Namespace) -> int:
     )
     files.check_text(text, str(arguments.node_id))
     if arguments.dry_run:
-        say(arguments, text.rstrip("\n"), dry_run=True, configuration=text)
+        print_result(arguments, text.rstrip("\n"), dry_run=True, configuration=text)
         return 0
     warnings = _subnet_warnings(addresses) + _multicast_warnings(arguments, address)
     files.write_new_cluster(text, identity)
-    warnings += filter(None, [files_copy.begin(files.config)])
+    warnings += filter(None, [replica_setup.begin(files.config)])
     facts = {
         "cluster_name": arguments.name,
         "nodeid": arguments.node_id,
@@ -67,12 +67,12 @@ def create(arguments: Namespace) -> int:
         "files": [str(file) for file in (files.config, files.key, files.identity)],
         "warnings": warnings,
     }
-    say(arguments, _report(arguments, files, name, addresses, warnings), **facts)
+    print_result(arguments, _report(arguments, files, name, addresses, warnings), **facts)
     return 0
 
 
 def _report(arguments: Namespace, files: NodeFiles, name: str, addresses: list[str], warnings: list[str]) -> str:
-    copy_hint = files_copy.start_hint(files.config)
+    copy_hint = replica_setup.start_hint(files.config)
     lines = [f"warning: {warning}" for warning in warnings]
     lines += [
         f"The cluster {arguments.name} has one node: {arguments.node_id}, {name}, {', '.join(addresses)}.",

@@ -16,7 +16,7 @@ from totemd.config.document import Document
 from totemd.config.encoding import decode
 from totemd.config.model import Configuration
 from totemd.config.sealing import DEFAULT_KEYFILE
-from totemd.config.transport import is_pattern
+from totemd.config.transport import is_example_configuration
 from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, COMMITTED, FILE_SIZE_MAX, WRITTEN
 from totemd.daemon.managed.node_files import JOINING_FILE, PUBLIC, SECRET, remove, store_identity, write_file
 from totemd.daemon.managed.path_allowlist import LOG_DIRECTORY, is_below_log_directory, log_files
@@ -38,7 +38,7 @@ def describes_no_cluster(file: Path) -> bool:
         document = Document(text, str(file))
     except (ConfigError, MachineError):
         return False
-    return bool(text.strip()) and is_pattern(document)
+    return bool(text.strip()) and is_example_configuration(document)
 
 
 def default_node_name() -> str:
@@ -118,7 +118,7 @@ class NodeFiles:
 
     def check_text(self, text: str, node: str) -> Configuration:
         """Parse the configuration `text` as the daemon of `node` would here. Raise ConfigError if it is invalid."""
-        from totemd.cli.machine_configuration import resolve
+        from totemd.cli.host_configuration import resolve
         from totemd.config import load
         from totemd.host.addresses import machine_addresses
 
@@ -238,7 +238,7 @@ class NodeFiles:
     def start_hint(self) -> str:
         """Return the command that starts the daemon."""
         from totemd.cli.daemon import DEFAULT_STATE_DIR
-        from totemd.cli.machine_configuration import DEFAULT_FILE
+        from totemd.cli.host_configuration import DEFAULT_FILE
 
         if has_unit():
             return f"systemctl enable --now {daemon_unit()}"

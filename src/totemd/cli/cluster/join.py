@@ -1,7 +1,7 @@
 """`totemctl cluster join`: make this host a node of the cluster that issued a ticket.
 
-The protocol logic is in `managed.joining`. This module does the I/O: the connection, the probes, the files and starting
-the daemon.
+The protocol logic is in `managed.join.joiner`. This module does the I/O: the connection, the probes, the files and
+starting the daemon.
 """
 
 import os
@@ -16,13 +16,13 @@ from hashlib import sha256
 from ipaddress import ip_address
 from typing import Final
 
-from totemd.cli.cluster import files_copy
 from totemd.cli.cluster import probing as cluster_probing
+from totemd.cli.cluster import replica_setup
 from totemd.cli.cluster.files import NodeFiles, default_node_name, given_addresses
-from totemd.cli.command import CommandError, NoQuorumError, progress, say
+from totemd.cli.command import CommandError, NoQuorumError, print_result, progress
 from totemd.cli.command_line import WrongUsage
-from totemd.cli.interrupted import telling
-from totemd.cli.secret_words import secret_word
+from totemd.cli.interrupted import report_interrupt
+from totemd.cli.secret_words import read_secret
 from totemd.cli.service_units import daemon_unit, has_unit, systemctl
 from totemd.cli.signals import Signals
 from totemd.client import blocking
@@ -30,16 +30,16 @@ from totemd.client.errors import TotemdClientError
 from totemd.daemon.managed.node_files import load_identity
 from totemd.errors import BadPacket, OperatorError
 from totemd.host.addresses import machine_subnets
-from totemd.host.core_files import keep_memory_secret
+from totemd.host.core_files import disable_core_dumps
 from totemd.ids import NodeId
 from totemd.managed.change import Change
+from totemd.managed.editing.nodelist import JOINING_VOTES, Links, check_node_name
 from totemd.managed.identity import Identity, new_identity
-from totemd.managed.join_messages import FROM_MEMBER_MAX, LENGTH_SIZE, TEXTS_MAX, Message, Report, decode, encode
-from totemd.managed.joining import PATIENCE_S, Fail, Finish, Joiner, JoinerAction, Probe, Send, Store
-from totemd.managed.nodelist_text import JOINING_VOTES, Links, check_node_name
-from totemd.managed.own_links import choose_links
-from totemd.managed.probe import ProbeOrder, Proofs
-from totemd.managed.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
+from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Fail, Finish, Joiner, JoinerAction, Probe, Send, Store
+from totemd.managed.join.link_addresses import choose_links
+from totemd.managed.join.messages import FROM_MEMBER_MAX, LENGTH_SIZE, TEXTS_MAX, Message, Report, decode, encode
+from totemd.managed.join.probe import ProbeOrder, Proofs
+from totemd.managed.join.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
 from totemd.seal.keys import KeyRing
 from totemd.seal.verdict import Reason
 
@@ -53,8 +53,8 @@ ANSWER_TIMEOUT_S: Final = 60.0
 The member may itself have to wait for a configuration change.
 """
 
-AGAIN_S: Final = 1.0
-LOOK_S: Final = 0.2
+RETRY_S: Final = 1.0
+POLL_S: Final = 0.2
 
 
 class JoinFailed(CommandError):
@@ -70,13 +70,13 @@ class JoinLacksQuorum(JoinFailed, NoQuorumError):
 
 
 def join(arguments: Namespace) -> int:
-    keep_memory_secret()
+    disable_core_dumps()
     with Signals() as signals:
         return _join(arguments, signals)
 
 
 def _join(arguments: Namespace, signals: Signals) -> int:
-    ticket = parse_ticket(secret_word(arguments.ticket, "Ticket", 2 * TICKET_SIZE_MAX, parse_ticket))
+    ticket = parse_ticket(read_secret(arguments.ticket, "Ticket", 2 * TICKET_SIZE_MAX, parse_ticket))
     name = arguments.node_name or default_node_name()
     check_node_name(name)
     _check_options(arguments, ticket)
@@ -93,7 +93,9 @@ def _join(arguments: Namespace, signals: Signals) -> int:
     identity = (load_identity(files.state_dir) if begun else None) or new_identity(os.urandom)
     attempt = _Attempt(arguments, ticket, identity, name, files)
     with (
-        telling(arguments, lambda: _RESUME_HINT if attempt.reported else "the cluster has no record of this host"),
+        report_interrupt(
+            arguments, lambda: _RESUME_HINT if attempt.reported else "the cluster has no record of this host"
+        ),
         _undone_unless_listed(attempt, begun),
     ):
         with signals.held():
@@ -105,7 +107,7 @@ def _join(arguments: Namespace, signals: Signals) -> int:
         text = f"This host is node {finish.nodeid} ({name}) of {ticket.cluster}, without votes until it is a member.\n"
         text += f"Start its daemon within {finish.patience_s} s:\n  {hint}{_replica_hint(files)}"
         facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": ticket.cluster, "put_aside": aside}
-        say(arguments, text, **facts, counted=False, start=hint)
+        print_result(arguments, text, **facts, counted=False, start=hint)
         return 0
     return _finish(arguments, files, finish, deadline, name, ticket.cluster, aside)
 
@@ -123,18 +125,18 @@ def _finish(
     arguments: Namespace, files: NodeFiles, finish: Finish, deadline: float, name: str, cluster: str, aside: str | None
 ) -> int:
     progress(arguments, f"waiting until the votes of node {finish.nodeid} count")
-    with telling(arguments, lambda: _DAEMON_STARTED_HINT):
+    with report_interrupt(arguments, lambda: _DAEMON_STARTED_HINT):
         _wait_until_counted(arguments, finish.nodeid, deadline)
     files.end_joining()
     facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": cluster, "put_aside": aside}
     text = f"This host is node {finish.nodeid} ({name}) of {cluster}.{_replica_hint(files)}"
-    say(arguments, text, **facts, counted=True)
+    print_result(arguments, text, **facts, counted=True)
     return 0
 
 
 def _replica_hint(files: NodeFiles) -> str:
     """Return instructions for starting the replica of the shared files, if the user has to do that."""
-    hint = files_copy.start_hint(files.config)
+    hint = replica_setup.start_hint(files.config)
     return f"\nTo run a replica of the shared files:\n  {hint}" if hint else ""
 
 
@@ -202,10 +204,10 @@ def _join_in_time(attempt: "_Attempt", deadline: float) -> Finish:
         try:
             return attempt.run()
         except JoinFailed as error:
-            if not error.again or time.monotonic() + AGAIN_S >= deadline:
+            if not error.again or time.monotonic() + RETRY_S >= deadline:
                 raise
             attempt.report_retry(error)
-            time.sleep(AGAIN_S)
+            time.sleep(RETRY_S)
 
 
 class _Attempt:
@@ -397,7 +399,7 @@ def _receive_exactly(connection: ssl.SSLSocket, size: int) -> bytes:
 
 def _start(arguments: Namespace, files: NodeFiles) -> str | None:
     """Start the daemon and return None, or return the start command if the user has to run it. May raise JoinFailed."""
-    if problem := files_copy.begin(files.config):
+    if problem := replica_setup.begin(files.config):
         progress(arguments, problem)
     if arguments.start is not None or (has_unit() and not arguments.no_start):
         progress(arguments, "starting the daemon")
@@ -438,10 +440,10 @@ def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -
             raise
         except TotemdClientError as error:
             problem = f"its daemon is not responding ({error})"
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
     raise JoinFailed(
         f"this host was added as node {nodeid} but has no votes yet: {problem}. See the daemon's log. The reservation "
-        f"lasts {PATIENCE_S} s; to resume, run totemctl cluster join with the same ticket (without --replace)"
+        f"lasts {JOIN_TIMEOUT_S} s; to resume, run totemctl cluster join with the same ticket (without --replace)"
     )
 
 
@@ -452,7 +454,7 @@ def _why_not_voting(client: blocking.BlockingClient, nodeid: NodeId) -> str:
         # A node that rejects us as unlisted has a newer configuration than the one this host received.
         raise JoinFailed(
             "the cluster dropped this host's reservation because its daemon did not become a member within "
-            f"{PATIENCE_S} s. Stop the daemon (systemctl stop {daemon_unit()}) and run totemctl cluster join again"
+            f"{JOIN_TIMEOUT_S} s. Stop the daemon (systemctl stop {daemon_unit()}) and run totemctl cluster join again"
         )
     if len(status.members) < 2:
         return "it has found no other node"

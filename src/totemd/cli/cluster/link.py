@@ -7,17 +7,17 @@ from typing import Final
 
 from totemd.cli import render
 from totemd.cli.cluster.members import ask
-from totemd.cli.command import connect, progress, say
+from totemd.cli.command import connect, print_result, progress
 from totemd.cli.command_line import WrongUsage
-from totemd.cli.interrupted import telling_what_goes_on
+from totemd.cli.interrupted import report_pending_change
 from totemd.cli.table import Table
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Node, NodeLink
 from totemd.errors import printable
 
-SEEN_S: Final = 5.0
+LINK_UP_TIMEOUT_S: Final = 5.0
 """How long to wait for a new link to come up. After a successful probe, pings are answered within a second."""
-LOOK_S: Final = 0.1
+POLL_S: Final = 0.1
 _NODES: Final = Table({"Name": "<15", "Address": "<15"})
 
 
@@ -35,7 +35,7 @@ def show(arguments: Namespace) -> int:
             "This is the only link: if it fails, so does the cluster. Add one: totemctl cluster link add "
             "NODE=ADDRESS ..."
         )
-    say(arguments, "\n".join(lines), links=render.network_facts(networks))
+    print_result(arguments, "\n".join(lines), links=render.network_facts(networks))
     return 0
 
 
@@ -45,7 +45,7 @@ def add(arguments: Namespace) -> int:
 
     addresses = _by_node(arguments.addresses)
     progress(arguments, "testing the link on all members")
-    with telling_what_goes_on(arguments):
+    with report_pending_change(arguments):
         found = ask(arguments, requests.cluster_add_link(addresses, force=arguments.force), arguments.timeout)
     if not found["problems"]:
         _wait_until_seen(arguments)
@@ -54,28 +54,28 @@ def add(arguments: Namespace) -> int:
         lines += ["Remaining problems on this link:", *(f"  {printable(problem)}" for problem in found["problems"])]
     else:
         lines.append("All members reach each other on it.")
-    say(arguments, "\n".join(lines), **found)
+    print_result(arguments, "\n".join(lines), **found)
     return 0
 
 
 def _wait_until_seen(arguments: Namespace) -> None:
     """Wait until all links to members are up. A new link is shown as down until its first pings are answered."""
-    deadline = time.monotonic() + SEEN_S
+    deadline = time.monotonic() + LINK_UP_TIMEOUT_S
     with suppress(TotemdClientError), connect(arguments) as client:
         while time.monotonic() < deadline and any(
             not link.up for node in client.nodes() if node.state == "member" and not node.local for link in node.links
         ):
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
 
 
 def remove(arguments: Namespace) -> int:
     """Run `totemctl cluster link remove`."""
     from totemd.client import requests
 
-    with telling_what_goes_on(arguments):
+    with report_pending_change(arguments):
         found = ask(arguments, requests.cluster_remove_link(arguments.number, force=arguments.force), arguments.timeout)
     text = f"Removed link {found['number']} in configuration version {found['version']}."
-    say(arguments, text, **found)
+    print_result(arguments, text, **found)
     return 0
 
 

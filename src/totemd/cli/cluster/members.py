@@ -4,13 +4,13 @@ import time
 from argparse import Namespace
 from typing import TYPE_CHECKING, Any, Final
 
-from totemd.cli.cluster import files_copy
-from totemd.cli.command import CommandError, NoQuorumError, connect, counted, progress, say
-from totemd.cli.interrupted import telling_what_goes_on
-from totemd.cli.secret_words import secret_word
+from totemd.cli.cluster import replica_setup
+from totemd.cli.command import CommandError, NoQuorumError, connect, counted, print_result, progress
+from totemd.cli.interrupted import report_pending_change
+from totemd.cli.secret_words import read_secret
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
-from totemd.managed.ticket import PREFIX, TICKET_SIZE_MAX, parse_ticket
+from totemd.managed.join.ticket import PREFIX, TICKET_SIZE_MAX, parse_ticket
 
 if TYPE_CHECKING:
     from totemd.client.requests import Request
@@ -27,7 +27,7 @@ def invite(arguments: Namespace) -> int:
     if arguments.list:
         found = ask(arguments, requests.cluster_tickets(), INVITE_TIMEOUT_S)
         text = "\n".join(map(_ticket_text, found["tickets"])) or "This node has not issued any tickets recently."
-        say(arguments, text, **found)
+        print_result(arguments, text, **found)
         return 0
     if arguments.revoke is not None:
         return _revoke(arguments)
@@ -40,7 +40,7 @@ def invite(arguments: Namespace) -> int:
         f"ticket and must be able to reach {address} at TCP port {port}. Anyone who has the ticket can join with it, "
         f"once. To revoke it: totemctl cluster invite --revoke {found['id']}"
     )
-    say(arguments, text, **found)
+    print_result(arguments, text, **found)
     return 0
 
 
@@ -56,14 +56,14 @@ def _revoke(arguments: Namespace) -> int:
             for use in ticket["uses"]
             if use["nodeid"] is not None
         ]
-    say(arguments, "\n".join(lines) or "This node has no open tickets.", **found)
+    print_result(arguments, "\n".join(lines) or "This node has no open tickets.", **found)
     return 0
 
 
 def _ticket_id(given: str) -> str:
     """Return the id of the join ticket to revoke. `given` is the ticket, its id, or "-" to read either from stdin."""
     if given == "-":
-        given = secret_word(given, "Ticket", 2 * TICKET_SIZE_MAX, parse_ticket).strip()
+        given = read_secret(given, "Ticket", 2 * TICKET_SIZE_MAX, parse_ticket).strip()
     return parse_ticket(given).ident if PREFIX in given else given
 
 
@@ -84,7 +84,7 @@ def remove(arguments: Namespace) -> int:
 
     what = "stopping the node's daemon, then removing it" if arguments.force else "removing the node"
     progress(arguments, f"{what} from the configuration, waiting up to {arguments.timeout:g} s")
-    with telling_what_goes_on(arguments):
+    with report_pending_change(arguments):
         found = ask(arguments, requests.cluster_remove(arguments.node, force=arguments.force), arguments.timeout)
     text = f"Removed node {found['nodeid']} ({found['name']}) in configuration version {found['version']}. "
     text += "The others have a new key. " if found["sealed"] else ""
@@ -96,7 +96,7 @@ def remove(arguments: Namespace) -> int:
 def leave(arguments: Namespace) -> int:
     from totemd.client import requests
 
-    with telling_what_goes_on(arguments), connect(arguments) as client:
+    with report_pending_change(arguments), connect(arguments) as client:
         progress(arguments, "giving up this node's votes")
         found = _call(client, requests.cluster_leave(), arguments.timeout)
         progress(arguments, "waiting for the daemon to stop")
@@ -115,8 +115,8 @@ def _report_removal(arguments: Namespace, text: str, found: dict[str, Any], **mo
     """Report that a node has been removed, with advice on what to do next."""
     # Older daemons send no advice.
     advice = f"\n{found['advice']}." if found.get("advice") else ""
-    secrets = files_copy.secrets()
-    say(arguments, text + advice + files_copy.about_secrets(secrets), **found, **more, secrets=secrets)
+    secrets = replica_setup.secrets()
+    print_result(arguments, text + advice + replica_setup.about_secrets(secrets), **found, **more, secrets=secrets)
 
 
 def ask(arguments: Namespace, request: "Request[dict[str, Any]]", timeout_s: float) -> dict[str, Any]:

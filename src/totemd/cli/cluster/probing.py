@@ -9,8 +9,8 @@ from totemd.daemon.net.segments import CONTROL_SIZE, split
 from totemd.daemon.net.sockets import RingSockets
 from totemd.errors import MachineError
 from totemd.limits import DATAGRAM_SIZE_MAX
-from totemd.managed.join_messages import TEXT_MAX, TEXTS_MAX
-from totemd.managed.probe import PATIENCE_S, PERIOD_S, ProbeOrder, Prober, Proofs
+from totemd.managed.join.messages import TEXT_MAX, TEXTS_MAX
+from totemd.managed.join.probe import PERIOD_S, PROBE_TIMEOUT_S, ProbeOrder, Prober, Proofs
 
 BATCH_MAX = 1000
 """The most datagrams read from one socket before the deadline is checked again, since a busy ring sends many."""
@@ -47,7 +47,7 @@ def _run(prober: Prober, sockets: RingSockets, order: ProbeOrder) -> None:
     receivers = [sockets.token_receiver]
     if sockets.multicast_receiver is not None:
         receivers.append(sockets.multicast_receiver)
-    end = time.monotonic() + PATIENCE_S
+    end = time.monotonic() + PROBE_TIMEOUT_S
     while not prober.complete and (now := time.monotonic()) < end:
         for target, data in prober.due():
             where = sockets.multicast_target if target is None else (target, order.port)

@@ -3,7 +3,7 @@
 from argparse import Namespace
 
 from totemd.cli import render
-from totemd.cli.command import CommandError, connect, find_node, names_of, say
+from totemd.cli.command import CommandError, connect, find_node, names_of, print_result
 from totemd.cli.command_line import EXIT_OK
 from totemd.cli.monitoring.history import with_names
 from totemd.client.errors import Refused
@@ -29,5 +29,5 @@ def readmit(arguments: Namespace) -> int:
                 raise CommandError("the running daemon is an older totemd, which has no quarantine") from None
             raise
     text = f"Ended the quarantine wait of node {label}. It rejoins after a probation of about a second if its links"
-    say(arguments, f"{text} are clean.", nodeid=node.nodeid, name=node.name)
+    print_result(arguments, f"{text} are clean.", nodeid=node.nodeid, name=node.name)
     return EXIT_OK

@@ -80,7 +80,7 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
     names = names_of(known or status.members)
     lines += [("Warning", with_names(text, names)) for text in warning_texts(status)]
     lines += [
-        ("" if number else "Excluded", line) for number, line in enumerate(render.kept_out_lines(status.kept_out))
+        ("" if number else "Excluded", line) for number, line in enumerate(render.exclusion_lines(status.kept_out))
     ]
     lines += [*_refusal_lines(status), *_ring_lines(status, known), *detector_lines(status), *_version_lines(status)]
     absent = [node for node in known if node.state != "member"]
@@ -120,7 +120,7 @@ def cluster_lines(status: Status, changes: Iterable[tuple[str, str]]) -> Iterabl
         yield "Cluster", f"{status.cluster_name} ({f'id {managed}' if managed else 'not managed: configured by hand'})"
         yield "Configuration", f"version {configuration.version}, {configuration.file}"
         yield from changes
-        yield from (("", line) for line in render.waiting_lines(configuration))
+        yield from (("", line) for line in render.pending_restart_lines(configuration))
         where = f"{configuration.address} " if configuration.address else ""
         yield "Transport", f"{configuration.transport}, {where}port {configuration.port}"
         yield "Encryption", configuration.sealed or "none: anyone on the network can read and forge packets"

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from totemd.cli import ctl
-from totemd.cli.command_line import EXIT_ERROR, tell_failure
+from totemd.cli.command_line import EXIT_ERROR, print_error
 from totemd.cli.developer.demo_cluster import Cluster, Daemon, DemoFailed
 from totemd.cli.signals import Interrupted, Signals
 from totemd.client import blocking
@@ -32,7 +32,7 @@ STEP_LIMIT_S: Final = 20.0
 POLL_S: Final = 0.05
 
 
-class Teller:
+class Narrator:
     """The narrator, which prints the demo's text (except with --json) and collects its results."""
 
     def __init__(self, signals: Signals, *, as_json: bool) -> None:
@@ -88,7 +88,7 @@ def run(*, as_json: bool) -> int:
     begin_s = time.monotonic()
     try:
         with Signals() as signals, Cluster() as cluster:
-            narrator = Teller(signals, as_json=as_json)
+            narrator = Narrator(signals, as_json=as_json)
             try:
                 _run_steps(narrator, cluster)
             except (DemoFailed, TotemdClientError) as error:
@@ -96,11 +96,11 @@ def run(*, as_json: bool) -> int:
             finally:
                 signals.ignore()
     except DemoFailed as error:
-        tell_failure(f"the demo FAILED: {error}", EXIT_ERROR, as_json=as_json)
+        print_error(f"the demo FAILED: {error}", EXIT_ERROR, as_json=as_json)
         return EXIT_ERROR
     except Interrupted as interrupt:
         text = f"the demo was interrupted by {interrupt}; everything is cleaned up"
-        tell_failure(text, interrupt.status, as_json=as_json)
+        print_error(text, interrupt.status, as_json=as_json)
         return interrupt.status
     took_s = time.monotonic() - begin_s
     narrator.say(f"\nDone in {took_s:.0f} s. All daemons exited with status 0; no files are left.")
@@ -109,7 +109,7 @@ def run(*, as_json: bool) -> int:
     return 0
 
 
-def _run_steps(narrator: Teller, cluster: Cluster) -> None:
+def _run_steps(narrator: Narrator, cluster: Cluster) -> None:
     names = ", ".join(f"{daemon.name} ({daemon.address})" for daemon in cluster.daemons)
     narrator.say("totemd lets a group of hosts agree on who is in the group and on the order of their messages.")
     narrator.say(f"In this demo, the nodes are three daemons on this host: {names}.")
@@ -122,7 +122,7 @@ def _run_steps(narrator: Teller, cluster: Cluster) -> None:
     _stop(narrator, cluster)
 
 
-def _form(narrator: Teller, cluster: Cluster) -> None:
+def _form(narrator: Narrator, cluster: Cluster) -> None:
     narrator.step("1. Three daemons start and form one ring")
     narrator.start(*cluster.daemons)
     took_s = narrator.wait("a ring of three, quorate on each node", lambda: whole(cluster.daemons))
@@ -130,11 +130,11 @@ def _form(narrator: Teller, cluster: Cluster) -> None:
     _show_status(narrator, cluster.daemons[0], expected=0)
 
 
-def _one_order(narrator: Teller, cluster: Cluster) -> None:
+def _one_order(narrator: Narrator, cluster: Cluster) -> None:
     total = MESSAGES_PER_CLIENT * len(cluster.daemons)
     narrator.step(f"2. Three clients multicast {MESSAGES_PER_CLIENT} messages each, all at once")
     narrator.say("   Each node numbers what it receives and hashes it, order included.")
-    senders = Chorus(cluster.daemons, narrator.limit_s())
+    senders = SenderGroup(cluster.daemons, narrator.limit_s())
     narrator.wait(f"{total} deliveries on each node", senders.finished)
     for name, (count, digest) in senders.results.items():
         narrator.say(f"   {name:<8} {count} messages, sha256 {digest[:32]}...")
@@ -144,7 +144,7 @@ def _one_order(narrator: Teller, cluster: Cluster) -> None:
     narrator.facts["order"] = {name: {"messages": n, "sha256": h} for name, (n, h) in senders.results.items()}
 
 
-def _crash(narrator: Teller, cluster: Cluster) -> None:
+def _crash(narrator: Narrator, cluster: Cluster) -> None:
     first, second, victim = cluster.daemons
     narrator.step(f"3. {victim.name} is killed (kill -9 {victim.pid})")
     took_s = _kill(narrator, victim, [first, second])
@@ -153,7 +153,7 @@ def _crash(narrator: Teller, cluster: Cluster) -> None:
     narrator.facts["crash_noticed_s"] = round(took_s, 2)
 
 
-def _lose_quorum(narrator: Teller, cluster: Cluster) -> None:
+def _lose_quorum(narrator: Narrator, cluster: Cluster) -> None:
     survivor, victim, _ = cluster.daemons
     narrator.step(f"4. {victim.name} is killed as well (kill -9 {victim.pid})")
     _kill(narrator, victim, [survivor])
@@ -163,7 +163,7 @@ def _lose_quorum(narrator: Teller, cluster: Cluster) -> None:
     narrator.facts["exit_status_without_quorum"] = 2
 
 
-def _heal(narrator: Teller, cluster: Cluster) -> None:
+def _heal(narrator: Narrator, cluster: Cluster) -> None:
     _, second, third = cluster.daemons
     narrator.step(f"5. {second.name} and {third.name} start again")
     narrator.start(second, third)
@@ -171,7 +171,7 @@ def _heal(narrator: Teller, cluster: Cluster) -> None:
     _show_status(narrator, third, expected=0)
 
 
-def _stop(narrator: Teller, cluster: Cluster) -> None:
+def _stop(narrator: Narrator, cluster: Cluster) -> None:
     narrator.step("6. All leave cleanly (SIGTERM)")
     for daemon in cluster.daemons:
         daemon.terminate()
@@ -181,16 +181,16 @@ def _stop(narrator: Teller, cluster: Cluster) -> None:
             raise DemoFailed(f"{daemon.name} exited with status {daemon.exit_status}")
 
 
-def _kill(narrator: Teller, victim: Daemon, survivors: list[Daemon]) -> float:
+def _kill(narrator: Narrator, victim: Daemon, survivors: list[Daemon]) -> float:
     """SIGKILL `victim` and return the seconds until all survivors have a regular configuration without it."""
-    watchers = [Witness(survivor, victim.nodeid, narrator.limit_s()) for survivor in survivors]
+    watchers = [MembershipWatcher(survivor, victim.nodeid, narrator.limit_s()) for survivor in survivors]
     begin_s = time.monotonic()
     victim.kill()
     narrator.wait("the others to notice", lambda: all(watcher.finished() for watcher in watchers))
     return max(watcher.seen_s for watcher in watchers) - begin_s
 
 
-def _show_status(narrator: Teller, daemon: Daemon, *, expected: int) -> None:
+def _show_status(narrator: Narrator, daemon: Daemon, *, expected: int) -> None:
     """Run `totemctl status` and show its output."""
     output = io.StringIO()
     with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
@@ -263,7 +263,7 @@ class Worker:
         raise NotImplementedError
 
 
-class Witness(Worker):
+class MembershipWatcher(Worker):
     """A worker that records when a given node disappears from its daemon's membership."""
 
     def __init__(self, daemon: Daemon, gone: int, limit_s: float) -> None:
@@ -281,7 +281,7 @@ class Witness(Worker):
                 return
 
 
-class Singer(Worker):
+class Sender(Worker):
     """A demo client thread that multicasts messages and hashes all deliveries, so that their order can be compared."""
 
     def __init__(self, daemon: Daemon, nodes: int, limit_s: float) -> None:
@@ -306,11 +306,11 @@ class Singer(Worker):
                 self.digest.update(b"%d %b\n" % (event.nodeid, event.data))
 
 
-class Chorus:
+class SenderGroup:
     """A set of demo clients, one per node, that multicast at the same time and record the order of delivery."""
 
     def __init__(self, daemons: list[Daemon], limit_s: float) -> None:
-        self._senders = [Singer(daemon, len(daemons), limit_s) for daemon in daemons]
+        self._senders = [Sender(daemon, len(daemons), limit_s) for daemon in daemons]
         for sender in self._senders:
             sender.start()
 

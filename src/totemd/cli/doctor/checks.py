@@ -12,7 +12,7 @@ from typing import Final
 from totemd.cli.command import counted
 from totemd.cli.daemon import protection
 from totemd.cli.failure_timeout import configured, timeout_lines
-from totemd.cli.machine_configuration import resolve
+from totemd.cli.host_configuration import resolve
 from totemd.cli.service_units import left_without_corosync
 from totemd.client.records import Status
 from totemd.config.addresses import IpVersion, choose, is_loopback, numeric
@@ -23,7 +23,7 @@ from totemd.diagnosis.doctor.host import (
     IFF_MULTICAST,
     IFF_RUNNING,
     bridge_of,
-    clock_is_kept,
+    clock_is_synchronized,
     input_filters,
     port_is_free,
     snooping,
@@ -45,7 +45,7 @@ SEE_RULES: Final = (
 )
 
 
-def trap(*, ipv6: bool) -> str:
+def snooping_warning(*, ipv6: bool) -> str:
     """Return a warning text about the most common multicast failure: a switch with IGMP snooping but no querier.
 
     IPv6 uses MLD instead of IGMP, with the same timers (RFC 3810).
@@ -162,7 +162,9 @@ def _check_bridge(interface: str, *, ipv6: bool = False) -> Iterator[Finding]:
     elif found == (True, False):
         where = f"/sys/class/net/{bridge}/bridge"
         remedy = f"echo 1 > {where}/multicast_querier (one querier in the network is enough), or transport: udpu"
-        yield advice("igmp", f"the bridge {bridge} uses snooping but is not a querier: {trap(ipv6=ipv6)}", remedy)
+        yield advice(
+            "igmp", f"the bridge {bridge} uses snooping but is not a querier: {snooping_warning(ipv6=ipv6)}", remedy
+        )
     else:
         yield ok("igmp", f"the bridge {bridge} {'is a querier' if found[1] else 'does not snoop'}")
 
@@ -343,7 +345,7 @@ def check_disk(directory: Path) -> Iterator[Finding]:
 
 def check_clock() -> Iterator[Finding]:
     """Check that this host's clock is synchronized."""
-    kept = clock_is_kept()
+    kept = clock_is_synchronized()
     remedy = (
         "run chrony, ntpd or systemd-timesyncd: logs, tickets and certificates need the correct time, though the "
         "ring does not"

@@ -23,11 +23,11 @@ from totemd.cli.doctor.checks import (
     check_service,
     check_timeouts,
     full_datagram_bytes,
-    trap,
+    snooping_warning,
 )
 from totemd.cli.doctor.files import check_files
 from totemd.cli.doctor.links import check_links, each_link, named
-from totemd.cli.machine_configuration import read_configuration
+from totemd.cli.host_configuration import read_configuration
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Node, Status
 from totemd.config.addresses import is_loopback
@@ -39,7 +39,7 @@ from totemd.diagnosis.doctor.exchange import Exchange, Peer
 from totemd.diagnosis.doctor.network import PORT_DISTANCE, probe
 from totemd.diagnosis.doctor.report import PROBLEM, Finding, advice, duration, ok, problem, summary, unknown
 from totemd.errors import MachineError, OperatorError
-from totemd.host.core_files import keep_memory_secret
+from totemd.host.core_files import disable_core_dumps
 from totemd.record import record
 
 CLOCK_ADVICE_S = 0.5
@@ -47,7 +47,7 @@ CLOCK_PROBLEM_S = 10.0
 
 
 @record
-class Told:
+class DaemonReply:
     """The status and node list that the doctor got from the local daemon, or the reason why it did not answer."""
 
     status: Status | None = None
@@ -59,7 +59,7 @@ class Told:
 
 def doctor(arguments: Namespace) -> int:
     """Run `totemctl cluster doctor`."""
-    keep_memory_secret()
+    disable_core_dumps()
     told = ask_daemon(arguments)
     networks = render.by_network((node, link) for node in told.nodes for link in node.links)
     findings = []
@@ -77,7 +77,7 @@ def doctor(arguments: Namespace) -> int:
 
 
 def examine(
-    arguments: Namespace, told: Told, networks: Mapping[int, Iterable[render.Way]], *, sends: bool = True
+    arguments: Namespace, told: DaemonReply, networks: Mapping[int, Iterable[render.NodeAndLink]], *, sends: bool = True
 ) -> Iterator[Finding]:
     """Run the doctor's checks and yield their findings. Probes are sent to other nodes only if `sends` is true."""
     status = told.status
@@ -125,13 +125,13 @@ def examine(
         yield from named(configuration, number, check_network(on_link, seen, port, arguments.seconds))
 
 
-def ask_daemon(arguments: Namespace) -> Told:
+def ask_daemon(arguments: Namespace) -> DaemonReply:
     """Query the daemon for its status and nodes, recording the error if it does not answer."""
     try:
         with connect(arguments) as client:
-            return Told(client.status(), client.nodes())
+            return DaemonReply(client.status(), client.nodes())
     except TotemdClientError as error:
-        return Told(reason=str(error), refused=isinstance(error.__context__, PermissionError))
+        return DaemonReply(reason=str(error), refused=isinstance(error.__context__, PermissionError))
 
 
 def _active_configuration(arguments: Namespace) -> Configuration | None:
@@ -227,7 +227,7 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
     if multicast:
         lost = [way for way, passes in (("from", to_all_here), ("to", to_all_there)) if not passes]
         if lost:
-            usual = trap(ipv6=":" in peer.address)
+            usual = snooping_warning(ipv6=":" in peer.address)
             text = f"multicast {' and '.join(lost)} {name} is lost; unicast works. Usual cause: {usual}"
             remedy = "enable an IGMP querier or disable snooping on the switches, or use transport: udpu"
             yield problem("multicast", text, remedy)
@@ -283,9 +283,9 @@ def _check_snooping(
         if age_s > IGMP_TIMEOUT_S:
             return ok("igmp", f"the ring has been stable for {duration(age_s)}, longer than the snooping timeout")
         if lasted_s <= IGMP_TIMEOUT_S:
-            text = f"the ring is {duration(age_s)} old, too young to tell: {trap(ipv6=ipv6)}"
+            text = f"the ring is {duration(age_s)} old, too young to tell: {snooping_warning(ipv6=ipv6)}"
             return unknown("igmp", text, f"check again after {duration(IGMP_TIMEOUT_S)}")
     if heard and lasted_s > IGMP_TIMEOUT_S:
         return ok("igmp", f"probes arrived for {duration(lasted_s)}, longer than the snooping timeout")
-    text = f"not checked, because that takes more than {duration(IGMP_TIMEOUT_S)}: {trap(ipv6=ipv6)}"
+    text = f"not checked, because that takes more than {duration(IGMP_TIMEOUT_S)}: {snooping_warning(ipv6=ipv6)}"
     return unknown("igmp", text, "run doctor --seconds 300 on two nodes at once, or check again when the ring is older")

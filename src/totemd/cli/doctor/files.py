@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from totemd.cli.cluster.files_copy import connect_store
+from totemd.cli.cluster.replica_setup import connect_store
 from totemd.client.errors import TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path

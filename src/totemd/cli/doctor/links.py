@@ -74,7 +74,7 @@ def named(configuration: Configuration, number: int, findings: Iterable[Finding]
             yield replace(finding, text=f"link {number}: {finding.text}", remedy=remedy)
 
 
-def check_links(networks: Mapping[int, Iterable[render.Way]]) -> Iterator[Finding]:
+def check_links(networks: Mapping[int, Iterable[render.NodeAndLink]]) -> Iterator[Finding]:
     """Report latency and loss of the links that are up. The daemon's own warnings cover those that are down.
 
     The daemon considers a link up, whatever its loss, until no ping has been answered for a while. It has no loss

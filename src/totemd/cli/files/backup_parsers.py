@@ -3,7 +3,7 @@
 from totemd.cli.command_line import FILES_EXIT_HELP as EXIT
 from totemd.cli.command_line import Commands
 from totemd.cli.files.paths import add_path
-from totemd.cli.files.times import moment_from
+from totemd.cli.files.times import parse_time
 
 
 def add_commands(commands: Commands) -> None:
@@ -43,7 +43,7 @@ or may differ, and exits with status 1. Try another node then.
 example:
   totemctl files restore --at 10m /web      after `rm -r` of the wrong directory""",
     )
-    restore.add_argument("--at", metavar="TIME", required=True, type=moment_from, help="the time to restore to")
+    restore.add_argument("--at", metavar="TIME", required=True, type=parse_time, help="the time to restore to")
     add_path(restore)
     outcome = commands.add(
         "outcome",
@@ -60,7 +60,7 @@ Exit status: 0 applied, 1 not applied (and never will be) or error, 2 no quorum,
 def _add_archive_commands(commands: Commands) -> None:
     backup = commands.add(
         "backup",
-        "cli.files.whole:backup",
+        "cli.files.backup:backup",
         "write all shared files to a tar archive",
         "Write a consistent snapshot of the shared files to a tar archive, with owners, modes and times.",
         f"""\
@@ -75,7 +75,7 @@ example:
     backup.add_argument("file", metavar="FILE", help="the archive, - for standard output")
     import_ = commands.add(
         "import",
-        "cli.files.whole:import_",
+        "cli.files.backup:import_",
         "import a backup, a directory, or Proxmox's config.db",
         "Import a backup, a directory, or the database of Proxmox's pmxcfs, with modes, owners and times. Nothing is\n"
         "changed unless everything fits. Requires root.",

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO
 
-from totemd.cli.command import CommandError, say
+from totemd.cli.command import CommandError, print_result
 from totemd.cli.command_line import WrongUsage
 from totemd.cli.files.command import connected, kind_of
 from totemd.cli.files.paths import below, parent
@@ -36,7 +36,7 @@ def put(arguments: Namespace) -> int:
             steps.append({"do": "rights", "path": arguments.path, "mode": mode})
         version = files.change(steps)
     text = f"Wrote {printable(arguments.path)}: {len(data)} bytes, version {version}."
-    say(arguments, text, path=arguments.path, size=len(data), version=version)
+    print_result(arguments, text, path=arguments.path, size=len(data), version=version)
     return 0
 
 
@@ -51,9 +51,9 @@ def _read_file(source: BinaryIO) -> bytes:
 
 def _put_directory(arguments: Namespace) -> int:
     # Imported here because they load SQLite and tarfile, which the other commands do not need.
-    from totemd.cli.files.arriving import arrive, merge, report_refused
     from totemd.cli.files.progress import Progress
     from totemd.cli.files.sources import read_directory
+    from totemd.cli.files.tree_upload import merge, report_refused, upload_tree
     from totemd.cli.files.uploading import Uploader
 
     if arguments.file in (None, "-") or not Path(arguments.file).is_dir():
@@ -73,11 +73,11 @@ def _put_directory(arguments: Namespace) -> int:
             merge(uploader, items, directory)
         else:
             name = path.rpartition("/")[2]
-            is_atomic = arrive(uploader, [replace(item, names=(name, *item.names)) for item in items], directory)
+            is_atomic = upload_tree(uploader, [replace(item, names=(name, *item.names)) for item in items], directory)
     count = len(items) - 1
     text = f"Copied {printable(str(top))} to {printable(path)}: {count} entries."
     refused = report_refused(arguments, uploader, directory)
-    say(arguments, text, path=path, entries=count, atomic=is_atomic, metadata_refused=refused)
+    print_result(arguments, text, path=path, entries=count, atomic=is_atomic, metadata_refused=refused)
     return 0
 
 
@@ -96,7 +96,7 @@ def mv(arguments: Namespace) -> int:
         if kind_of(files, to) == "directory":
             to = below(to, arguments.path.rpartition("/")[2])
         version = files.rename(arguments.path, to, replaces=not arguments.no_clobber)
-    say(
+    print_result(
         arguments, f"Moved {printable(arguments.path)} to {printable(to)}.", path=arguments.path, to=to, version=version
     )
     return 0
@@ -124,7 +124,7 @@ def _change(arguments: Namespace, steps: list[dict[str, object]], word: str) -> 
     with connected(arguments) as files:
         version = files.change(steps)
     text = f"{', '.join(map(printable, arguments.paths))}: {word}."
-    say(arguments, text, paths=arguments.paths, version=version)
+    print_result(arguments, text, paths=arguments.paths, version=version)
     return 0
 
 
@@ -141,7 +141,7 @@ def limits(arguments: Namespace) -> int:
         f"Total size: at most {now['total_bytes']} bytes, {found['bytes']} used\n"
         f"Entries:    at most {now['entries']}, {found['entries']} used"
     )
-    say(arguments, text, **now)
+    print_result(arguments, text, **now)
     return 0
 
 
@@ -161,7 +161,7 @@ def forget(arguments: Namespace) -> int:
         if replica["here"]:
             raise CommandError(f"the replica on {replica['name']} is present: stop totemd-files there first")
         files.forget(replica["nodeid"])
-    say(arguments, f"Forgot the replica on {replica['name']}.", nodeid=replica["nodeid"], name=replica["name"])
+    print_result(arguments, f"Forgot the replica on {replica['name']}.", nodeid=replica["nodeid"], name=replica["name"])
     return 0
 
 
@@ -186,5 +186,5 @@ def _forget_lost(arguments: Namespace) -> int:
         sentences.append(f"The writes that these replicas have lost {verb} given up: {printable(', '.join(damaged))}.")
     if not arguments.yes:
         sentences.append("Add --yes to proceed.")
-    say(arguments, " ".join(sentences), lost=lost, damaged=damaged, done=arguments.yes)
+    print_result(arguments, " ".join(sentences), lost=lost, damaged=damaged, done=arguments.yes)
     return 0

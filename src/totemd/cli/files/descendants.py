@@ -17,7 +17,7 @@ _MS_SLAVE_RECURSIVE: Final = 0x84000
 _MS_NOSUID_NODEV_NOEXEC: Final = 0xE
 
 
-def adopt() -> None:
+def become_subreaper() -> None:
     """Become a child subreaper, so that orphaned descendants are reparented to this process."""
     system_call("prctl", _SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
@@ -75,7 +75,7 @@ def find() -> list[int]:
     return found
 
 
-def tell(number: int) -> list[int]:
+def signal_all(number: int) -> list[int]:
     """Send a signal to all descendants, and return the pids that it was sent to."""
     reached = []
     for pid in find():
@@ -102,7 +102,7 @@ def exit_status(wait_status: int) -> int:
 
 def kill_all() -> None:
     """Kill all descendants, and return when none is left."""
-    while tell(signal.SIGKILL):
+    while signal_all(signal.SIGKILL):
         time.sleep(0.005)
         # The init process of a PID namespace cannot exit until all other processes in it are reaped.
         reap()

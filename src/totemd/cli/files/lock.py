@@ -68,7 +68,7 @@ def lock(arguments: Namespace) -> int:
     """Run `totemctl lock NAME -- COMMAND`."""
     command = _command(arguments)
     sys.stdout.flush()
-    descendants.adopt()
+    descendants.become_subreaper()
     own = os.getpid()
     holder = os.fork()
     if holder:
@@ -114,7 +114,7 @@ def _kill_leftovers() -> None:
 
 def _hold_lock(arguments: Namespace, command: list[str], parent: int) -> int:
     """Hold the lock while the command runs; return its exit status."""
-    descendants.adopt()
+    descendants.become_subreaper()
     run = _SupervisorHandle(command, parent, pid_namespace=arguments.pid_namespace)
     with connected(arguments, at_once=False) as files:
         try:

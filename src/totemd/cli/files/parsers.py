@@ -6,7 +6,7 @@ from typing import Final
 from totemd.cli.command_line import FILES_EXIT_HELP as EXIT
 from totemd.cli.command_line import Commands, number, seconds
 from totemd.cli.files import backup_parsers
-from totemd.cli.files.paths import MOUNTPOINT, add_path, place
+from totemd.cli.files.paths import MOUNTPOINT, add_path, shared_path
 
 _VERSION_MAX: Final = 2**63 - 1
 
@@ -43,7 +43,7 @@ def add_commands(commands: Commands) -> None:
 
 def _add_top(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "path", metavar="PATH", nargs="?", default="/", type=place, help="path in the shared files (default: /)"
+        "path", metavar="PATH", nargs="?", default="/", type=shared_path, help="path in the shared files (default: /)"
     )
 
 
@@ -180,17 +180,17 @@ examples:
     rm = commands.add("rm", "cli.files.changing:rm", "remove files, links or directories atomically", epilog=EXIT)
     rm.add_argument("-r", "--recursive", action="store_true", help="remove directories and their contents")
     _add_if_version(rm, "remove only if the file has version V")
-    rm.add_argument("paths", metavar="PATH", nargs="+", type=place, help="absolute path in the shared files")
+    rm.add_argument("paths", metavar="PATH", nargs="+", type=shared_path, help="absolute path in the shared files")
     mv = commands.add("mv", "cli.files.changing:mv", "rename or move a file or a directory", epilog=EXIT)
     mv.add_argument("-n", "--no-clobber", action="store_true", help="do not replace an existing entry")
     add_path(mv)
-    mv.add_argument("to", metavar="TO", type=place, help="the new path, or the directory to move it into")
+    mv.add_argument("to", metavar="TO", type=shared_path, help="the new path, or the directory to move it into")
     mkdir = commands.add("mkdir", "cli.files.changing:mkdir", "create directories", epilog=EXIT)
     mkdir.add_argument(
         "-p", "--parents", action="store_true", help="create missing parents; no error if a directory exists"
     )
     mkdir.add_argument("--mode", metavar="MODE", type=_mode, help="octal mode, such as 700 (default: 755)")
-    mkdir.add_argument("paths", metavar="PATH", nargs="+", type=place, help="absolute path in the shared files")
+    mkdir.add_argument("paths", metavar="PATH", nargs="+", type=shared_path, help="absolute path in the shared files")
     ln = commands.add(
         "ln",
         "cli.files.changing:ln",

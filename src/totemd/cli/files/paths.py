@@ -11,7 +11,7 @@ MOUNTPOINT: Final = "/etc/totemd/shared"
 """Where totemd-files-mount.service mounts the shared files."""
 
 
-def place(text: str) -> str:
+def shared_path(text: str) -> str:
     """Convert an argument to an absolute path in the shared files, without a trailing slash."""
     if not text.startswith("/"):
         raise ArgumentTypeError(f"invalid path {text!r}: paths in the shared files begin with /")
@@ -30,4 +30,4 @@ def below(directory: str, name: str) -> str:
 
 def add_path(parser: ArgumentParser, help_: str = "absolute path in the shared files") -> None:
     """Add the positional argument PATH, an absolute path in the shared files, to `parser`."""
-    parser.add_argument("path", metavar="PATH", type=place, help=help_)
+    parser.add_argument("path", metavar="PATH", type=shared_path, help=help_)

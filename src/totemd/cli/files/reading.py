@@ -12,7 +12,7 @@ from totemd.cli.command import CommandError, counted, print_json
 from totemd.cli.files.command import connected
 from totemd.cli.files.paths import MOUNTPOINT
 from totemd.cli.files.staging import is_staged
-from totemd.cli.files.times import moment
+from totemd.cli.files.times import format_time
 from totemd.cli.files.trees import local_mode, write_file, write_tree
 from totemd.cli.render import jsonable
 from totemd.client import FileEntry, Files, OldVersion, VerifiedCopy
@@ -92,7 +92,7 @@ def ls(arguments: Namespace) -> int:
 def _long_listing(entry: FileEntry | OldVersion) -> str:
     mode = "".join(letter if entry.mode >> 8 - place & 1 else "-" for place, letter in enumerate("rwx" * 3))
     owners = f"{printable(entry.owner):8} {printable(entry.group):8}"
-    return f"{_LETTERS[entry.kind]}{mode} {owners} {entry.size:>8} {moment(entry.mtime_ns)} {entry.version}"
+    return f"{_LETTERS[entry.kind]}{mode} {owners} {entry.size:>8} {format_time(entry.mtime_ns)} {entry.version}"
 
 
 def get(arguments: Namespace) -> int:
@@ -154,7 +154,7 @@ def old(arguments: Namespace) -> int:
         print_json({"versions": versions})
         return 0
     for one in versions:
-        print(f"until {moment(one.until_ns)}  {_long_listing(one)} {printable(one.path)}")
+        print(f"until {format_time(one.until_ns)}  {_long_listing(one)} {printable(one.path)}")
     if not versions:
         print(f"This node has no older versions of {printable(arguments.path)}.", file=sys.stderr)
     return 0
@@ -240,5 +240,5 @@ def log(arguments: Namespace) -> int:
         return 0
     for entry in entries:
         node = names.get(entry.nodeid, f"node {entry.nodeid}")
-        print(f"{moment(entry.time_ns)} {printable(node)} {entry.severity}: {printable(entry.text)}")
+        print(f"{format_time(entry.time_ns)} {printable(node)} {entry.severity}: {printable(entry.text)}")
     return 0

@@ -9,15 +9,15 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from totemd.cli.command import CommandError, counted, say
-from totemd.cli.files.arriving import arrive, path_of
+from totemd.cli.command import CommandError, counted, print_result
 from totemd.cli.files.checks import Usage, check_items
 from totemd.cli.files.command import connected, kind_of
 from totemd.cli.files.past import Past, PastTree, current_content
 from totemd.cli.files.paths import below, parent
 from totemd.cli.files.progress import Progress
 from totemd.cli.files.sources import Item, constant
-from totemd.cli.files.times import moment
+from totemd.cli.files.times import format_time
+from totemd.cli.files.tree_upload import path_of, upload_tree
 from totemd.cli.files.uploading import KINDS, TIMEOUT_S, Uploader
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
@@ -57,7 +57,7 @@ _GAPS: Final = {
 def restore(arguments: Namespace) -> int:
     """Run `totemctl files restore`."""
     path, time_ns = "/" + "/".join(split(arguments.path)), arguments.at
-    at = moment(time_ns)
+    at = format_time(time_ns)
     if time_ns < time.time_ns() - RETENTION_S * 10**9:
         raise CommandError(f"older versions are kept for {RETENTION_S // 86400} days, and {at} is before that")
     with connected(arguments) as files:
@@ -76,7 +76,9 @@ def restore(arguments: Namespace) -> int:
     else:
         text = f"Restored {printable(path)} to its state at {at}: {counts}."
     incomplete = [{"path": one, "reason": why.reason, "text": why.text} for one, why in sorted(plan.problems.items())]
-    say(arguments, text, path=path, at_ns=time_ns, files=restored, directories=directories, incomplete=incomplete)
+    print_result(
+        arguments, text, path=path, at_ns=time_ns, files=restored, directories=directories, incomplete=incomplete
+    )
     if not arguments.json:
         _print_problems(plan.problems)
     return INCOMPLETE if plan.problems else 0
@@ -92,9 +94,9 @@ def _print_problems(problems: Mapping[str, Problem]) -> None:
 
 
 def _problem_of(gap: HistoryGap) -> Problem:
-    since = f"from {moment(gap.since_ns)} " if gap.since_ns else ""
+    since = f"from {format_time(gap.since_ns)} " if gap.since_ns else ""
     text = _GAPS.get(gap.reason, "may differ, as this node's history has a gap {period}")
-    return Problem(gap.reason, text.format(period=f"{since}until {moment(gap.until_ns)}"))
+    return Problem(gap.reason, text.format(period=f"{since}until {format_time(gap.until_ns)}"))
 
 
 class _Plan:
@@ -173,6 +175,6 @@ class _Plan:
             uploader.write(self.wanted, self._now, same_content=self._same_content)
         else:
             depth = below(above, "").count("/") - 1
-            arrive(uploader, [replace(item, names=item.names[depth:]) for item in self.wanted.values()], above)
+            upload_tree(uploader, [replace(item, names=item.names[depth:]) for item in self.wanted.values()], above)
         for names, text in uploader.refused.items():
             self.problems[path_of(above, names)] = Problem("refused", f"mode and owner not restored: {text}")

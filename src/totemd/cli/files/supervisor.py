@@ -84,7 +84,7 @@ class Supervisor:
 
     def run(self) -> int:
         """Read the command from the pipe, run it, kill its leftover processes, and return its exit status."""
-        descendants.adopt()
+        descendants.become_subreaper()
         while self._job is None and self._stop_by == inf:
             self._read()
         job = self._job
@@ -185,9 +185,9 @@ class Supervisor:
             self._stop_by = min(self._stop_by, _now() + GRACE_S)
         else:
             self._stop_by = min(self._stop_by, self._until)
-        descendants.tell(signal.SIGTERM)
+        descendants.signal_all(signal.SIGTERM)
         # A stopped process handles SIGTERM only after it is continued.
-        descendants.tell(signal.SIGCONT)
+        descendants.signal_all(signal.SIGCONT)
         while self._left_s(job, KILL_SHARE) > 0 and _now() < self._stop_by and set(descendants.find()) - {self._init}:
             time.sleep(POLL_S)
 

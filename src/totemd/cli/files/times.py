@@ -6,8 +6,8 @@ from argparse import ArgumentTypeError
 from typing import Final
 
 
-def moment(time_ns: int) -> str:
-    """Format a timestamp as local date and time, in a form that `moment_from` accepts."""
+def format_time(time_ns: int) -> str:
+    """Format a timestamp as local date and time, in a form that `parse_time` accepts."""
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time_ns // 10**9))
 
 
@@ -16,7 +16,7 @@ _AGO_S: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 _FORMS: Final = ("%Y-%m-%d %H:%M:%S", "%Y-%m-%d %H:%M", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%dT%H:%M", "%Y-%m-%d")
 
 
-def moment_from(text: str) -> int:
+def parse_time(text: str) -> int:
     """Parse a date, a time of today or an age such as `10m` into nanoseconds since the epoch."""
     now = time.time()
     ago = _AGO.fullmatch(text)

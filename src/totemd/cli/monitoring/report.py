@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
-from totemd.cli.command import CommandError, connect, progress, say
+from totemd.cli.command import CommandError, connect, print_result, progress
 from totemd.cli.command_line import version_line
 from totemd.cli.monitoring.why import reason
 from totemd.cli.render import jsonable
@@ -63,7 +63,7 @@ def report(arguments: Namespace) -> int:
     path = Path(arguments.output or f"{name}.tar.gz")
     _write(path, name, {part: without_secrets(text) for part, text in parts.items()})
     text = f"Wrote {path}. It contains node names and addresses, but no keys or tickets."
-    say(arguments, text, file=str(path), parts=sorted(parts))
+    print_result(arguments, text, file=str(path), parts=sorted(parts))
     return 0
 
 

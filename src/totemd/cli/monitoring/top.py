@@ -13,7 +13,7 @@ from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost
 from totemd.errors import printable
 
-COUNTED_S: Final = 1.0
+SAMPLE_INTERVAL_S: Final = 1.0
 """The time between the two samples from which `totemctl top --once` computes its per-second rates."""
 
 END_KEYS: Final = (ord("q"), ord("Q"))
@@ -39,7 +39,7 @@ def _sample(client: BlockingClient) -> Sample:
 def _once(arguments: Namespace) -> int:
     with connect(arguments) as client:
         before = _sample(client)
-        time.sleep(min(COUNTED_S, arguments.every))
+        time.sleep(min(SAMPLE_INTERVAL_S, arguments.every))
         now = _sample(client)
     if arguments.json:
         print_json(_facts(now, before))

@@ -181,6 +181,6 @@ def _traffic(found: Mapping[str, float] | None) -> Iterator[Line]:
 
 def _warnings(status: Status, names: Mapping[int, str]) -> Sequence[str]:
     found = [with_names(text, names) for text in (lease_text(status), *warning_texts(status)) if text]
-    found += render.kept_out_lines(status.kept_out)
+    found += render.exclusion_lines(status.kept_out)
     found += [f"node {refusal.nodeid} refuses this node: {refusal.text}" for refusal in status.refused_by]
     return found

@@ -15,10 +15,10 @@ from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Synchronized
 from totemd.errors import printable
 
-AGAIN_S: Final = 0.5
+RECONNECT_S: Final = 0.5
 """The interval between attempts to reconnect to the daemon."""
 
-Happening: TypeAlias = Membership | QuorumStatus | ExpectedVotes | Synchronized
+TrackedEvent: TypeAlias = Membership | QuorumStatus | ExpectedVotes | Synchronized
 
 _EVENT_NAMES: Final[dict[type, str]] = {
     Membership: "membership",
@@ -49,7 +49,7 @@ def watch(arguments: Namespace) -> int:
 
 def _connect_again(arguments: Namespace) -> BlockingClient:
     while True:
-        time.sleep(AGAIN_S)
+        time.sleep(RECONNECT_S)
         try:
             return connect(arguments)
         except CannotConnect:
@@ -79,7 +79,7 @@ class _EventPrinter:
         self._as_json = as_json
         self._paint = Painter(sys.stdout)
 
-    def print_event(self, event: Happening, names: Mapping[int, str], was_quorate: bool | None) -> None:
+    def print_event(self, event: TrackedEvent, names: Mapping[int, str], was_quorate: bool | None) -> None:
         if self._as_json:
             print_json({"time": time.time(), "event": _EVENT_NAMES[type(event)], **render.jsonable(event)})
         else:
@@ -103,7 +103,7 @@ class _EventPrinter:
         print(f"{time.strftime('%H:%M:%S')} {self._paint(f'{what:<9}', colour)} {printable(text)}", flush=True)
 
 
-def describe(event: Happening, names: Mapping[int, str], was_quorate: bool | None) -> tuple[str, str, Colour]:
+def describe(event: TrackedEvent, names: Mapping[int, str], was_quorate: bool | None) -> tuple[str, str, Colour]:
     """Return a keyword, a line of text and a colour for an event."""
     if isinstance(event, Membership):
         return _describe_membership(event, names)

@@ -11,7 +11,7 @@ from typing import Final
 from totemd.cli.command import connect, names_of, print_json
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.cli.daemon import DEFAULT_STATE_DIR, check_key
-from totemd.cli.machine_configuration import read_configuration
+from totemd.cli.host_configuration import read_configuration
 from totemd.cli.monitoring.history import line, with_names
 from totemd.cli.render import jsonable
 from totemd.cli.service_units import replaces_corosync
@@ -20,7 +20,7 @@ from totemd.client.errors import CannotConnect, Refused
 from totemd.client.records import HistoryEvent, decode_history_event
 from totemd.diagnosis.explanation import Explanation, explain
 from totemd.errors import BadPacket, MachineError, OperatorError
-from totemd.host.core_files import keep_memory_secret
+from totemd.host.core_files import disable_core_dumps
 from totemd.ipc.native.events import history_map
 from totemd.limits import STATE_FILE_BYTES_MAX
 from totemd.record import replace
@@ -86,10 +86,10 @@ def _print_diagnosis(arguments: Namespace, found: tuple[Explanation, ...], names
         first, *others = found
         print_json({**jsonable(first), "others": others})
     else:
-        print("\n".join(told(found, names)))
+        print("\n".join(explanation_lines(found, names)))
 
 
-def told(found: Sequence[Explanation], names: Mapping[int, str]) -> Iterator[str]:
+def explanation_lines(found: Sequence[Explanation], names: Mapping[int, str]) -> Iterator[str]:
     """Yield the output lines of `totemctl why`: the main diagnosis, its evidence and remedy, then other findings."""
     first, *others = found
     yield sentence(first.sentence, names)
@@ -113,7 +113,7 @@ def sentence(text: str, names: Mapping[int, str]) -> str:
 
 def _without_daemon(arguments: Namespace, problem: str) -> Explanation:
     """Explain why no daemon is running, from the configuration file and the last recorded event."""
-    keep_memory_secret()
+    disable_core_dumps()
     try:
         configuration = read_configuration(arguments.config, None)
         check_key(configuration)

@@ -27,7 +27,7 @@ READ_SIZE: Final = 64 * 1024
 FILES_READ_SIZE: Final = 128 * 1024
 """Bytes read at once from the connection of the file store process, enough for one part of a large file."""
 
-FAREWELL_S: Final = 2.0
+DRAIN_TIMEOUT_S: Final = 2.0
 """How long a client that is being disconnected may take to read its remaining output."""
 
 HELLO_TIMEOUT_S: Final = 10.0
@@ -201,9 +201,9 @@ class Clients:
         self._watch(connection, on=False)
 
     async def drain(self) -> None:
-        """Wait up to FAREWELL_S at shutdown for clients to read their last events."""
+        """Wait up to DRAIN_TIMEOUT_S at shutdown for clients to read their last events."""
         self._shutting_down = True
-        with trio.move_on_after(FAREWELL_S):
+        with trio.move_on_after(DRAIN_TIMEOUT_S):
             while any(connection.unwritten and not connection.broken for connection in self._connections):
                 await trio.sleep(0.01)
                 for connection in self._connections:
@@ -222,7 +222,7 @@ class Clients:
                 if connection.reading.cancelled_caught and not session.greeted and not connection.broken:
                     session.close(f"no hello within {HELLO_TIMEOUT_S:.0f} s")
                 nursery.cancel_scope.cancel()
-            with trio.move_on_after(FAREWELL_S):
+            with trio.move_on_after(DRAIN_TIMEOUT_S):
                 connection.flush()
                 await connection.flush_all()
         finally:

@@ -1,7 +1,7 @@
 """The libqb server for corosync's client libraries: it accepts connections and retries blocked output.
 
-Traffic on established connections goes through the libqb dispatcher (`door`), which the daemon's loop calls directly,
-without trio's scheduler.
+Traffic on established connections goes through the libqb dispatcher (`dispatcher`), which the daemon's loop calls
+directly, without trio's scheduler.
 """
 
 import errno
@@ -17,9 +17,9 @@ from totemd.config.model import SystemSettings
 from totemd.daemon.clients.native import connections_max, peer_credentials
 from totemd.daemon.clients.qb_connection import MemoryChannel, MemoryConnection, QbConnection
 from totemd.daemon.clients.qb_datagrams import DatagramConnection, Datagrams
-from totemd.daemon.clients.qb_dispatcher import QbDoor
-from totemd.daemon.clients.qb_memory import SharedMemory, check_machine, sweep
-from totemd.daemon.clients.qb_sockets import DIRECTORIES, FILES_WANTED, QbSockets, receive_with_credentials
+from totemd.daemon.clients.qb_dispatcher import QbDispatcher
+from totemd.daemon.clients.qb_memory import SharedMemory, check_semaphore_support, sweep
+from totemd.daemon.clients.qb_sockets import DIRECTORIES, SOCKET_FILES_MARKER, QbSockets, receive_with_credentials
 from totemd.daemon.clients.shared_buffers import OPEN_MAX
 from totemd.errors import BadRing, MachineError
 from totemd.host.processes import process_name
@@ -34,15 +34,15 @@ from totemd.node import Node
 
 HANDSHAKE_S: Final = 10.0
 """Timeout for a client's handshake."""
-STRANGERS_MAX: Final = 200
+PENDING_HANDSHAKES_MAX: Final = 200
 """Maximum number of connections that have not finished their handshake. Further clients wait in the listen backlog."""
-UNINVITED_MAX: Final = 50
+UNAUTHORIZED_HANDSHAKES_MAX: Final = 50
 """Maximum handshakes by unauthorized users, so that they cannot lock others out by staying silent."""
 TURN_S: Final = 0.001
 """Time budget for serving clients before yielding to ring traffic. At least one client is always served."""
 DESCRIPTORS_EACH: Final = 7
 """File descriptors per connection: its stream socket and six files."""
-DESCRIPTORS_OTHERS: Final = CLIENTS_MAX + STRANGERS_MAX + OPEN_MAX
+DESCRIPTORS_OTHERS: Final = CLIENTS_MAX + PENDING_HANDSHAKES_MAX + OPEN_MAX
 """File descriptors reserved for native clients, pending handshakes and zero-copy multicast buffers."""
 RETRY_S: Final = (0.002, 0.05)
 """Minimum and maximum interval for checking whether a client's full ring buffer has room again. Polling is needed
@@ -56,8 +56,8 @@ class QbClients:
     def __init__(self, node: Node, sockets: QbSockets | None, pump: Callable[[], None], epoll: select.epoll) -> None:
         """Create the libqb server. It is disabled if `sockets` is None.
 
-        Client sockets are registered in `epoll`; the caller passes their events to the dispatcher (`door.ready`).
-        `pump` sends all pending output, and must call `door.flush`.
+        Client sockets are registered in `epoll`; the caller passes their events to the dispatcher (`dispatcher.ready`).
+        `pump` sends all pending output, and must call `dispatcher.flush`.
         """
         self._node = node
         self._sockets = sockets
@@ -65,7 +65,7 @@ class QbClients:
         self._kind = ConnectionType.SOCKET if wants_sockets else ConnectionType.SHARED_MEMORY
         self._pump = pump
         self._epoll = epoll
-        self.door = QbDoor(node, trio.current_time, pump, self._close, self._schedule_retry)
+        self.dispatcher = QbDispatcher(node, trio.current_time, pump, self._close, self._schedule_retry)
         self._by_session: dict[QbSession, QbConnection] = {}
         self._work = trio.Event()
         self._retrying = False
@@ -102,7 +102,7 @@ class QbClients:
         while True:
             await trio.lowlevel.wait_readable(listener)
             try:
-                if self._handshakes >= STRANGERS_MAX:
+                if self._handshakes >= PENDING_HANDSHAKES_MAX:
                     raise OSError(errno.EMFILE, "")
                 stream, _ = listener.accept()
             except BlockingIOError:
@@ -112,7 +112,7 @@ class QbClients:
                 await trio.sleep(0.1)
                 continue
             unauthorized = self._is_unauthorized(stream)
-            if unauthorized and self._unauthorized_handshakes >= UNINVITED_MAX:
+            if unauthorized and self._unauthorized_handshakes >= UNAUTHORIZED_HANDSHAKES_MAX:
                 stream.close()
                 continue
             self._handshakes += 1
@@ -157,7 +157,7 @@ class QbClients:
         self._by_session[connection.session] = connection
         try:
             for descriptor in connection.descriptors:
-                self.door.by_descriptor[descriptor] = connection
+                self.dispatcher.by_descriptor[descriptor] = connection
                 self._epoll.register(descriptor, select.EPOLLIN)
             sent = stream.send(reply) == len(reply)
         except OSError:
@@ -181,7 +181,7 @@ class QbClients:
             connection: QbConnection = DatagramConnection(stream, datagrams, session, self._set_event_mask)
         else:
             memory = SharedMemory(service.name, credentials, number, message_max)
-            channel = MemoryChannel(stream, memory, message_max, self._set_event_mask, self.door.unannounced)
+            channel = MemoryChannel(stream, memory, message_max, self._set_event_mask, self.dispatcher.unannounced)
             session = sessions.open(service, credentials, channel, process_name=name)
             paths = memory.paths
             connection = MemoryConnection(stream, memory, channel, session)
@@ -202,7 +202,7 @@ class QbClients:
             delay_s = RETRY_S[0]
             while sessions.with_work:
                 self._work = trio.Event()
-                turn = Turn()
+                turn = TimeSlice()
                 progressed, goes_on = False, False
                 self._node.set_time(trio.current_time())
                 for session in list(sessions.with_work):
@@ -211,7 +211,7 @@ class QbClients:
                         sessions.with_work.pop(session, None)
                     progressed = progressed or session.queued_bytes < queued_bytes
                     goes_on = goes_on or session.goes_on
-                    await turn.end_in_time()
+                    await turn.yield_if_over()
                 self._pump()
                 if goes_on:
                     await trio.lowlevel.checkpoint()
@@ -237,7 +237,7 @@ class QbClients:
                 f"a client of {session.service.name} (process {who.pid}, user {who.uid}) was disconnected: "
                 f"{session.closing}",
             )
-        self.door.forget(connection)
+        self.dispatcher.forget(connection)
         for descriptor in connection.descriptors:
             # The descriptor is not registered if the kernel had no memory to watch it.
             with suppress(OSError):
@@ -247,7 +247,7 @@ class QbClients:
         connection.close()
 
 
-class Turn:
+class TimeSlice:
     """A task's time slice, after which it must yield so that the event loop can handle ring traffic."""
 
     def __init__(self) -> None:
@@ -257,7 +257,7 @@ class Turn:
     def over(self) -> bool:
         return trio.current_time() >= self._end
 
-    async def end_in_time(self) -> None:
+    async def yield_if_over(self) -> None:
         """Yield to other tasks if this time slice is over, then start a new slice. Call this after serving each
         client."""
         if self.over:
@@ -291,17 +291,17 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
         node.log("info", "IPC", "corosync's client libraries are not served: system.qb_ipc is no")
         return None
     try:
-        check_machine()
+        check_semaphore_support()
         sockets = QbSockets(service.name for service in services)
     except MachineError as error:
         node.log("warning", "IPC", f"corosync's client libraries are not served, only totemd's own socket: {error}")
         return None
-    if FILES_WANTED.exists():
+    if SOCKET_FILES_MARKER.exists():
         where = " and ".join(map(str, DIRECTORIES))
-        text = f"corosync's client libraries are also served on socket files in {where}, because {FILES_WANTED} exists"
-        node.log("info", "IPC", f"{text}; in a systemd unit that needs PrivateTmp=no and ReadWritePaths=/run")
-        for problem in sockets.make_files(DIRECTORIES):
-            node.log("warning", "IPC", f"libqb clients that use socket files cannot connect: {problem}")
+        text = f"corosync's client libraries are also served on socket files in {where}, because {SOCKET_FILES_MARKER}
+        exists" node.log("info", "IPC", f"{text}; in a systemd unit that needs PrivateTmp=no and ReadWritePaths=/run")
+        for problem in sockets.make_files(DIRECTORIES):     node.log("warning", "IPC", f"libqb clients that use socket
+        files cannot connect: {problem}")
     removed = sweep(frozenset(QB_SERVICES))
     if removed:
         node.log("info", "IPC", f"removed the shared memory of {removed} connections to daemons that are gone")

@@ -14,7 +14,7 @@ from totemd.ipc.libqb import ring
 from totemd.ipc.libqb.ring import LARGE
 from totemd.ipc.libqb.session import QbSession
 
-NOTICES_PER_TURN: Final = 1024
+WAKEUPS_READ_MAX: Final = 1024
 """Maximum wake-up bytes read from a client's stream socket at once. The client sends one such byte per request."""
 REQUESTS_PER_TURN: Final = 128
 """Maximum requests handled for one client before other clients and the ring get a turn. Every LARGE_BYTES of request
@@ -23,23 +23,23 @@ LARGE_BYTES: Final = 4096
 UNSERVED_MAX: Final = 1_000_000
 """Maximum number of unhandled requests that a client may signal before it is disconnected. Its ring buffer cannot
 really hold that many."""
-NOTICES_MAX: Final = 4096
+WAKEUPS_WRITTEN_MAX: Final = 4096
 """Maximum wake-up bytes written to a client's stream socket at once. The client gets one such byte per event."""
 
-HASTY_S: Final = 0.0005
-HASTY_REQUESTS: Final = 4
-HASTY_TIMES: Final = 4
+BURST_GAP_S: Final = 0.0005
+BURST_REQUESTS_MAX: Final = 4
+BURST_COUNT_MIN: Final = 4
 """The threshold for detecting a client that sends bursts of requests without waiting for the results.
 
-A burst is detected if, this many times in a row, the client sends at most HASTY_REQUESTS requests within HASTY_S of its
-previous ones while it has unread events.
+A burst is detected if, this many times in a row, the client sends at most BURST_REQUESTS_MAX requests within
+BURST_GAP_S of its previous ones while it has unread events.
 """
 
 _WAKEUP_BYTE: Final = bytes(1)
 
 FLOW: Final = Struct("=i")
 
-Place: TypeAlias = tuple[int, int, int, int, int, int]
+WritePosition: TypeAlias = tuple[int, int, int, int, int, int]
 """The position at which the C fast path may write events: data file descriptor, ring buffer size, offset, free bytes,
 semaphore address and stream descriptor."""
 
@@ -65,7 +65,7 @@ class QbConnection(ABC):
         self.announced = 0
         """The number of requests that the client has signalled but the daemon has not read yet. Fewer may really be in
         the buffer."""
-        self.is_hasty = False
+        self.is_bursting = False
         """Whether the client sends requests in quick succession without waiting for the results. Waking up for each
         request would make the daemon preempt the client every time."""
 
@@ -83,7 +83,7 @@ class QbConnection(ABC):
         """Set whether each request of this client wakes the daemon or requests are batched, and reset burst
         detection.
         """
-        self.is_hasty = False
+        self.is_bursting = False
 
     @abstractmethod
     def take(self, count: int) -> Sequence[bytes]:
@@ -94,7 +94,7 @@ class QbConnection(ABC):
         """Return the most recently taken requests to the queue, to be taken again."""
 
     @abstractmethod
-    def give_back(self) -> None:
+    def release_requests(self) -> None:
         """Free the buffer space of the requests that `take` has returned, so that the client can reuse it. Raises
         BadRing."""
 
@@ -106,7 +106,7 @@ class QbConnection(ABC):
     def serve(self) -> None:
         """Handle the client's pending requests, up to about REQUESTS_PER_TURN.
 
-        Once the resulting output has been sent, call `give_back` to free the requests' buffer space.
+        Once the resulting output has been sent, call `release_requests` to free the requests' buffer space.
         """
         session = self.session
         left = REQUESTS_PER_TURN
@@ -121,7 +121,7 @@ class QbConnection(ABC):
                     break
                 if len(messages[0]) >= LARGE:
                     # Free the space early, so that the client can write its next request.
-                    self.give_back()
+                    self.release_requests()
                 handled = session.receive_all(messages)
                 if handled < len(messages):
                     self.put_back(messages[handled:])
@@ -205,7 +205,7 @@ class MemoryChannel:
         self._events.announce()
         if not self._pending_wakeups:
             try:
-                count -= self._stream.send(_WAKEUP_BYTE if count == 1 else bytes(min(count, NOTICES_MAX)))
+                count -= self._stream.send(_WAKEUP_BYTE if count == 1 else bytes(min(count, WAKEUPS_WRITTEN_MAX)))
             except BlockingIOError:
                 pass
             except OSError:
@@ -225,7 +225,7 @@ class MemoryChannel:
         self._listens = at_once
         self._watch_stream()
 
-    def place(self, least: int) -> Place | None:
+    def place(self, least: int) -> WritePosition | None:
         """Return the position in the client's event ring buffer at which the C fast path may write the next events.
 
         Returns None if fewer than `least` bytes are free or earlier events must be signalled first. Raises BadRing.
@@ -248,13 +248,13 @@ class MemoryChannel:
             self._pending_wakeups += behind
             self._watch_stream()
 
-    def pay(self) -> None:
+    def send_pending_wakeups(self) -> None:
         """Send the wake-up bytes that did not fit into the client's stream socket earlier. Raise BadRing if the client
         is gone."""
         if not self._pending_wakeups:
             return
         try:
-            self._pending_wakeups -= self._stream.send(bytes(min(self._pending_wakeups, NOTICES_MAX)))
+            self._pending_wakeups -= self._stream.send(bytes(min(self._pending_wakeups, WAKEUPS_WRITTEN_MAX)))
         except BlockingIOError:
             return
         except OSError:
@@ -290,26 +290,26 @@ class MemoryConnection(QbConnection):
         self._channel.listen(at_once=at_once)
 
     def _detect_burst(self, count: int, now: float) -> None:
-        soon, self._last_request_at = now - self._last_request_at < HASTY_S, now
-        if count > HASTY_REQUESTS:
+        soon, self._last_request_at = now - self._last_request_at < BURST_GAP_S, now
+        if count > BURST_REQUESTS_MAX:
             return
         try:
             self._burst_count = self._burst_count + 1 if soon and self._memory.events.has_unread() else 0
         except BadRing as error:
             self.session.cut(str(error))
-        self.is_hasty = self._burst_count >= HASTY_TIMES
+        self.is_bursting = self._burst_count >= BURST_COUNT_MIN
 
     def handle(self, descriptor: int, events: int, now: float) -> None:
         if events & select.EPOLLOUT:
             try:
-                self._channel.pay()
+                self._channel.send_pending_wakeups()
             except BadRing as error:
                 self.session.cut(str(error))
             if events == select.EPOLLOUT:
                 return
         # The stream carries one byte per request, or EOF.
         try:
-            count = len(self._receive(NOTICES_PER_TURN))
+            count = len(self._receive(WAKEUPS_READ_MAX))
         except BlockingIOError:
             return
         except OSError:
@@ -331,7 +331,7 @@ class MemoryConnection(QbConnection):
         self._requests.put_back(requests)
         self.announced += len(requests)
 
-    def give_back(self) -> None:
+    def release_requests(self) -> None:
         self._requests.release()
 
     def close(self) -> None:

@@ -44,7 +44,7 @@ class Datagrams:
             self.requests = self._bind("request")
             self.requests.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
             self._events = self._bind("event-tx")
-            directory.give_away()
+            directory.grant_access()
         except OSError as error:
             self.close()
             raise MachineError(
@@ -148,7 +148,7 @@ class DatagramConnection(QbConnection):
     def put_back(self, requests: Sequence[bytes]) -> None:
         """Do nothing. Requests are taken one at a time, and a single request is always handled."""
 
-    def give_back(self) -> None:
+    def release_requests(self) -> None:
         """Do nothing. Reading a datagram has already freed its space."""
 
     def close(self) -> None:

@@ -13,7 +13,7 @@ from totemd.errors import BadRing
 from totemd.ipc.libqb.session import QbSession
 from totemd.node import Node
 
-GATHERS_S: Final = 0.001
+BATCH_DELAY_S: Final = 0.001
 """How long requests are left to accumulate if a client sends them in quick succession without awaiting the results.
 
 The daemon has a higher priority than its clients. On a shared CPU it would otherwise wake for every request and send
@@ -21,7 +21,7 @@ each in its own packet.
 """
 
 
-class QbDoor:
+class QbDispatcher:
     """The dispatcher for all established libqb connections."""
 
     def __init__(
@@ -55,7 +55,7 @@ class QbDoor:
         self._served: QbConnection | None = None
         """The connection whose requests were handled since the last `flush`."""
         self._paused: dict[QbConnection, None] = {}
-        """The connections that are not read for GATHERS_S, so that their rapidly sent requests accumulate."""
+        """The connections that are not read for BATCH_DELAY_S, so that their rapidly sent requests accumulate."""
         self.listen_at = inf
         """The time at which `listen` must be called to resume reading from briefly paused clients; inf if there are
         none."""
@@ -75,10 +75,10 @@ class QbDoor:
         """Handle an epoll event on a client's descriptor, and as many of that client's requests as one turn allows."""
         connection, now = self.by_descriptor[descriptor], self._clock()
         connection.handle(descriptor, events, now)
-        if connection.is_hasty:
+        if connection.is_bursting:
             connection.listen(at_once=False)
             self._paused[connection] = None
-            self.listen_at = min(self.listen_at, now + GATHERS_S)
+            self.listen_at = min(self.listen_at, now + BATCH_DELAY_S)
         if connection not in self._unfinished:
             # A client that exceeds its turn continues after the other clients and the token.
             self._serve(connection)
@@ -108,7 +108,7 @@ class QbDoor:
             self.announce()
         if self._served is not None:
             self._release_buffer(self._served)
-        self._node.qb.tell_flow()
+        self._node.qb.update_flow_control()
         if self._with_work:
             for session in list(self._with_work):
                 if session.closing is None and session.holds:
@@ -149,7 +149,7 @@ class QbDoor:
         session = connection.session
         if session.closing is None:
             try:
-                connection.give_back()
+                connection.release_requests()
             except BadRing as error:
                 session.cut(str(error))
 

@@ -25,7 +25,7 @@ from struct import Struct
 from typing import Final
 
 from totemd.errors import BadRing, MachineError
-from totemd.host.access_lists import ENTER, READ, WRITE, let_in
+from totemd.host.access_lists import ENTER, READ, WRITE, allow_user
 from totemd.host.portability import anonymous_file
 from totemd.ipc.libqb import ring
 from totemd.ipc.libqb.ring import RingReader, RingWriter
@@ -192,7 +192,7 @@ def new_semaphore(value: int = 0) -> bytes:
     return memory.raw
 
 
-def check_machine() -> None:
+def check_semaphore_support() -> None:
     """Raise MachineError if this module's way of updating semaphores does not work on this host."""
     if _FUTEX < 0 or sys.byteorder != "little":
         raise MachineError(f"shared semaphores are not supported on {platform.machine()}")
@@ -242,7 +242,7 @@ class ClientDirectory:
         self._grant_access(descriptor, READ | WRITE)
         return descriptor
 
-    def give_away(self) -> None:
+    def grant_access(self) -> None:
         """Give the client access to the directory, once all files exist. Raises OSError.
 
         No one else gets access, not even the client's group, whose members could replace the files.
@@ -260,7 +260,7 @@ class ClientDirectory:
                 os.chown(what, owner.uid, owner.gid)
             except PermissionError:
                 if owner.uid not in (0, os.geteuid()):
-                    let_in(what, owner.uid, permissions)
+                    allow_user(what, owner.uid, permissions)
 
     def __enter__(self) -> "ClientDirectory":
         return self
@@ -294,7 +294,7 @@ class SharedMemory:
             self.directory = self._directory.path
             names = [f"{BASE_NAME}-{direction}-{service}" for direction in DIRECTIONS]
             request, response, event = map(self._make_ring, names)
-            self._directory.give_away()
+            self._directory.grant_access()
         except OSError as error:
             self.close()
             raise MachineError(f"cannot create shared memory: {error.strerror or error}") from None

@@ -1,6 +1,7 @@
 """The listening sockets of corosync's services, and the credentials that arrive with a client's first bytes.
 
-The sockets have abstract names. If an administrator has created FILES_WANTED, clients look for socket files instead.
+The sockets have abstract names. If an administrator has created SOCKET_FILES_MARKER, clients look for socket files
+instead.
 """
 
 import errno
@@ -16,7 +17,7 @@ from typing import Final
 from totemd.errors import MachineError
 from totemd.ipc.native.ports import Credentials
 
-FILES_WANTED: Final = Path("/etc/libqb/force-filesystem-sockets")
+SOCKET_FILES_MARKER: Final = Path("/etc/libqb/force-filesystem-sockets")
 """If this file exists, libqb's clients connect to socket files instead of abstract names."""
 DIRECTORIES: Final = (Path("/run"), Path("/tmp"))
 """The directories in which clients look for socket files, depending on how libqb was built."""

@@ -16,22 +16,31 @@ import trio
 
 from totemd.config.model import Configuration, TransportKind
 from totemd.daemon.managed.invitations import Invitations
-from totemd.daemon.managed.link_trials import LinkTrier
+from totemd.daemon.managed.link_trials import LinkTester
 from totemd.daemon.managed.proposals import Proposer, explained
 from totemd.daemon.managed.slow_requests import answer
 from totemd.errors import Code, OperatorError, ServiceError
 from totemd.ids import NodeId
 from totemd.ipc.native.cluster_requests import Done
 from totemd.managed.change import Change, Kind
-from totemd.managed.completing import Completing, Completion, Overtaken
-from totemd.managed.joining import SponsorAction
-from totemd.managed.link_changes import NewLink, check_removable, link_numbers, plan_link, without_link
+from totemd.managed.completion import AlreadyCompleted, Completion, CompletionPlanner
+from totemd.managed.editing.links import NewLink, check_removable, link_numbers, plan_link, without_link
+from totemd.managed.editing.nodelist import check_node_name, mark_leaving, set_votes
+from totemd.managed.join.issued_tickets import IssuedTicket, Tickets
+from totemd.managed.join.joiner import SponsorAction
+from totemd.managed.join.probe import (
+    MAGIC,
+    PROBE_ID_SIZE,
+    ProbeOrder,
+    Proofs,
+    Responder,
+    answer_proof,
+    probe_key,
+    targets,
+)
+from totemd.managed.join.sponsor import Sponsor
 from totemd.managed.link_trial import Trial
-from totemd.managed.nodelist_text import check_node_name, mark_leaving, set_votes
-from totemd.managed.probe import MAGIC, PROBE_ID_SIZE, ProbeOrder, Proofs, Responder, answer_proof, probe_key, targets
-from totemd.managed.removal import Removal, advice_without, plan_leaving, plan_removal
-from totemd.managed.sponsor import Sponsor
-from totemd.managed.tickets import IssuedTicket, Tickets
+from totemd.managed.removal import Removal, plan_leaving, plan_removal, removal_advice
 from totemd.node import Node
 from totemd.node.effects import SendNow
 from totemd.node.links.admission import KNOWS_LINKS, PROVES_ANSWERS
@@ -40,13 +49,13 @@ from totemd.services.changes.service import ReplicatedConfiguration
 from totemd.services.link_trials import IDENT_SIZE
 from totemd.services.quorum import MODEL_MEMBERSHIP
 
-KILL_PATIENCE_S: Final = 15.0
+KILL_TIMEOUT_S: Final = 15.0
 """How long a forced removal waits for the killed node to drop out of the ring and the nodelist."""
 
 LEAVE_PAUSE_S: Final = 0.2
 """Delay between committing this node's departure and stopping, so that the requester gets its reply first."""
 
-SYNC_PATIENCE_S: Final = 5.0
+SYNC_TIMEOUT_S: Final = 5.0
 """How long a request may wait for a ring that is forming."""
 
 NO_QUORUM: Final = Code.NO_RESOURCES
@@ -57,7 +66,7 @@ class ClusterFront:
     """The handler for cluster administration requests on a managed node: invite, remove, leave, and add or remove a
     link.
 
-    Implements `ipc.native.cluster_requests.ClusterPort` for clients and `managed.joining.ClusterView` for joining
+    Implements `ipc.native.cluster_requests.ClusterPort` for clients and `managed.join.joiner.ClusterView` for joining
     nodes.
     """
 
@@ -75,7 +84,7 @@ class ClusterFront:
         self._random_bytes = random_bytes
         self._pump = pump
         self._proposer = proposer
-        self._completing = Completing(node.nodeid)
+        self._completing = CompletionPlanner(node.nodeid)
         self._may_change = False
         self._changed = trio.Event()
         self._invitations = Invitations(
@@ -90,9 +99,9 @@ class ClusterFront:
         self._cluster_id = cluster_id
         self._responder = Responder(node.nodeid, cluster_id, self._secrets)
         if node.sealing is not None:
-            node.sealing.on_stranger = self._stranger
+            node.sealing.on_unencrypted = self._stranger
         assert node.trials is not None, "managed"
-        self._trier = LinkTrier(node, node.trials, cluster_id, self._secrets, pump)
+        self._trier = LinkTester(node, node.trials, cluster_id, self._secrets, pump)
         node.quorum.track_start(self, MODEL_MEMBERSHIP, current=False, changes=True)
 
     async def run(self, nursery: trio.Nursery) -> None:
@@ -245,7 +254,7 @@ class ClusterFront:
             f"{self._name_of(nodeid)} cannot store this version and cannot vote on changes until it does: {reason}"
             for nodeid, reason in sorted(outcome.reasons.items())
         ]
-        advice = ". ".join(filter(None, (*unable, advice_without(self.configuration, plan.nodeid))))
+        advice = ". ".join(filter(None, (*unable, removal_advice(self.configuration, plan.nodeid))))
         found = {"nodeid": plan.nodeid, "name": plan.name, "version": outcome.version, "sealed": sealed}
         return {**found, "advice": advice}
 
@@ -281,7 +290,7 @@ class ClusterFront:
         self._node.cfg.kill_node(plan.nodeid, "is removed from the cluster")
         self._pump()
         # The acting member completes the removal as soon as the node is gone.
-        with trio.move_on_after(KILL_PATIENCE_S):
+        with trio.move_on_after(KILL_TIMEOUT_S):
             while self.configuration.node(plan.nodeid) is not None:
                 changed = self._changed
                 with trio.move_on_after(1.0):
@@ -431,7 +440,7 @@ class ClusterFront:
                 what=due.what,
                 new_key_without=None if due.kind == "count" else due.nodeid,
             )
-        except Overtaken:
+        except AlreadyCompleted:
             return
         except OperatorError as error:
             # If the node is no longer listed, another member has already made the change.
@@ -473,9 +482,9 @@ class ClusterFront:
         return True
 
     async def _check_quorum(self) -> None:
-        """Raise ServiceError if this node has no quorum, after waiting up to SYNC_PATIENCE_S for a new ring to finish
+        """Raise ServiceError if this node has no quorum, after waiting up to SYNC_TIMEOUT_S for a new ring to finish
         forming."""
-        with trio.move_on_after(SYNC_PATIENCE_S):
+        with trio.move_on_after(SYNC_TIMEOUT_S):
             while self._node.sync_in_progress:
                 await trio.sleep(0.05)
         if not self.quorate:

@@ -19,7 +19,7 @@ from totemd.host.logs import Logger
 from totemd.node import Node
 from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfiguration
 
-LOOK_PERIOD_S: Final = 2.0
+FILE_CHECK_S: Final = 2.0
 """Interval between checks of corosync.conf."""
 
 RETRY_S: Final = 1.0
@@ -36,7 +36,7 @@ ParseText: TypeAlias = Callable[[str], Configuration | None]
 nodelist, and raises TotemdError or OSError on failure."""
 
 
-class ConfigurationKeeper:
+class ConfigurationWriter:
     """The worker that writes the replicated configuration to disk, validates proposed texts and watches corosync.conf.
 
     `files` must already be open. `changed` is called whenever the active configuration may have changed.
@@ -179,7 +179,7 @@ class ConfigurationKeeper:
             async with self._disk_lock:
                 with suppress(MachineError, OSError):
                     self._compare(await trio.to_thread.run_sync(self._files.look, abandon_on_cancel=True))
-            await trio.sleep(LOOK_PERIOD_S)
+            await trio.sleep(FILE_CHECK_S)
 
     def _compare(self, found: FileState) -> None:
         before, self.state = self.state, found

@@ -25,7 +25,7 @@ from totemd.config.encoding import decode, legible
 from totemd.config.identity import read_public_key
 from totemd.config.model import Configuration
 from totemd.daemon.managed.key_file import KeyFile
-from totemd.daemon.managed.path_allowlist import Places
+from totemd.daemon.managed.path_allowlist import PathAllowlist
 from totemd.errors import BadPacket, ConfigError, MachineError, OperatorError
 from totemd.host.state import read_file, replace_file
 from totemd.ids import NodeId
@@ -118,7 +118,7 @@ class ConfigurationFiles:
         self.file = Path(os.path.realpath(file))
         self.keys = KeyFile(keyfile, state_dir)
         self.committed = committed
-        self.places = Places(state_dir)
+        self.places = PathAllowlist(state_dir)
         self._state_dir = state_dir
         self._directory = state_dir / CHANGES_DIRECTORY
         self._written_digest = b""

@@ -17,7 +17,7 @@ from totemd.errors import Code, ConfigError, OperatorError, ServiceError, Totemd
 from totemd.ids import NodeId
 from totemd.ipc.native.cluster_requests import Done
 from totemd.managed.change import Change, HistoryEntry
-from totemd.managed.text import digest, dropped, forgotten
+from totemd.managed.text import digest, dropped, dropped_tombstones
 from totemd.node import Node
 from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
@@ -26,13 +26,13 @@ NOBODY: Final[NodeId] = 0
 """A node id that matches no node. It is passed as the node to exclude from a key rotation when all nodes are to get the
 new key."""
 
-VERSIONS_OF: Final = ("committed", "superseded", "reverted", "rolled-back")
+ACTIVATED_OUTCOMES: Final = ("committed", "superseded", "reverted", "rolled-back")
 """The outcomes in the configuration history that mark a version as having been active at some time."""
 
 DRY_RUNS_MAX: Final = 20
 DRY_RUN_PAUSE_S: Final = 0.5
 
-READINGS_MAX: Final = 8
+PARSERS_MAX: Final = 8
 """Maximum number of configuration texts from clients that are parsed at once, each in a thread. Name lookups may take
 minutes, and disk IO needs threads too."""
 
@@ -58,7 +58,7 @@ def _based_on(base: int, text: str) -> Compose:
 
 def _check(current: str, text: str, remedy: str) -> None:
     try:
-        names = forgotten(current, text)
+        names = dropped_tombstones(current, text)
         gone = dropped(current, text)
     except ConfigError as error:
         raise ServiceError(Code.INVALID_PARAM, str(error)) from None
@@ -96,7 +96,7 @@ class ConfigurationFront:
         self._file_state = file_state
         self._parse = parse
         self._pump = pump
-        self._parsers = trio.CapacityLimiter(READINGS_MAX)
+        self._parsers = trio.CapacityLimiter(PARSERS_MAX)
 
     async def run(self, nursery: trio.Nursery) -> None:
         """Set the nursery in which slow requests run."""
@@ -237,13 +237,15 @@ class ConfigurationFront:
             if change.version == version:
                 return change
         for entry in reversed(self._changes.history()):
-            if entry.version == version and entry.outcome in VERSIONS_OF:
+            if entry.version == version and entry.outcome in ACTIVATED_OUTCOMES:
                 return entry
         raise ServiceError(Code.NOT_EXIST, f"there is no version {version} in the history of the configuration")
 
     def _version_before(self) -> int:
         current = self._changes.current().version
-        versions = [e.version for e in self._changes.history() if e.outcome in VERSIONS_OF and e.version < current]
+        versions = [
+            e.version for e in self._changes.history() if e.outcome in ACTIVATED_OUTCOMES and e.version < current
+        ]
         if not versions:
             raise ServiceError(Code.NOT_EXIST, "there is no previous version of the configuration to roll back to")
         return max(versions)

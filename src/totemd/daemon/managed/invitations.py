@@ -10,21 +10,21 @@ from typing import Final
 import trio
 
 from totemd.config.addresses import needs_zone
-from totemd.daemon.managed.join_server import Carry, JoinServer
+from totemd.daemon.managed.join_server import JoinServer, ProposeJoinChange
 from totemd.errors import MachineError, OperatorError
 from totemd.host.certificates import open_certificate
 from totemd.host.state import read_file, replace_file
-from totemd.managed.joining import SponsorAction
-from totemd.managed.sponsor import Sponsor
-from totemd.managed.ticket import SECRET_SIZE, Ticket, secret_digest
-from totemd.managed.tickets import ALL, TICKETS_FILE, IssuedTicket, Tickets, TooManyTickets
+from totemd.managed.join.issued_tickets import ALL, TICKETS_FILE, IssuedTicket, Tickets, TooManyTickets
+from totemd.managed.join.joiner import SponsorAction
+from totemd.managed.join.sponsor import Sponsor
+from totemd.managed.join.ticket import SECRET_SIZE, Ticket, secret_digest
 
 FILE_SIZE_MAX: Final = 256 * 1024
 BACKLOG: Final = 16
 LISTEN_AGAIN_S: Final = 5.0
 """Delay before trying again to listen for joining nodes, after the address or TCP port was unavailable."""
 
-LOOK_S: Final = 60
+EXPIRY_CHECK_S: Final = 60
 """Interval for checking ticket expiry. Polling is needed because the wall clock may be stepped."""
 
 
@@ -38,7 +38,7 @@ class Invitations:
         *,
         where: Callable[[], tuple[str, int]],
         new_sponsor: Callable[[Tickets, bytes], Sponsor],
-        carry: Carry,
+        carry: ProposeJoinChange,
         log: Callable[[str, str], None],
         unix_now: Callable[[], int] = lambda: int(time.time()),
     ) -> None:
@@ -149,7 +149,7 @@ class Invitations:
             nursery.start_soon(server.serve, listener)
             while (until := self.tickets.open_until(self._unix_now())) or server.busy:
                 changed = self._changed
-                with trio.move_on_after(max(1, min(LOOK_S, until - self._unix_now()))):
+                with trio.move_on_after(max(1, min(EXPIRY_CHECK_S, until - self._unix_now()))):
                     await changed.wait()
             nursery.cancel_scope.cancel()
         self._log("info", f"no valid join tickets remain: TCP port {port} is closed")

@@ -1,7 +1,7 @@
 """The TLS server for joining nodes. It runs only while a valid ticket exists.
 
 Unauthenticated peers cost little: connections are few and short, the first message is small, and a peer that has shown
-no ticket is dropped to make room for the next. All decisions are made in `managed.joining`.
+no ticket is dropped to make room for the next. All decisions are made in `managed.join.joiner`.
 """
 
 import ssl
@@ -12,15 +12,15 @@ from typing import Final
 import trio
 
 from totemd.errors import BadPacket
-from totemd.managed.join_messages import (
+from totemd.managed.join.joiner import Close, Propose, Send, SponsorAction
+from totemd.managed.join.messages import (
     FIRST_MAX,
     FROM_JOINER_MAX,
     LENGTH_SIZE,
     decode,
     encode,
 )
-from totemd.managed.joining import Close, Propose, Send, SponsorAction
-from totemd.managed.sponsor import Sponsor
+from totemd.managed.join.sponsor import Sponsor
 
 CONNECTIONS_MAX: Final = 16
 """Maximum concurrent connections. Beyond it, the oldest unauthenticated connection is closed."""
@@ -36,7 +36,7 @@ ANSWER_TIMEOUT_S: Final = 60.0
 disk."""
 
 Log = Callable[[str, str], None]
-Carry = Callable[[Sponsor, str], Awaitable[list[SponsorAction]]]
+ProposeJoinChange = Callable[[Sponsor, str], Awaitable[list[SponsorAction]]]
 """A callback that proposes the configuration change for a join, or for aborting one. It takes the `Sponsor` (the state
 machine that handles the joining node) and the kind of change, and returns the sponsor's next actions."""
 
@@ -52,7 +52,9 @@ class _Connection:
 class JoinServer:
     """The TLS server to which new nodes connect to join the cluster. It listens while `serve` runs."""
 
-    def __init__(self, context: ssl.SSLContext, new_sponsor: Callable[[], Sponsor], carry: Carry, log: Log) -> None:
+    def __init__(
+        self, context: ssl.SSLContext, new_sponsor: Callable[[], Sponsor], carry: ProposeJoinChange, log: Log
+    ) -> None:
         self._context = context
         self._new_sponsor = new_sponsor
         self._propose = carry

@@ -16,26 +16,26 @@ from totemd.errors import MachineError, OperatorError
 from totemd.ids import NodeId
 from totemd.limits import IP_UDP_HEADERS
 from totemd.managed.link_trial import (
-    PATIENCE_S,
     PERIOD_S,
-    Heard,
+    TRIAL_TIMEOUT_S,
     Participant,
     Trial,
+    TrialResult,
     TriedLink,
     trial_problems,
 )
 from totemd.node import Node
 from totemd.services.link_trials import LinkTrials
 
-ANSWER_S: Final = PATIENCE_S + 3.0
+ANSWER_S: Final = TRIAL_TIMEOUT_S + 3.0
 """How long a test of a new link waits for all members to report which nodes they can hear on that link."""
 
 BEGIN_S: Final = 5.0
-LOOK_S: Final = 0.02
+POLL_INTERVAL_S: Final = 0.02
 BATCH_MAX: Final = 1000
 
 
-class LinkTrier:
+class LinkTester:
     """This node's part in the connectivity test that runs before a link is added to an encrypted cluster."""
 
     def __init__(
@@ -72,10 +72,10 @@ class LinkTrier:
         try:
             with trio.move_on_after(BEGIN_S):
                 while self._trials.trial is None:
-                    await trio.sleep(LOOK_S)
+                    await trio.sleep(POLL_INTERVAL_S)
             with trio.move_on_after(ANSWER_S):
                 while self._is_current(trial) and not trial.addresses.keys() <= self._trials.heard.keys():
-                    await trio.sleep(LOOK_S)
+                    await trio.sleep(POLL_INTERVAL_S)
             if not self._is_current(trial):
                 raise OperatorError(
                     "the link could not be tested: another link test is running, or the membership changed; try again"
@@ -102,7 +102,7 @@ class LinkTrier:
         try:
             sockets = RingSockets(replace(configuration.transport, local_address=own, port=network.port))
         except MachineError as error:
-            unable = Heard(problem=str(error))
+            unable = TrialResult(problem=str(error))
             self._call_node(lambda: self._trials.tell(trial, unable))
             return
         if not self._is_current(trial):
@@ -110,7 +110,7 @@ class LinkTrier:
             return
         self._sockets = sockets
         participant = Participant(self._node.nodeid, trial, network, self._cluster_id, self._secrets)
-        deadline = trio.current_time() + PATIENCE_S
+        deadline = trio.current_time() + TRIAL_TIMEOUT_S
         next_at, reported = 0.0, False
         # The sockets are closed when all members have reported or the membership changes.
         while self._sockets is sockets:
@@ -122,7 +122,7 @@ class LinkTrier:
             if not reported and (participant.complete or now >= deadline):
                 reported = True
                 self._call_node(lambda: self._trials.tell(trial, participant.heard))
-            await trio.sleep(LOOK_S)
+            await trio.sleep(POLL_INTERVAL_S)
 
     def _close(self) -> None:
         if self._sockets is not None:

@@ -16,7 +16,7 @@ from totemd.host.state import read_file, replace_file
 
 LOG_DIRECTORY: Final = Path("/var/log")
 
-NOTED: Final = "log_files"
+ALLOWLIST_FILE: Final = "log_files"
 """The file in the state directory that lists the allowed log files outside /var/log, one per line."""
 
 _SIZE_MAX: Final = 1024 * 1024
@@ -35,13 +35,13 @@ def log_files(configuration: Configuration) -> list[str]:
     return [str(entry.value) for key, entry in entries.items() if names_log_file(key)]
 
 
-class Places:
+class PathAllowlist:
     """The paths to which the replicated configuration may make this host write. Raises MachineError if the state
     directory cannot be read or written.
     """
 
     def __init__(self, state_dir: Path) -> None:
-        self._file = state_dir / NOTED
+        self._file = state_dir / ALLOWLIST_FILE
         stored = read_file(self._file, _SIZE_MAX)
         self._allowed: list[str] | None = None if stored is None else stored.decode("utf-8", "replace").split("\n")
         """The allowed log files outside /var/log, or None before this host's first start as a member."""

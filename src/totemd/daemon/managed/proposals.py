@@ -17,7 +17,7 @@ from totemd.managed.identity import Identity
 from totemd.node import Node
 from totemd.seal.keys import new_key
 from totemd.services.changes.api import Outcome
-from totemd.services.changes.proposals import NOBODY_WAITS
+from totemd.services.changes.proposals import CLIENT_DISCONNECTED
 from totemd.services.changes.service import ReplicatedConfiguration
 
 ATTEMPTS_MAX: Final = 8
@@ -60,7 +60,7 @@ class Proposer:
         for attempt in range(1, ATTEMPTS_MAX + 1):
             client = CLIENT.get()
             if client is not None and client.gone:
-                return Outcome(False, why=NOBODY_WAITS)
+                return Outcome(False, why=CLIENT_DISCONNECTED)
             base = self._changes.current()
             text = compose(base)
             change = Change(

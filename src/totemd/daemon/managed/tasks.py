@@ -13,7 +13,7 @@ import trio
 
 from totemd.config.model import Configuration, LoggingSettings
 from totemd.daemon.managed.cluster import ClusterFront
-from totemd.daemon.managed.configuration_effects import ConfigurationEffect, ConfigurationKeeper, ParseText
+from totemd.daemon.managed.configuration_effects import ConfigurationEffect, ConfigurationWriter, ParseText
 from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, ConfigurationFiles
 from totemd.daemon.managed.configuration_requests import ConfigurationFront
 from totemd.daemon.managed.node_files import JOINING_FILE, load_identity, remove
@@ -23,7 +23,7 @@ from totemd.host.logs import Logger
 from totemd.managed.boxes import open_box
 from totemd.managed.change import Change, box_context
 from totemd.managed.identity import Identity
-from totemd.managed.standing import joining_votes
+from totemd.managed.node_status import joining_votes
 from totemd.node import Node
 from totemd.node.catching_up import CatchingUp
 from totemd.services.changes.ledger import HISTORY_FILE, STATE_FILE, decode_entries, encode_entries, load
@@ -44,7 +44,7 @@ class Managed:
         self._state_dir = state_dir
         self._committed = committed
         self._parse = parse
-        self._writer: ConfigurationKeeper | None = None
+        self._writer: ConfigurationWriter | None = None
         self._warnings: list[str] = []
         self._early: list[ConfigurationEffect] = []
         """Configuration writes and checks that the node requested during its construction. `attach` passes them to the
@@ -120,7 +120,7 @@ class Managed:
             self._warn_of_forbidden_log_file(logger)
             self._cluster.notice()
 
-        self._writer = writer = ConfigurationKeeper(node, self._files, self._parse, logger, changed=take, pump=pump)
+        self._writer = writer = ConfigurationWriter(node, self._files, self._parse, logger, changed=take, pump=pump)
         proposer = Proposer(node, node.changes, pump, self.identity)
         self._front = ConfigurationFront(node, node.changes, proposer, lambda: writer.state, self._parse, pump)
         self._cluster = ClusterFront(node, node.changes, self._state_dir, proposer, pump, os.urandom)
@@ -167,7 +167,7 @@ class Managed:
         return self._writer is not None and self._writer.busy
 
     @property
-    def needs_new_start(self) -> bool:
+    def needs_restart(self) -> bool:
         """Whether the committed version differs from the active one, and needs a restart to take effect."""
         committed = self._files.committed
         return committed is not None and committed.version != self._configuration.config_version

@@ -9,7 +9,7 @@ from typing import Final
 
 from totemd.config.model import Configuration
 from totemd.daemon.net.receiver import drain
-from totemd.daemon.net.sender import Outlet
+from totemd.daemon.net.sender import SendSocket
 from totemd.daemon.net.sockets import RingSockets
 from totemd.errors import MachineError
 from totemd.host.addresses import address_is_up
@@ -18,7 +18,7 @@ BATCH_MAX: Final = 600
 """Maximum datagrams read from one socket before other work gets a turn."""
 
 
-class FurtherLinks:
+class ExtraLinks:
     """The sockets of all of this node's links except the first. If the host lacks a link's address, that link is opened
     when the address appears."""
 
@@ -33,7 +33,7 @@ class FurtherLinks:
         self._ready = select.epoll()
         self.descriptor = self._ready.fileno()
         """A file descriptor that is readable when a datagram is waiting on any of the additional links."""
-        self.outlets: dict[int, Outlet] = {}
+        self.outlets: dict[int, SendSocket] = {}
         self._sockets: dict[int, RingSockets] = {}
         self._receivers: dict[int, socket.socket] = {}
 
@@ -56,7 +56,7 @@ class FurtherLinks:
             except MachineError as error:
                 self._cannot_open(number, str(error))
                 continue
-            self.outlets[number] = Outlet(sockets.sender, self._lost_on(number))
+            self.outlets[number] = SendSocket(sockets.sender, self._lost_on(number))
             for receiver in sockets.receivers:
                 self._receivers[receiver.fileno()] = receiver
                 self._ready.register(receiver.fileno(), select.EPOLLIN)

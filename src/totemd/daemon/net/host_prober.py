@@ -16,11 +16,11 @@ import trio
 from totemd.config.addresses import needs_zone
 from totemd.config.model import NodeEntry, TransportSettings
 from totemd.config.transport import PORT_MAX
-from totemd.daemon.net.sockets import allow_away
+from totemd.daemon.net.sockets import enable_freebind
 from totemd.host.addresses import LOOPBACK_INDEX, interface_index, socket_address
 from totemd.ids import NodeId
 
-NOBODYS_PORT: Final = 7
+UNUSED_PORT_OFFSET: Final = 7
 """The offset from the ring's UDP port to an unused port, to which host probes are sent. firewalld's "high-availability"
 service allows 5404 to 5412."""
 
@@ -32,7 +32,7 @@ _ERROR: Final = Struct("=IBBBBII")
 _CONTROL_SIZE: Final = 512
 
 
-def places_of(node: NodeEntry, settings: TransportSettings, local: NodeEntry | None = None) -> list[tuple[str, int]]:
+def endpoints_of(node: NodeEntry, settings: TransportSettings, local: NodeEntry | None = None) -> list[tuple[str, int]]:
     """Return the addresses and ports of a node's daemon; on knet, one per link.
 
     A link-local address gets the index of the `local` node's interface as its zone, because another host may have the
@@ -62,7 +62,7 @@ def _zoned(address: str, own_address: str) -> str:
     return f"{address}%{index}"
 
 
-class Machines:
+class HostProber:
     """The host prober, which checks over its own UDP socket whether other nodes' hosts are up, even if their daemons
     are not."""
 
@@ -72,8 +72,8 @@ class Machines:
         `answered(nodeid, has_daemon)` is called for each host that replies. `has_daemon` is false if the reply shows
         that the ring's port is closed.
         """
-        above = settings.port + NOBODYS_PORT
-        self._unused_port = above if above <= PORT_MAX else settings.port - NOBODYS_PORT
+        above = settings.port + UNUSED_PORT_OFFSET
+        self._unused_port = above if above <= PORT_MAX else settings.port - UNUSED_PORT_OFFSET
         self._answered = answered
         self._nodes: dict[str, NodeId] = {}
         family = socket.AF_INET6 if settings.ipv6 else socket.AF_INET
@@ -84,7 +84,7 @@ class Machines:
             self._socket.setsockopt(level, option, 1)
             if settings.knet is None:
                 # With several links, the first link's address may appear later.
-                allow_away(self._socket)
+                enable_freebind(self._socket)
                 self._socket.bind(socket_address(settings.local_address, 0))
             # On knet the socket stays unbound, so that each probe leaves from the address of its own link.
         except OSError:

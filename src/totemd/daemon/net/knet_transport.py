@@ -11,10 +11,10 @@ from contextlib import suppress
 from typing import Final
 
 from totemd.config.model import Configuration
-from totemd.daemon.last_will import Words
+from totemd.daemon.last_will import CrashNotice
 from totemd.daemon.net.receiver import drain
 from totemd.daemon.net.segments import SEGMENTS_MAX, coalesce
-from totemd.daemon.net.sender import Outlet, Target, send_over
+from totemd.daemon.net.sender import SendSocket, Target, send_over
 from totemd.daemon.net.sockets import open_problem, open_socket
 from totemd.daemon.net.transport import BATCH_MAX
 from totemd.errors import MachineError
@@ -44,7 +44,7 @@ class KnetTransport:
         self.send_errors: Counter[str] = Counter()
         self.unsent: list[bytes] = []
         self.token_descriptor = self.further_descriptor = -1
-        self._outlets: dict[int, Outlet] = {}
+        self._outlets: dict[int, SendSocket] = {}
         self._numbers: dict[int, int] = {}
         """Link numbers by socket descriptor."""
         self._ready = select.epoll()
@@ -100,7 +100,7 @@ class KnetTransport:
         except OSError as error:
             raise MachineError(f"cannot open link {number} on {address} port {port}: {open_problem(error)}") from error
         coalesce(opened)
-        self._outlets[number] = Outlet(opened, self._lost(number))
+        self._outlets[number] = SendSocket(opened, self._lost(number))
         self._numbers[opened.fileno()] = number
         self._ready.register(opened.fileno(), select.EPOLLIN)
 
@@ -210,7 +210,7 @@ class KnetTransport:
             self.flush()
         send_over(self._links.knet.ways(nodeid), datagrams, self._outlets.get)
 
-    def send_as_it_is(self, address: str | None, data: bytes, number: int = 0) -> None:
+    def send_raw(self, address: str | None, data: bytes, number: int = 0) -> None:
         """Send raw bytes to an address on link `number`, bypassing the send buffer."""
         assert self._links is not None
         assert address is not None
@@ -223,7 +223,7 @@ class KnetTransport:
         assert self._links is not None
         return self._links.wrap(data, nodeid, self._clock())[0]
 
-    def last_words(self, data: bytes) -> list[Words]:
+    def crash_notices(self, data: bytes) -> list[CrashNotice]:
         """Prepare the crash notice `data` for each link: the datagrams, socket and targets with which a helper
         process informs the other nodes if this daemon dies.
         """
@@ -232,7 +232,7 @@ class KnetTransport:
         assert self._links is not None
         knet = self._links.knet
         return [
-            Words(outlet.socket, [link.target for link in knet.links(number)], knet.wrap_will(data, number))
+            CrashNotice(outlet.socket, [link.target for link in knet.links(number)], knet.wrap_will(data, number))
             for number, outlet in self._outlets.items()
         ]
 

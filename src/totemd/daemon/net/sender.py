@@ -9,12 +9,12 @@ from totemd.limits import DATAGRAM_SIZE_MAX
 
 if TYPE_CHECKING:
     from totemd.knet.link import Link
-    from totemd.node.links.networks import ToAll
+    from totemd.node.links.networks import MulticastTarget
 
 Target: TypeAlias = tuple[str, int]
 
 
-class Outlet:
+class SendSocket:
     """The sending side of one socket."""
 
     def __init__(self, sender: socket.socket, lost: Callable[[Target, str, int], None]) -> None:
@@ -66,7 +66,7 @@ class Outlet:
 
 
 def send_over(
-    ways: "Iterable[Link | ToAll]", datagrams: list[bytes], outlet_of: Callable[[int], Outlet | None]
+    ways: "Iterable[Link | MulticastTarget]", datagrams: list[bytes], outlet_of: Callable[[int], SendSocket | None]
 ) -> None:
     """Send ring datagrams over each link in `ways`. `outlet_of` returns the sending socket for a link number, or None
     if that link is not open."""

@@ -118,7 +118,7 @@ class RingSockets:
         self.sender.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
 
     def _socket(self, address: str, port: int, scope: int = 0, *, shared: bool = False) -> socket.socket:
-        prepare = allow_away if self.away else None
+        prepare = enable_freebind if self.away else None
         opened = open_socket(address, port, self.settings.dscp, scope=scope, shared=shared, prepare=prepare)
         self._opened.append(opened)
         return opened
@@ -181,7 +181,7 @@ def open_problem(error: OSError) -> str:
     return f"{error.strerror or error}{hint}"
 
 
-def allow_away(sock: socket.socket) -> None:
+def enable_freebind(sock: socket.socket) -> None:
     """Allow binding to an address that the host does not have yet."""
     if sock.family == socket.AF_INET6:
         sock.setsockopt(socket.IPPROTO_IPV6, IPV6_FREEBIND, 1)

@@ -1,7 +1,7 @@
 """Non-blocking sending and receiving of the ring's datagrams, in bounded batches.
 
 On each wake-up the token is read first, followed by the multicasts if the token must wait for them
-(`node.arrival.Reading`). The loop's epoll holds both sockets, so there is one wait per token, not one per socket or
+(`node.arrival.ReadOrder`). The loop's epoll holds both sockets, so there is one wait per token, not one per socket or
 packet. The multicasts of one token visit are sent together.
 """
 
@@ -12,18 +12,18 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from totemd.config.model import Configuration, TransportKind
-from totemd.daemon.last_will import Words
+from totemd.daemon.last_will import CrashNotice
 from totemd.daemon.net.receiver import drain
 from totemd.daemon.net.segments import SEGMENTS_MAX
-from totemd.daemon.net.sender import Outlet, send_over
+from totemd.daemon.net.sender import SendSocket, send_over
 from totemd.daemon.net.sockets import RingSockets
 from totemd.ids import NodeId
 from totemd.limits import DATAGRAM_SIZE_MAX
-from totemd.node.links.arrival import Reading
+from totemd.node.links.arrival import ReadOrder
 from totemd.node.links.envelope import Datagram, OneLink
 
 if TYPE_CHECKING:
-    from totemd.daemon.net.extra_links import FurtherLinks
+    from totemd.daemon.net.extra_links import ExtraLinks
     from totemd.node.links.networks import Networks
 
 BATCH_MAX: Final = 600
@@ -33,7 +33,7 @@ BATCH_MAX: Final = 600
 TOKENS_MAX: Final = BATCH_MAX
 """Maximum invalid datagrams skipped on the token socket before other work gets a turn."""
 
-TokenWay: TypeAlias = tuple[int, int, str, str, int]
+TokenRoute: TypeAlias = tuple[int, int, str, str, int]
 """The token's route: receiving and sending socket descriptors, source address, target address and port."""
 
 
@@ -49,7 +49,7 @@ class Transport:
         """
         self._cannot_send = cannot_send
         self._envelope: OneLink | None = None
-        self._reading = Reading()
+        self._reading = ReadOrder()
         self.receive_errors: Counter[str] = Counter()
         self.send_errors: Counter[str] = Counter()
         self._sockets = RingSockets(configuration.transport, may_be_away=configuration.uses_several_networks)
@@ -62,7 +62,7 @@ class Transport:
         self._networks: Networks | None = None
         self._multilink: Networks | None = None
         """The object that selects the links to send on, if the ring has several links; otherwise None."""
-        self._extra_links: FurtherLinks | None = None
+        self._extra_links: ExtraLinks | None = None
         self.further_descriptor = -1
         """A file descriptor that is readable when a datagram is waiting on any link but the first."""
         self.gone = b""
@@ -97,9 +97,9 @@ class Transport:
         networks = self._networks
         self._multilink = networks if networks is not None and networks.several else None
         if self._multilink is not None and self._extra_links is None:
-            from totemd.daemon.net.extra_links import FurtherLinks
+            from totemd.daemon.net.extra_links import ExtraLinks
 
-            self._extra_links = FurtherLinks(self._lost_on, self._cannot_open)
+            self._extra_links = ExtraLinks(self._lost_on, self._cannot_open)
             self.further_descriptor = self._extra_links.descriptor
             self._epoll.register(self.further_descriptor, select.EPOLLIN)
         if self._extra_links is not None:
@@ -116,7 +116,7 @@ class Transport:
         self._data_receiver = self._sockets.token_receiver
         if self._sockets.multicast_receiver is not None:
             self._token_receiver, self._data_receiver = self._data_receiver, self._sockets.multicast_receiver
-        self._outlet = Outlet(self._sockets.sender, self._lost)
+        self._outlet = SendSocket(self._sockets.sender, self._lost)
         self.token_descriptor = -1 if self._token_receiver is None else self._token_receiver.fileno()
         self.data_descriptor = self._data_receiver.fileno()
         for descriptor in (self.token_descriptor, self.data_descriptor):
@@ -163,7 +163,7 @@ class Transport:
         """Whether the ring is unencrypted and has a single link, as the C fast path requires."""
         return self._envelope is None and self._extra_links is None
 
-    def way_of_token(self, sender: NodeId, target: NodeId) -> TokenWay | None:
+    def token_route(self, sender: NodeId, target: NodeId) -> TokenRoute | None:
         """Return the sockets and addresses for receiving the token from node `sender` and forwarding it to node
         `target`.
 
@@ -288,14 +288,14 @@ class Transport:
         if target is not None:
             self._outlet.send(data, target)
 
-    def _outlet_of(self, number: int) -> Outlet | None:
+    def _outlet_of(self, number: int) -> SendSocket | None:
         """Return the sending socket of link `number`, or None if the host currently lacks this node's address on that
         link."""
         if not number:
             return None if self._sockets.away else self._outlet
         return None if self._extra_links is None else self._extra_links.outlets.get(number)
 
-    def send_as_it_is(self, address: str | None, data: bytes, link: int = 0) -> None:
+    def send_raw(self, address: str | None, data: bytes, link: int = 0) -> None:
         """Send raw bytes to `address`, or with None to all other nodes, bypassing the send buffer."""
         if link:
             self._send_over(link, address, data)
@@ -316,7 +316,7 @@ class Transport:
         for target in targets:
             outlet.send(data, target)
 
-    def last_words(self, data: bytes) -> list[Words]:
+    def crash_notices(self, data: bytes) -> list[CrashNotice]:
         """Prepare the crash notice `data` for each link: the datagrams, socket and targets with which a helper
         process informs the other nodes if this daemon dies.
         """
@@ -324,10 +324,10 @@ class Transport:
             return []
         if self._envelope is not None:
             data = self._envelope.wrap_will(data)
-        parts = [Words(self._sockets.sender, self._broadcast_targets(), [data])]
+        parts = [CrashNotice(self._sockets.sender, self._broadcast_targets(), [data])]
         if self._multilink is not None and self._extra_links is not None:
             parts += [
-                Words(outlet.socket, self._multilink.targets(number), [data])
+                CrashNotice(outlet.socket, self._multilink.targets(number), [data])
                 for number, outlet in self._extra_links.outlets.items()
             ]
         return parts

@@ -25,7 +25,7 @@ _TIMEX_BYTES: Final = 512
 """
 
 
-NFT_PATIENCE_S: Final = 5.0
+NFT_TIMEOUT_S: Final = 5.0
 """The timeout for nft(8), which is enough to list even large sets."""
 
 
@@ -61,7 +61,7 @@ def port_is_free(address: str, port: int) -> bool | None:
     return True
 
 
-def clock_is_kept() -> bool | None:
+def clock_is_synchronized() -> bool | None:
     """Return whether the clock is synchronized according to adjtimex(2), or None if the call fails."""
     buffer = ctypes.create_string_buffer(_TIMEX_BYTES)
     try:
@@ -89,7 +89,7 @@ def input_filters() -> list[str] | None:
         pass
     command = ["nft", "--json", "list", "ruleset"]
     try:
-        listed = subprocess.run(command, capture_output=True, timeout=NFT_PATIENCE_S, check=True).stdout
+        listed = subprocess.run(command, capture_output=True, timeout=NFT_TIMEOUT_S, check=True).stdout
         objects = json.loads(listed)["nftables"]
         return _dropping(objects)
     except (OSError, subprocess.SubprocessError, ValueError, LookupError, TypeError, AttributeError):

@@ -21,7 +21,7 @@ class Send:
 
 
 @record
-class Whisper:
+class SendUnicast:
     """Send `data` to one member as an unordered unicast, as soon as possible (see `Replica.whispered`).
 
     Loss is harmless: anything that matters is multicast later. If unicast is not available, treat this as a `Send`.
@@ -40,7 +40,7 @@ class ShareCountdowns:
 
 
 @record
-class Cause:
+class OperationRecord:
     """A journal record: an encoded operation, with its sender's incarnation, sequence number and timestamp.
 
     Replaying it on the preceding state (`State.apply`) has the same effect as the original.
@@ -57,7 +57,7 @@ class Announce:
     """Advance notice of the operations about to be applied, so that they can be journaled early. A `Store` follows for
     each."""
 
-    causes: tuple[Cause, ...]
+    causes: tuple[OperationRecord, ...]
 
 
 @record
@@ -65,7 +65,7 @@ class Store:
     """Write `changes` to disk atomically, then call `Replica.stored` with their version."""
 
     changes: Stored
-    cause: Cause | None = None
+    cause: OperationRecord | None = None
     """The operation that produced `changes`, if any. The journal stores it instead, because it is smaller."""
 
 
@@ -89,7 +89,7 @@ class Answer:
 
 
 @record
-class PutAside:
+class SaveConflictCopies:
     """Save these files as conflict copies: their last changes reached only a minority, and the majority continued
     without them."""
 
@@ -97,11 +97,13 @@ class PutAside:
 
 
 @record
-class Tell:
+class LogMessage:
     """A message for the log."""
 
     severity: str
     text: str
 
 
-Effect: TypeAlias = Send | Whisper | ShareCountdowns | Announce | Store | Promise | Answer | PutAside | Tell
+Effect: TypeAlias = (
+    Send | SendUnicast | ShareCountdowns | Announce | Store | Promise | Answer | SaveConflictCopies | LogMessage
+)

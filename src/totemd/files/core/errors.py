@@ -40,7 +40,7 @@ class FileError(CallerError):
         self.code = code
 
 
-class NotKnown(FileError):
+class OutcomeUnknown(FileError):
     """The outcome of a change is not known yet. `change` is the operation's id."""
 
     def __init__(self, text: str, change: str) -> None:

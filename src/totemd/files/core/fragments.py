@@ -38,7 +38,7 @@ def split(begin: bytes, rest: bytes = b"") -> Iterator[bytes]:
         yield b"".join((_HEADER.pack(number, count), first[at:end], of_rest))
 
 
-def is_followed(part: bytes) -> bool:
+def has_more_fragments(part: bytes) -> bool:
     """Return whether more fragments of the same message follow `part`."""
     number, count = _HEADER.unpack_from(part)
     return bool(number + 1 < count)
@@ -51,7 +51,7 @@ def only_part(data: bytes) -> bytes:
     return data[_HEADER.size :]
 
 
-class Joiner:
+class Reassembler:
     """Reassembles the messages of each member."""
 
     def __init__(self) -> None:

@@ -68,7 +68,7 @@ class Leases:
 
     # Membership
 
-    def watched_are(self, members: Collection[Member]) -> None:
+    def set_watched(self, members: Collection[Member]) -> None:
         """Record the members of the process group `totemd.locks`: the processes that may extend their clients' locks
         locally."""
         self._watched = frozenset(members)

@@ -8,7 +8,7 @@ import msgpack
 from totemd.errors import BadPacket
 from totemd.files.core.entry import Entry, entry_from
 from totemd.files.core.operation_bytes import unpack
-from totemd.files.core.operations import COPY_BYTES, NUMBER_MAX
+from totemd.files.core.operations import NUMBER_MAX, REPLICA_ID_BYTES
 from totemd.files.core.state import EPOCH_MAX
 from totemd.files.core.tree import BUCKETS, bucket_of
 from totemd.packed import packed_up_to_bytes
@@ -25,7 +25,7 @@ FEATURE_PRIVATE_RIGHTS: Final = 2
 FEATURES: Final = FEATURE_MARKS | FEATURE_PRIVATE_RIGHTS
 
 ROUND_BYTES: Final = 8
-LIFE_BYTES: Final = 8
+INCARNATION_BYTES: Final = 8
 MEMBERS_MAX: Final = 384
 NODE_NAME_MAX: Final = 255
 
@@ -123,7 +123,7 @@ class Digests:
 
 
 @record
-class Need:
+class BucketRequest:
     """An outdated replica's request for buckets (hash partitions of the tree). `buckets` is a bitmap of their
     numbers."""
 
@@ -132,7 +132,7 @@ class Need:
 
 
 @record
-class Piece:
+class TransferChunk:
     """A state transfer message: some buckets (hash partitions of the tree) from the source replica's snapshot."""
 
     round: bytes
@@ -140,7 +140,7 @@ class Piece:
 
 
 @record
-class Whole:
+class TransferEnd:
     """The last message of a state transfer: the locks, limits and other non-file state, and the overall digest."""
 
     round: bytes
@@ -157,7 +157,7 @@ class CaughtUp:
 
 
 @record
-class Ask:
+class RoundRequest:
     """A request that all replicas compare their state again, for example after a change of quorum."""
 
 
@@ -192,14 +192,14 @@ class LogEntry:
 
 
 @record
-class Said:
+class LogEntries:
     """A message with entries for the cluster log. It is accepted even while file replication is blocked."""
 
     entries: tuple[LogEntry, ...]
 
 
 @record
-class LogIs:
+class LogDigest:
     """The digest of the sender's cluster log at the last membership change."""
 
     digest: bytes
@@ -221,28 +221,40 @@ _KINDS: Final[tuple[type[Any], ...]] = (
     Progress,
     Slow,
     Digests,
-    Need,
-    Piece,
-    Whole,
+    BucketRequest,
+    TransferChunk,
+    TransferEnd,
     CaughtUp,
-    Ask,
-    Said,
-    LogIs,
+    RoundRequest,
+    LogEntries,
+    LogDigest,
     Values,
 )
 
-Note = Said | LogIs | Values
+Note = LogEntries | LogDigest | Values
 Message = (
-    Begin | Hello | Promised | Submitted | Progress | Slow | Digests | Need | Piece | Whole | CaughtUp | Ask | Note
+    Begin
+    | Hello
+    | Promised
+    | Submitted
+    | Progress
+    | Slow
+    | Digests
+    | BucketRequest
+    | TransferChunk
+    | TransferEnd
+    | CaughtUp
+    | RoundRequest
+    | Note
 )
 
 
 def encode_message(message: Message) -> bytes:
     """Encode a message as its type number followed by its fields."""
     fields: list[object]
-    if isinstance(message, Piece):
+    if isinstance(message, TransferChunk):
         fields = [message.round, [[bucket, [one.encode() for one in entries]] for bucket, entries in message.buckets]]
-    elif isinstance(message, Said):
+    elif isinstance(message, LogEntries):
         fields = [encode_log(message.entries)]
     elif isinstance(message, Hello):
         named = {name: getattr(message, name) for name in Hello.__match_args__}
@@ -290,13 +302,13 @@ def decode_message(data: bytes) -> Message:
             bool(initializes),
             bool(accepts_loss),
         ] if (
-            len(replica_id) == COPY_BYTES
-            and len(incarnation) == LIFE_BYTES
+            len(replica_id) == REPLICA_ID_BYTES
+            and len(incarnation) == INCARNATION_BYTES
             and len(name) <= NODE_NAME_MAX
             and _are_numbers(protocol, version, listed)
             and 0 <= promised < EPOCH_MAX
         ):
-            known = tuple(one for one in replica_ids if isinstance(one, bytes) and len(one) == COPY_BYTES)
+            known = tuple(one for one in replica_ids if isinstance(one, bytes) and len(one) == REPLICA_ID_BYTES)
             return Hello(
                 _check_round_id(round_),
                 protocol,
@@ -327,21 +339,21 @@ def decode_message(data: bytes) -> Message:
         case [6, bytes(round_), bytes(digests)] if len(digests) == 8 * BUCKETS:
             return Digests(_check_round_id(round_), digests)
         case [7, bytes(round_), bytes(buckets)] if len(buckets) == BUCKETS // 8:
-            return Need(_check_round_id(round_), buckets)
+            return BucketRequest(_check_round_id(round_), buckets)
         case [8, bytes(round_), list(buckets)]:
-            return Piece(_check_round_id(round_), tuple(map(_decode_bucket, buckets)))
+            return TransferChunk(_check_round_id(round_), tuple(map(_decode_bucket, buckets)))
         case [9, bytes(round_), int(version), bytes(digest), dict(items)] if _are_numbers(version) and all(
             isinstance(name, str) and isinstance(value, bytes) for name, value in items.items()
         ):
-            return Whole(_check_round_id(round_), version, digest, items)
+            return TransferEnd(_check_round_id(round_), version, digest, items)
         case [10, bytes(round_)]:
             return CaughtUp(_check_round_id(round_))
         case [11]:
-            return Ask()
+            return RoundRequest()
         case [12, list(entries)] if len(entries) <= LOG_MAX:
-            return Said(tuple(map(_decode_log_entry, entries)))
+            return LogEntries(tuple(map(_decode_log_entry, entries)))
         case [13, bytes(digest)]:
-            return LogIs(digest)
+            return LogDigest(digest)
         case [14, dict(values), bool(whole)] if all(
             isinstance(name, str) and isinstance(value, bytes | None) for name, value in values.items()
         ):
@@ -357,7 +369,7 @@ def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes,
         case [*_, {"features": int(features), "marks": dict(marks)}]:
             if not _are_numbers(features) or not all(
                 isinstance(replica_id, bytes)
-                and len(replica_id) == COPY_BYTES
+                and len(replica_id) == REPLICA_ID_BYTES
                 and type(version) is int
                 and _are_numbers(version)
                 for replica_id, version in marks.items()

@@ -18,11 +18,11 @@ from totemd.files.core.messages import (
     SEVERITIES,
     VALUES_BYTES_MAX,
     VALUES_MAX,
+    LogDigest,
+    LogEntries,
     LogEntry,
-    LogIs,
     Member,
     Note,
-    Said,
     Values,
     encode_log,
 )
@@ -83,7 +83,7 @@ class Notes:
         logical_time = min(self._log[-1].turn + 1 if self._log else 1, NUMBER_MAX)
         entry = LogEntry(logical_time, self._nodeid, self._wall_ns(), severity, printable(text)[:LOG_TEXT_MAX])
         self._merge([entry])
-        self._send_if_member(Said((entry,)))
+        self._send_if_member(LogEntries((entry,)))
 
     def _send_if_member(self, note: Note) -> None:
         if self._me is not None:
@@ -99,15 +99,15 @@ class Notes:
         self._others = {member: values for member, values in self._others.items() if member in self._members}
         self._digests = {}
         if self._me is not None:
-            self._send(LogIs(self._digest()))
+            self._send(LogDigest(self._digest()))
             if joined and self._own:
                 self._send(Values(dict(self._own), whole=True))
 
     def received(self, sender: Member, note: Note) -> None:
         """Handle a member's message, delivered in total order."""
-        if isinstance(note, Said):
+        if isinstance(note, LogEntries):
             self._merge(note.entries)
-        elif isinstance(note, LogIs):
+        elif isinstance(note, LogDigest):
             self._compare(sender, note.digest)
         elif sender != self._me:
             known = _apply_changes({} if note.whole else self._others.get(sender, {}), note.values)
@@ -134,7 +134,7 @@ class Notes:
             return
         same_digest = [member for member, other in self._digests.items() if other == self._digests[self._me]]
         if self._me == min(same_digest) and self._log:
-            self._send(Said(self._log))
+            self._send(LogEntries(self._log))
 
 
 def _apply_changes(values: Mapping[str, bytes], changes: Mapping[str, bytes | None]) -> dict[str, bytes] | None:

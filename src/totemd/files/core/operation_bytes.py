@@ -7,20 +7,20 @@ import msgpack
 from totemd.errors import BadPacket
 from totemd.files.core.errors import FileError
 from totemd.files.core.operations import (
-    COPY_BYTES,
     GROUPS_MAX,
     NAME_MAX,
     NUMBER_MAX,
     OPERATION_BYTES_MAX,
+    REPLICA_ID_BYTES,
     STEPS_MAX,
     TEXT_MAX,
     Acquire,
-    Admit,
+    AddReplica,
     Change,
-    Dismiss,
     Expire,
     Operation,
     Release,
+    RemoveReplica,
     Renew,
     SetLimits,
     Withdraw,
@@ -37,8 +37,8 @@ _OPERATIONS: Final[tuple[type[Any], ...]] = (
     Release,
     Withdraw,
     Expire,
-    Admit,
-    Dismiss,
+    AddReplica,
+    RemoveReplica,
     SetLimits,
 )
 
@@ -135,7 +135,7 @@ def _build_record(record_type: Any, values: list[Any]) -> Any:
         elif kind is int:
             is_valid = 0 <= value <= NUMBER_MAX
         else:
-            is_valid = name != "copy" or (kind is bytes and len(value) == COPY_BYTES)
+            is_valid = name != "copy" or (kind is bytes and len(value) == REPLICA_ID_BYTES)
         if kind not in kinds or not is_valid:
             raise BadPacket("files operation", f"{record_type.__name__}.{name} has an invalid type or value")
         if kind is list:

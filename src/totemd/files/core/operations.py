@@ -23,7 +23,7 @@ NAME_MAX: Final = 64
 
 NUMBER_MAX: Final = 2**63 - 1
 
-COPY_BYTES: Final = 16
+REPLICA_ID_BYTES: Final = 16
 """Length of a replica id."""
 
 
@@ -81,7 +81,7 @@ class Expire:
 
 
 @record
-class Admit:
+class AddReplica:
     """Add a replica to those that count towards the write majority.
 
     `since` is the version of the replica set that the sender saw, so only one of two concurrent updates succeeds.
@@ -94,7 +94,7 @@ class Admit:
 
 
 @record
-class Dismiss:
+class RemoveReplica:
     """Stop counting a replica towards the write majority.
 
     `since` is the version of the replica set that the sender saw, so only one of two concurrent updates succeeds.
@@ -113,4 +113,4 @@ class SetLimits:
     entries: int
 
 
-Operation: TypeAlias = Change | Acquire | Renew | Release | Withdraw | Expire | Admit | Dismiss | SetLimits
+Operation: TypeAlias = Change | Acquire | Renew | Release | Withdraw | Expire | AddReplica | RemoveReplica | SetLimits

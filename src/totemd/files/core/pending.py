@@ -17,8 +17,8 @@ SLOW_S: Final = 1.0
 """Seconds after which replies to clients stop waiting for a member that has not applied their operation."""
 
 
-TOGETHER_MAX: Final = 64
-TOGETHER_BYTES: Final = 256 * 1024
+BATCH_OPERATIONS_MAX: Final = 64
+BATCH_BYTES: Final = 256 * 1024
 """Batch limits: the most operations in one message, and the size after which no further operation is added."""
 
 
@@ -79,7 +79,7 @@ class PendingOperations:
         """
         found: list[tuple[int, bytes]] = []
         size = 0
-        while self._unsent and len(found) < TOGETHER_MAX and size < TOGETHER_BYTES:
+        while self._unsent and len(found) < BATCH_OPERATIONS_MAX and size < BATCH_BYTES:
             number = self._unsent.popleft()
             pending = self._pending.get(number)
             if pending is not None:

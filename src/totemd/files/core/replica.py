@@ -14,11 +14,21 @@ from math import inf
 from typing import Final
 
 from totemd.errors import BadPacket
-from totemd.files.core.catching_up import Buckets, Kept, Receiver, Source
-from totemd.files.core.effects import Announce, Answer, Cause, Effect, Promise, PutAside, Send, Store, Tell, Whisper
+from totemd.files.core.effects import (
+    Announce,
+    Answer,
+    Effect,
+    LogMessage,
+    OperationRecord,
+    Promise,
+    SaveConflictCopies,
+    Send,
+    SendUnicast,
+    Store,
+)
 from totemd.files.core.entry import PRIVATE
 from totemd.files.core.errors import FileError
-from totemd.files.core.fragments import Joiner, only_part, split
+from totemd.files.core.fragments import Reassembler, only_part, split
 from totemd.files.core.leases import Leases
 from totemd.files.core.marks import Marks, damaged_among
 from totemd.files.core.messages import (
@@ -26,64 +36,65 @@ from totemd.files.core.messages import (
     FEATURES,
     PROTOCOL,
     ROUND_BYTES,
-    Ask,
     Begin,
+    BucketRequest,
     CaughtUp,
     Digests,
     Hello,
-    LogIs,
+    LogDigest,
+    LogEntries,
     Member,
     Message,
-    Need,
-    Piece,
     Progress,
     Promised,
-    Said,
+    RoundRequest,
     Slow,
     Submitted,
+    TransferChunk,
+    TransferEnd,
     Values,
-    Whole,
     decode_message,
     encode_message,
     encode_submitted,
 )
 from totemd.files.core.notes import Notes
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
-from totemd.files.core.operations import Admit, Change, Dismiss, Operation
+from totemd.files.core.operations import AddReplica, Change, Operation, RemoveReplica
 from totemd.files.core.pending import PendingOperations
 from totemd.files.core.round import REASONS, Decision, Peer, decide
-from totemd.files.core.state import COPIES_MAX, OUTCOMES_MAX, Outcome, State, first_version
+from totemd.files.core.state import OUTCOMES_MAX, REPLICAS_MAX, Outcome, State, first_version
+from totemd.files.core.state_transfer import Buckets, DeliveredOperation, Receiver, Source
 from totemd.files.core.steps import MakeDirectory, SetRights
 from totemd.record import record
 
-SOON_S: Final = 0.02
+UNICAST_ACK_S: Final = 0.02
 """How long a member waits for its disk before it reports operations as applied but not yet stored.
 
 The disk is usually faster, and then one message reports both.
 """
 
-LATER_S: Final = 0.25
+MULTICAST_ACK_S: Final = 0.25
 """Seconds for which a replica may delay multicasting its applied and stored versions if no node waits for that."""
 
-WHISPERS_MAX: Final = 3
+UNICAST_ACKS_MAX: Final = 3
 """Maximum number of nodes to which a replica acknowledges writes by unicast. If more are waiting, it multicasts."""
 
-SILENT_S: Final = 1.0
+ROUND_TIMEOUT_S: Final = 1.0
 """Seconds after which the replicas restart their state comparison without the members that have not responded.
 
 Each member multiplies this by its position in the member list.
 """
 
-BEHIND_S: Final = 5.0
+TRANSFER_TIMEOUT_S: Final = 5.0
 """Seconds without state transfer messages after which a replica that is catching up asks to restart the transfer."""
 
-STOOD_S: Final = 0.25
+STALL_S: Final = 0.25
 """Timer lateness, in seconds, from which this process assumes that it was stalled.
 
 It then reads the messages that have queued up before it times out other members.
 """
 
-HEARS_S: Final = 0.1
+STALL_GRACE_S: Final = 0.1
 """Seconds that a process gets after a stall to read the queued messages, before its timers are handled."""
 
 
@@ -146,7 +157,7 @@ class Replica:
         self._promised = promised
         self._listed: frozenset[int] = frozenset()
         self._stored = state.version
-        self._reassembler = Joiner()
+        self._reassembler = Reassembler()
         self._members: tuple[Member, ...] = ()
         self._me: Member = (identity.nodeid, 0)
         self._excluded: frozenset[Member] = frozenset()
@@ -246,7 +257,7 @@ class Replica:
             self._arm_round_timer()
         self.notes.view(me, members)
 
-    def ring_ends(self, left: Collection[int], now: float) -> None:
+    def handle_transitional(self, left: Collection[int], now: float) -> None:
         """Handle a transitional configuration: suspend replication if a group member runs on one of the nodes in
         `left`.
 
@@ -291,11 +302,11 @@ class Replica:
         if reassembled is None:
             return
         message = decode_message(reassembled)
-        if isinstance(message, Said | LogIs | Values):
+        if isinstance(message, LogEntries | LogDigest | Values):
             self.notes.received(sender, message)
         elif isinstance(message, Begin):
             self._on_begin(message)
-        elif isinstance(message, Ask):
+        elif isinstance(message, RoundRequest):
             if self._me == self._coordinator():
                 self._start_round(self._excluded - {sender})
         elif message.round == self._round and sender in self._awaited:
@@ -320,10 +331,10 @@ class Replica:
             raise FileError("no_quorum" if self.reason != "no_store" else "not_found", REASONS[self.reason])
         if self._is_replicating and self._lacks_feature(operation):
             raise FileError("not_supported", REASONS["upgrade"])
-        if isinstance(operation, Dismiss):
+        if isinstance(operation, RemoveReplica):
             if self.committed < self.state.copies_since:
                 raise FileError("busy", "another replica is being added or removed: try again")
-            operation = Dismiss(operation.copy, self.state.copies_since)
+            operation = RemoveReplica(operation.copy, self.state.copies_since)
         number = self._pending.add(*checked_operation(operation, is_good=is_good), now + timeout_s)
         self._send_operations()
         return number
@@ -377,8 +388,8 @@ class Replica:
         """Handle the deadlines that have passed."""
         self.now = now
         deadline = self._first_deadline()
-        if deadline + STOOD_S < now and self._stall_grace_until < deadline:
-            self._stall_grace_until = now + HEARS_S
+        if deadline + STALL_S < now and self._stall_grace_until < deadline:
+            self._stall_grace_until = now + STALL_GRACE_S
             return
         if self._multicast_ack_deadline <= now:
             self._multicast_progress()
@@ -390,7 +401,7 @@ class Replica:
         if self._round_deadline <= now:
             self._on_round_timeout()
         if self._transfer_deadline <= now:
-            self._transfer_deadline = now + BEHIND_S
+            self._transfer_deadline = now + TRANSFER_TIMEOUT_S
             self._request_round()
         for expired in self.leases.take_expired(now):
             self._submit_internal(expired)
@@ -425,7 +436,7 @@ class Replica:
 
     def _request_round(self) -> None:
         """Ask all replicas to compare their state again."""
-        self._send(Ask())
+        self._send(RoundRequest())
         self._arm_round_timer()
 
     def _start_round(self, without: frozenset[Member]) -> None:
@@ -437,7 +448,7 @@ class Replica:
     def _arm_round_timer(self) -> None:
         """Set the timeout after which this member restarts the replicas' state comparison without silent members."""
         rank = sum(member <= self._me and member not in self._excluded for member in self._members)
-        self._round_deadline = self.now + SILENT_S * max(1, rank)
+        self._round_deadline = self.now + ROUND_TIMEOUT_S * max(1, rank)
 
     def _on_round_timeout(self) -> None:
         silent = {self._coordinator()}
@@ -559,14 +570,14 @@ class Replica:
         known, self.damaged = self.damaged, damaged_among(hellos)
         for (nodeid, _), hello in sorted(hellos.items()):
             if hello.copy in self.damaged - known and hello.copy != self.identity.copy:
-                self._emit(Tell("warning", f"the replica of node {nodeid} has lost writes, and has to catch up"))
+                self._emit(LogMessage("warning", f"the replica of node {nodeid} has lost writes, and has to catch up"))
         if self.is_damaged and not was_damaged:
             self.report_damage("another node has seen it at a newer version: was its disk rolled back?")
 
     def report_damage(self, evidence: str) -> None:
         """Report in the local log and the cluster log that this replica has lost writes."""
         text = f"this replica is damaged, and does not count towards a majority until it has caught up; {evidence}"
-        self._emit(Tell("error", text))
+        self._emit(LogMessage("error", text))
         self.notes.say("error", text)
 
     def _resume_replication(self, decision: Decision) -> None:
@@ -585,10 +596,10 @@ class Replica:
                 self.damaged -= {peer.hello.copy}
             peer.applied = first_version(decision.epoch) if peer.synced else 0
         if decision.founded is not None:
-            self._emit(Tell("notice", f"initialized the shared files with {len(decision.founded)} replicas"))
+            self._emit(LogMessage("notice", f"initialized the shared files with {len(decision.founded)} replicas"))
         if decision.left is not None:
             text = f"an operator declared the other replicas lost: continuing with {len(decision.left)} remaining"
-            self._emit(Tell("warning", text))
+            self._emit(LogMessage("warning", text))
         if self._me in decision.synced:
             self._partial_transfer = {}
             incarnations = {peer.hello.life for peer in self._peers.values()}
@@ -600,10 +611,10 @@ class Replica:
         else:
             self.leases.fell_behind()
             self._receiver = Receiver(self.state, self._round, self._send, self._partial_transfer)
-            self._transfer_deadline = self.now + BEHIND_S
+            self._transfer_deadline = self.now + TRANSFER_TIMEOUT_S
 
     def _begin_leases(self) -> None:
-        later_s = SILENT_S * sorted(self._peers).index(self._me)
+        later_s = ROUND_TIMEOUT_S * sorted(self._peers).index(self._me)
         self.leases.begin(self._round, self.state.locks.all(), later_s, self.now)
 
     # Operations
@@ -649,15 +660,15 @@ class Replica:
 
     def _on_operations(self, sender: Member, peer: Peer, message: Submitted) -> None:
         found = [
-            Kept(
-                Cause(peer.hello.life, number, message.time_ns, encoded),
+            DeliveredOperation(
+                OperationRecord(peer.hello.life, number, message.time_ns, encoded),
                 self._pending.decode(number, encoded) if sender == self._me else decode_operation(encoded),
             )
             for number, encoded in message.operations
         ]
         if self._receiver is not None:
             if not all(map(self._receiver.keep, found)):
-                self._emit(Tell("warning", "too many changes during catch-up: restarting the state transfer"))
+                self._emit(LogMessage("warning", "too many changes during catch-up: restarting the state transfer"))
                 self._end_round("comparing")
                 self._request_round()
             return
@@ -672,13 +683,13 @@ class Replica:
             self._send_operations()
         elif self._is_in_write_majority_of(sender):
             self._awaiting_ack.add(sender)
-            self._unicast_ack_deadline = min(self._unicast_ack_deadline, self.now + SOON_S)
+            self._unicast_ack_deadline = min(self._unicast_ack_deadline, self.now + UNICAST_ACK_S)
         else:
             # While the disks are busy, the sender can already learn that this member has applied the operations.
             self._deferred_ack.add(sender)
             self._unicast_progress((sender,))
             if not self._awaiting_ack:
-                self._unicast_ack_deadline = self.now + SOON_S
+                self._unicast_ack_deadline = self.now + UNICAST_ACK_S
         self._acknowledge()
 
     def _is_in_write_majority_of(self, sender: Member) -> bool:
@@ -697,11 +708,11 @@ class Replica:
             return True
         return (eligible.index(self._me) - eligible.index(sender)) % len(eligible) <= len(replicas) // 2
 
-    def _apply(self, wanted: Kept) -> Outcome:
+    def _apply(self, wanted: DeliveredOperation) -> Outcome:
         cause = wanted.cause
         outcome, changes = self.state.apply(cause.life, cause.number, cause.time_ns, wanted.operation)
         if outcome.code == "fault":
-            self._emit(Tell("error", f"an operation was refused: {outcome.text}"))
+            self._emit(LogMessage("error", f"an operation was refused: {outcome.text}"))
         for name in self.state.locks.named(changes.items):
             self.leases.follow(name, self.state.locks.get(name), self.now)
         self._emit(Store(changes, cause))
@@ -710,32 +721,32 @@ class Replica:
     def _on_transfer_message(self, sender: Member, message: Message) -> None:
         """Handle a message of a state transfer."""
         source = self._decision.source if self._decision is not None else None
-        if isinstance(message, Need):
+        if isinstance(message, BucketRequest):
             if self._source is not None:
                 self._source.needed(message.buckets)
         elif sender != source:
             return
-        elif isinstance(message, Piece) and self._source is not None:
+        elif isinstance(message, TransferChunk) and self._source is not None:
             self._source.came_back()
         elif self._receiver is not None:
             try:
                 self._receive(self._receiver, message)
             except BadPacket as error:
-                self._emit(Tell("error", f"node {sender[0]} sent damaged file data: {error}"))
+                self._emit(LogMessage("error", f"node {sender[0]} sent damaged file data: {error}"))
                 raise
-            self._transfer_deadline = self.now + BEHIND_S
+            self._transfer_deadline = self.now + TRANSFER_TIMEOUT_S
 
     def _receive(self, receiver: Receiver, message: Message) -> None:
         if isinstance(message, Digests):
             receiver.compare(message.digests)
-        elif isinstance(message, Piece):
+        elif isinstance(message, TransferChunk):
             receiver.take(message)
-        elif isinstance(message, Whole):
+        elif isinstance(message, TransferEnd):
             finished = receiver.finish(message)
             if finished is None:
                 return
             if finished.alone:
-                self._emit(PutAside(finished.alone))
+                self._emit(SaveConflictCopies(finished.alone))
             self._emit(Store(finished.changes))
             self._receiver, self._partial_transfer = None, {}
             self._begin_leases()
@@ -747,7 +758,7 @@ class Replica:
         peer.synced, self._replica_set_checked = True, -1
         if peer.hello.copy in self.damaged:
             self.damaged -= {peer.hello.copy}
-            self._emit(Tell("notice", f"the damaged replica of node {sender[0]} has caught up, and counts again"))
+            self._emit(LogMessage("notice", f"the damaged replica of node {sender[0]} has caught up, and counts again"))
         if sender == self._me:
             self._transfer_deadline = inf
             peer.applied, peer.stored = self.state.version, self._stored
@@ -768,7 +779,7 @@ class Replica:
             self._send(Progress(self._round, *self._reported))
 
     def _report_progress(self) -> None:
-        if self._must_multicast_ack or len(self._awaiting_ack) > WHISPERS_MAX or not self._is_up_to_date:
+        if self._must_multicast_ack or len(self._awaiting_ack) > UNICAST_ACKS_MAX or not self._is_up_to_date:
             self._multicast_progress()
         else:
             self._unicast_to_waiting()
@@ -789,9 +800,9 @@ class Replica:
         if members:
             (part,) = split(encode_message(Progress(self._round, *progress)))
             for member in members:
-                self._emit(Whisper(member, part, self._round))
+                self._emit(SendUnicast(member, part, self._round))
         if self._reported != progress:
-            self._multicast_ack_deadline = min(self._multicast_ack_deadline, self.now + LATER_S)
+            self._multicast_ack_deadline = min(self._multicast_ack_deadline, self.now + MULTICAST_ACK_S)
 
     def _commit(self) -> None:
         """Advance `committed` to the highest version that a majority of the replicas has on disk.
@@ -831,15 +842,15 @@ class Replica:
             return
         present = {peer.hello.copy: member for member, peer in sorted(self._peers.items()) if peer.synced}
         new = next((replica_id for replica_id in present if replica_id not in replicas), None)
-        if new is not None and len(replicas) < COPIES_MAX:
+        if new is not None and len(replicas) < REPLICAS_MAX:
             member = present[new]
-            self._submit_internal(Admit(new, member[0], self._peers[member].hello.name, since))
+            self._submit_internal(AddReplica(new, member[0], self._peers[member].hello.name, since))
             return
         replaced = {replicas[replica_id].nodeid for replica_id in present if replica_id in replicas}
         for replica_id, one in sorted(replicas.items()):
             is_listed = one.nodeid in self._listed or not self._listed
             if replica_id not in present and (one.nodeid in replaced or not is_listed):
-                self._submit_internal(Dismiss(replica_id, since))
+                self._submit_internal(RemoveReplica(replica_id, since))
                 return
         self._replica_set_checked = since
 
@@ -848,6 +859,6 @@ class Replica:
         self._send_operations()
 
     def _send(self, message: Message) -> None:
-        round_ = b"" if isinstance(message, Begin | Ask | Said | LogIs | Values) else message.round
+        round_ = b"" if isinstance(message, Begin | RoundRequest | LogEntries | LogDigest | Values) else message.round
         for part in split(encode_message(message)):
             self._emit(Send(part, round_))

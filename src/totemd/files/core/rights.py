@@ -15,7 +15,7 @@ READ: Final = 4
 WRITE: Final = 2
 SEARCH: Final = 1
 
-LOOKS_MAX: Final = 50_000
+RECURSIVE_ENTRIES_MAX: Final = 50_000
 """Maximum number of entries that a non-root change may move or remove recursively. All replicas block meanwhile."""
 
 
@@ -49,13 +49,13 @@ def reach(caller: Caller, tree: Tree, target: str | int) -> Entry:
     Raise FileError if it does not exist or permission is denied. In the latter case, the error does not reveal whether
     it exists.
     """
-    check_way_to(caller, tree, target)
+    check_path(caller, tree, target)
     found = tree.at(target)
-    check_way(caller, tree, found)
+    check_ancestors(caller, tree, found)
     return found
 
 
-def check_way_to(caller: Caller, tree: Tree, target: str | int) -> None:
+def check_path(caller: Caller, tree: Tree, target: str | int) -> None:
     """Raise FileError if the caller may not traverse the path to `target`, whether or not the target exists.
 
     Entry ids can be guessed, so if `target` is an id, the caller must also be allowed to list every directory above it.
@@ -65,13 +65,13 @@ def check_way_to(caller: Caller, tree: Tree, target: str | int) -> None:
     if isinstance(target, int):
         found = tree.get(target)
         if found is not None:
-            check_way(caller, tree, found, READ | SEARCH)
+            check_ancestors(caller, tree, found, READ | SEARCH)
         return
     for parent in tree.way(split(target)):
         check(caller, tree, parent, SEARCH)
 
 
-def check_way(caller: Caller, tree: Tree, entry: Entry, wanted: int = SEARCH) -> None:
+def check_ancestors(caller: Caller, tree: Tree, entry: Entry, wanted: int = SEARCH) -> None:
     """Raise FileError for the topmost directory above `entry` on which the caller lacks the `wanted` permissions."""
     ancestors = []
     parent = tree.get(entry.parent)
@@ -97,15 +97,15 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
     """
     if caller.is_root:
         return step
-    for path in places_of(step):
-        check_way_to(caller, tree, path)
+    for path in targets_of(step):
+        check_path(caller, tree, path)
     match step:
         case Put(target, data, if_version, rights):
             found = tree.get(target) if isinstance(target, int) else tree.find(target)
             if found is None:
                 _check_creation(caller, tree, target)
                 return Put(target, data, if_version, _owned_by(caller, rights))
-            check_way(caller, tree, found)
+            check_ancestors(caller, tree, found)
             check(caller, tree, found, WRITE)
             return step
         case MakeDirectory(path, may_exist, rights):
@@ -118,7 +118,7 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
         case Remove(target, whole):
             found = tree.at(target)
             _check_removal(caller, tree, found)
-            for entry in tree.below(found, LOOKS_MAX) if whole else ():
+            for entry in tree.below(found, RECURSIVE_ENTRIES_MAX) if whole else ():
                 if tree.has_children(entry):
                     check(caller, tree, entry, WRITE | SEARCH)
             return step
@@ -132,7 +132,7 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
             return step
         case SetRights(target):
             found = tree.at(target)
-            check_way(caller, tree, found)
+            check_ancestors(caller, tree, found)
             if step.owner is not None and step.owner != found.owner:
                 raise FileError("access", "only root can change the owner of a file")
             if step.group is not None and step.group not in (*caller.groups, found.group):
@@ -145,7 +145,7 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
             return step
 
 
-def places_of(step: Step) -> tuple[str | int, ...]:
+def targets_of(step: Step) -> tuple[str | int, ...]:
     """Return the paths or entry ids that one step of a change affects."""
     match step:
         case Put(target) | Remove(target) | SetRights(target):
@@ -165,7 +165,7 @@ def _check_creation(caller: Caller, tree: Tree, target: str | int) -> None:
     names = split(target) if isinstance(target, str) else ()
     parent = tree.find("/".join(names[:-1]))
     if parent is not None and parent.kind == DIRECTORY:
-        check_way(caller, tree, parent)
+        check_ancestors(caller, tree, parent)
         check(caller, tree, parent, WRITE | SEARCH)
     elif names[:1] == (PRIVATE,):
         # The error must not reveal which private directories exist.
@@ -175,5 +175,5 @@ def _check_creation(caller: Caller, tree: Tree, target: str | int) -> None:
 def _check_removal(caller: Caller, tree: Tree, entry: Entry) -> None:
     parent = tree.get(entry.parent)
     if parent is not None and entry.ident != ROOT:
-        check_way(caller, tree, entry)
+        check_ancestors(caller, tree, entry)
         check(caller, tree, parent, WRITE | SEARCH)

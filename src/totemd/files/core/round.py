@@ -11,7 +11,7 @@ from typing import Final
 
 from totemd.files.core.marks import damaged_among
 from totemd.files.core.messages import FEATURE_MARKS, PROTOCOL, Hello, Member
-from totemd.files.core.state import COPIES_MAX, Copy
+from totemd.files.core.state import REPLICAS_MAX, VotingReplica
 from totemd.record import record
 
 REASONS: Final = {
@@ -68,9 +68,9 @@ class Decision:
     """The member that sends its state to replicas that need to catch up."""
     synced: frozenset[Member]
     copies: frozenset[bytes]
-    founded: Mapping[bytes, Copy] | None = None
+    founded: Mapping[bytes, VotingReplica] | None = None
     """The initial voting replicas, if the decision is to create the file system; otherwise None."""
-    left: Mapping[bytes, Copy] | None = None
+    left: Mapping[bytes, VotingReplica] | None = None
     """The remaining replicas, if the operator has declared the others lost."""
 
     def is_promised(self, peers: Mapping[Member, Peer]) -> bool:
@@ -130,9 +130,9 @@ def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replic
     return "damaged" if _is_majority(set(replicas - present | damaged_among(hellos)), replicas) else ""
 
 
-def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, Copy]:
-    """Return the replicas of `members`, at most COPIES_MAX."""
-    return {hellos[one].copy: Copy(one[0], hellos[one].name) for one in islice(members, COPIES_MAX)}
+def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, VotingReplica]:
+    """Return the replicas of `members`, at most REPLICAS_MAX."""
+    return {hellos[one].copy: VotingReplica(one[0], hellos[one].name) for one in islice(members, REPLICAS_MAX)}
 
 
 def _decide_initialization(hellos: Mapping[Member, Hello], round_: bytes, epoch: int) -> Decision | str:

@@ -16,19 +16,19 @@ from totemd.files.core.errors import FileError
 from totemd.files.core.locks import STORED, Locks, lock_from
 from totemd.files.core.operation_bytes import unpack
 from totemd.files.core.operations import (
-    COPY_BYTES,
+    REPLICA_ID_BYTES,
     Acquire,
-    Admit,
+    AddReplica,
     Change,
-    Dismiss,
     Expire,
     Operation,
     Release,
+    RemoveReplica,
     Renew,
     SetLimits,
     Withdraw,
 )
-from totemd.files.core.rights import LOOKS_MAX, allowed
+from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX, allowed
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import Limits, Tree
 from totemd.record import record
@@ -48,7 +48,7 @@ OUTCOMES_MAX: Final = 4096
 _SLOTS: Final = {f"outcome/{slot}": slot for slot in range(OUTCOMES_MAX)}
 """Maps the storage key of each saved operation outcome to its position in the ring buffer of outcomes."""
 
-COPIES_MAX: Final = 64
+REPLICAS_MAX: Final = 64
 
 EPOCHS_MAX: Final = 1000
 """How many past epochs with writes have their last version kept, to find where a returning replica diverged."""
@@ -62,7 +62,7 @@ def first_version(epoch: int) -> int:
 
 
 @record
-class Copy:
+class VotingReplica:
     """The node id and name of a replica that counts towards the write majority."""
 
     nodeid: int
@@ -130,7 +130,7 @@ class State:
         self.version = 0
         self.tree = Tree()
         self.locks = Locks()
-        self.copies: dict[bytes, Copy] = {}
+        self.copies: dict[bytes, VotingReplica] = {}
         self.copies_since = 0
         """The version that last changed the replica set or began the epoch.
 
@@ -171,7 +171,7 @@ class State:
         token = 0
         try:
             if isinstance(operation, Change):
-                self.tree.may_look_at = inf if operation.caller.is_root else LOOKS_MAX
+                self.tree.entry_budget = inf if operation.caller.is_root else RECURSIVE_ENTRIES_MAX
                 for version, step in enumerate(steps, before + 1):
                     self._apply_step(allowed(operation.caller, self.tree, step), version, time_ns)
             else:
@@ -189,7 +189,7 @@ class State:
                 self.version, code, str(error) if code != "fault" else f"internal error in totemd: {error!r}"
             )
         return outcome, self._collect_changes(
-            life, number, outcome, common=isinstance(operation, Admit | Dismiss | SetLimits)
+            life, number, outcome, common=isinstance(operation, AddReplica | RemoveReplica | SetLimits)
         )
 
     def _apply_step(self, step: Step, version: int, time_ns: int) -> None:
@@ -241,12 +241,12 @@ class State:
                 return 0 if held is None else held.token
             case Expire():
                 locks.expire(operation, version)
-            case Admit():
-                if operation.copy not in self.copies and len(self.copies) >= COPIES_MAX:
-                    raise FileError("full", f"too many replicas: the limit is {COPIES_MAX}")
+            case AddReplica():
+                if operation.copy not in self.copies and len(self.copies) >= REPLICAS_MAX:
+                    raise FileError("full", f"too many replicas: the limit is {REPLICAS_MAX}")
                 self._advance_replica_set(operation.since)
-                self.copies[operation.copy] = Copy(operation.nodeid, operation.name)
-            case Dismiss():
+                self.copies[operation.copy] = VotingReplica(operation.nodeid, operation.name)
+            case RemoveReplica():
                 if len(self.copies) == 1 and operation.copy in self.copies:
                     raise FileError("invalid", "cannot remove the last replica")
                 self._advance_replica_set(operation.since)
@@ -271,7 +271,9 @@ class State:
             raise FileError("busy", "another replica has just been added or removed: try again")
         self.copies_since = self.version
 
-    def begin_epoch(self, epoch: int, lives: Collection[bytes], copies: Mapping[bytes, Copy] | None = None) -> Stored:
+    def begin_epoch(
+        self, epoch: int, lives: Collection[bytes], copies: Mapping[bytes, VotingReplica] | None = None
+    ) -> Stored:
         """Begin a new epoch, whose versions exceed any that disconnected replicas may have reached.
 
         `lives` are the incarnation ids of the totemd-files processes still present; clients of others stop waiting for
@@ -294,7 +296,7 @@ class State:
         ends = (end for past, end in self._epochs.items() if past <= epoch)
         return min(version, self.version if epoch == self.version >> EPOCH_BITS else max(ends, default=0))
 
-    def found(self, copies: Mapping[bytes, Copy]) -> Stored:
+    def found(self, copies: Mapping[bytes, VotingReplica]) -> Stored:
         """Create the file system, with `copies` as its initial replicas."""
         self.copies, self.copies_since = dict(copies), 0
         return self._collect_changes(b"", 0, None, common=True)
@@ -358,7 +360,7 @@ class State:
         `items` replaces all state except the tree, and `buckets` replaces those hash partitions of the tree. Raise
         BadPacket, and change nothing, if the data is inconsistent.
         """
-        copies_since, copies, epochs, limits, locks, outcomes = 0, dict[bytes, Copy](), {}, Limits(), {}, {}
+        copies_since, copies, epochs, limits, locks, outcomes = 0, dict[bytes, VotingReplica](), {}, Limits(), {}, {}
         for name, value in items.items():
             if name in _SLOTS:
                 outcomes[_SLOTS[name]] = _outcome_from(value)
@@ -414,14 +416,14 @@ def _outcome_from(data: bytes) -> tuple[bytes, int, int, Outcome]:
             raise BadPacket("files item", "the stored result of an operation is malformed")
 
 
-def _replicas_from(data: bytes) -> tuple[int, dict[bytes, Copy]]:
+def _replicas_from(data: bytes) -> tuple[int, dict[bytes, VotingReplica]]:
     found = {}
     match unpack(data):
-        case [int(since), dict(copies)] if len(copies) <= COPIES_MAX:
+        case [int(since), dict(copies)] if len(copies) <= REPLICAS_MAX:
             for key, value in copies.items():
                 match key, value:
-                    case bytes(copy), [int(nodeid), str(name)] if len(copy) == COPY_BYTES:
-                        found[copy] = Copy(nodeid, name)
+                    case bytes(copy), [int(nodeid), str(name)] if len(copy) == REPLICA_ID_BYTES:
+                        found[copy] = VotingReplica(nodeid, name)
                     case _:
                         raise BadPacket("files item", "the stored list of replicas is malformed")
         case _:

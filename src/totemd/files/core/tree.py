@@ -84,7 +84,7 @@ class Tree:
         self.count = 0
         self.bytes = 0
         """The total size of all contents."""
-        self.may_look_at = inf
+        self.entry_budget = inf
         """How many more entries the current change may move or remove recursively."""
         self._links = 0
         self._cached_digests: dict[int, int] = {}
@@ -435,9 +435,9 @@ class Tree:
 
     def _walk_within_budget(self, entry: Entry) -> Iterator[Entry]:
         """Yield an entry and its descendants. Raise FileError if the current change exceeds its entry budget,
-        `may_look_at`."""
-        for found in self.below(entry, self.may_look_at):
-            self.may_look_at -= 1
+        `entry_budget`."""
+        for found in self.below(entry, self.entry_budget):
+            self.entry_budget -= 1
             yield found
 
     def _check_moved(self, moved: Entry, names: tuple[str, ...]) -> None:

@@ -23,7 +23,7 @@ CHANGE_S: Final = 10.0
 ANSWER_S: Final = 2.0
 """Seconds that the mount waits beyond a change's timeout, so that the store can report the timeout itself."""
 
-AWAY_S: Final = 5.0
+UNREACHABLE_TIMEOUT_S: Final = 5.0
 """How long to wait for an unreachable store, which may be restarting."""
 
 AGAIN_S: Final = 0.02
@@ -72,7 +72,7 @@ class StoreCalls:
                 answer = self._call(request, timeout_s)
             except TotemdClientError as error:
                 self._unreachable_since = since = self._unreachable_since or began
-                if time.monotonic() - since > AWAY_S:
+                if time.monotonic() - since > UNREACHABLE_TIMEOUT_S:
                     raise OSError(errno.ECONNREFUSED, str(error)) from None
                 time.sleep(AGAIN_S)
             else:
@@ -125,7 +125,7 @@ class StoreCalls:
         try:
             return self._call(request, CHANGE_S + ANSWER_S)
         except CannotConnect:
-            deadline = time.monotonic() + AWAY_S
+            deadline = time.monotonic() + UNREACHABLE_TIMEOUT_S
             while not self.ask(files.status())["writable"] and time.monotonic() < deadline:
                 time.sleep(AGAIN_S)
             return self._call(request, CHANGE_S + ANSWER_S)

@@ -19,7 +19,7 @@ from totemd.files.mount.calls import CHANGE_S, StoreCalls
 from totemd.files.mount.entries import Entries, Stat
 from totemd.files.mount.inodes import Inode
 from totemd.files.mount.rescue import Rescue
-from totemd.files.mount.snapshots import Budget, Mark, Snapshot, mark_of
+from totemd.files.mount.snapshots import Budget, Fingerprint, Snapshot, fingerprint_of
 
 WRITE_CONFIRMED_S: Final = 0.1
 """Seconds after which a write(2) must check again that the cluster is writable."""
@@ -66,7 +66,7 @@ class Draft:
         self.refusal: OSError | None = None
         """The error of the last write, if it failed and left a new content incomplete. Such content is not
         committed."""
-        self.unconfirmed_commits: list[Mark] = []
+        self.unconfirmed_commits: list[Fingerprint] = []
         """Size and digest of each content whose commit may or may not have succeeded, so that no append is repeated."""
         self.held_bytes = 0
         self.reserved_bytes = 0
@@ -429,7 +429,7 @@ class SharedFile:
             version = max(draft.version, self._entry.version)
         except OSError as error:
             if error.errno == ERRNOS["open"]:
-                draft.unconfirmed_commits.append(mark_of(data))
+                draft.unconfirmed_commits.append(fingerprint_of(data))
             if error.errno != ERRNOS["conflict"]:
                 raise
             self._rebase(draft)
@@ -456,7 +456,7 @@ class SharedFile:
             return
         # A commit with an unknown outcome may have succeeded: its bytes must not be appended twice.
         if draft.unconfirmed_commits:
-            known = [mark.size for mark in (mark_of(base), *draft.unconfirmed_commits) if mark.begins(data)]
+            known = [mark.size for mark in (fingerprint_of(base), *draft.unconfirmed_commits) if mark.begins(data)]
             base = data[: max(known)] if known else base
         if draft.only_appends and draft.data.startswith(base):
             draft.data[: len(base)] = data

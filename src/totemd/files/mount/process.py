@@ -21,7 +21,7 @@ from totemd.files.mount.mountpoint import FILES, GUARD_TMPFS, Log, locked, mount
 from totemd.files.mount.operations import Operations
 from totemd.files.mount.requests import Requests
 from totemd.files.mount.threads import Threads, who
-from totemd.host.core_files import keep_memory_secret
+from totemd.host.core_files import disable_core_dumps
 from totemd.host.portability import system_call
 
 STOP_S: Final = 5
@@ -149,7 +149,7 @@ def _run_server(device: int, socket: str, uid: int, gid: int, ready_writer: int,
             os.setuid(uid)
         system_call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
         system_call("prctl", _PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
-        keep_memory_secret()
+        disable_core_dumps()
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
 
         def began() -> None:

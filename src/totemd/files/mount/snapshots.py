@@ -12,7 +12,7 @@ HELD_BYTES_MAX: Final = 256 * 1024 * 1024
 
 
 @record
-class Mark:
+class Fingerprint:
     """The size and digest of a file's content, kept instead of the content to save memory."""
 
     size: int
@@ -20,12 +20,12 @@ class Mark:
 
     def begins(self, data: bytes) -> bool:
         """Return whether `data` begins with the fingerprinted content."""
-        return len(data) >= self.size and mark_of(data[: self.size]) == self
+        return len(data) >= self.size and fingerprint_of(data[: self.size]) == self
 
 
-def mark_of(data: bytes) -> Mark:
+def fingerprint_of(data: bytes) -> Fingerprint:
     """Return the fingerprint of a content."""
-    return Mark(len(data), blake2b(data, digest_size=16).digest())
+    return Fingerprint(len(data), blake2b(data, digest_size=16).digest())
 
 
 class Budget:
@@ -59,7 +59,7 @@ class Snapshot:
 
         In that case each read fetches the content again and checks its digest.
         """
-        self._mark: Mark | None = None
+        self._mark: Fingerprint | None = None
 
     def retain(self) -> None:
         """Add a reference to this file version. If its content does not fit the memory budget, keep only a digest of
@@ -69,7 +69,7 @@ class Snapshot:
         if data is not None and not self._is_counted:
             self._is_counted = self._budget.take(len(data), writes=False)
             if not self._is_counted:
-                self._mark, self.data = mark_of(data), None
+                self._mark, self.data = fingerprint_of(data), None
 
     def release(self) -> None:
         """Drop a reference to this file version. Dropping the last one returns its memory to the budget."""

@@ -16,13 +16,13 @@ from totemd.files.core.rights import ROOT_CALLER, Caller
 _PEER: Final = struct.Struct("3i")
 
 
-def numbers_of(connection: socket.socket | trio.socket.SocketType) -> tuple[int, int]:
+def peer_credentials(connection: socket.socket | trio.socket.SocketType) -> tuple[int, int]:
     """Return the uid and gid of a local connection's peer, as reported by the kernel."""
     _, uid, gid = _PEER.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))
     return uid, gid
 
 
-def has_all(uid: int) -> bool:
+def is_privileged(uid: int) -> bool:
     """Return whether a user is privileged: root, or the store's own user, who can read its files anyway.
 
     The mount runs as the store's user, and makes changes on behalf of other users.
@@ -35,7 +35,7 @@ def caller_with(uid: int, gid: int) -> Caller:
 
     This may block for a long time if names are looked up over the network.
     """
-    if has_all(uid):
+    if is_privileged(uid):
         return ROOT_CALLER
     nobody = Caller(f"uid {uid}", (f"gid {gid}",))
     try:

@@ -17,10 +17,10 @@ from totemd.client.protocol import (
     TOTEMD,
     ClientProtocol,
     Incoming,
-    OtherEnd,
     Pushed,
     Ready,
     Reply,
+    ServerInfo,
     socket_path,
     why_not_connected,
 )
@@ -76,7 +76,9 @@ def _decode_event(name: str, value: object) -> object:
     return TOTEMD.decode_event(name, value)
 
 
-_DAEMON: Final = OtherEnd(TOTEMD.program, TOTEMD.called, TOTEMD.socket, TOTEMD.variable, TOTEMD.for_whom, _decode_event)
+_DAEMON: Final = ServerInfo(
+    TOTEMD.program, TOTEMD.called, TOTEMD.socket, TOTEMD.variable, TOTEMD.for_whom, _decode_event
+)
 
 
 class Daemon:

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from totemd.errors import BadPacket, MachineError
 from totemd.files.core.entry import Entry, entry_from
-from totemd.files.core.operations import COPY_BYTES
+from totemd.files.core.operations import REPLICA_ID_BYTES
 from totemd.files.core.retention import RETENTION_S
 from totemd.files.core.state import State
 from totemd.files.core.tree import LARGE_BYTES, bucket_of
@@ -184,7 +184,7 @@ class Database:
         """Load the stored state. A new database gets the id `new_copy`. Raise MachineError if it is corrupt."""
         try:
             database_id = self._fact("copy")
-            if database_id is None or len(database_id) != COPY_BYTES:
+            if database_id is None or len(database_id) != REPLICA_ID_BYTES:
                 database_id = new_copy
                 self._set_fact("copy", database_id)
             self._gmac = AESGCM(database_id)

@@ -12,10 +12,10 @@ from typing import Final, TypeVar
 import trio
 
 from totemd.errors import BadPacket
-from totemd.files.core.effects import Cause, Promise, Store
+from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.operation_bytes import decode_operation
 from totemd.files.store.database import Database, Loaded
-from totemd.files.store.disk_worker import Helper
+from totemd.files.store.disk_worker import DiskWorker
 from totemd.files.store.journal import Batch, Journal
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.unwritten import Unwritten
@@ -25,10 +25,10 @@ T = TypeVar("T")
 AGAIN_S: Final = 0.5
 """The retry interval after a failed disk write."""
 
-TIDY_S: Final = 3600.0
+PRUNE_INTERVAL_S: Final = 3600.0
 """How often expired older versions are deleted."""
 
-BEGINS_NICER: Final = 10
+STARTUP_NICE: Final = 10
 """The nice increment of the thread that loads the database at startup."""
 
 REPLACED_BYTES: Final = 16 * 1024 * 1024
@@ -45,7 +45,7 @@ class Disk:
         """Why writes are failing; empty if they succeed."""
         self._database = Database(path)
         self.loaded: Final = _run_at_low_priority(self._database.load, new_copy)
-        self._worker = Helper()
+        self._worker = DiskWorker()
         try:
             self._journal = Journal(path, self.loaded.copy, self._worker)
         except OSError as error:
@@ -107,7 +107,7 @@ class Disk:
                 return
         self._checkpointed = state.version
 
-    def take_room(self) -> None:
+    def preallocate_journal(self) -> None:
         """Preallocate the journal. Call this before `run`."""
         self._journal.lengthen()
 
@@ -120,7 +120,7 @@ class Disk:
         self._journal.close()
         self._database.close()
 
-    def announce(self, causes: Sequence[Cause]) -> None:
+    def announce(self, causes: Sequence[OperationRecord]) -> None:
         """Start to journal operations that are about to be applied, unless a write is in progress or queued.
 
         The disk then works while they are applied. A `put` must follow for each operation.
@@ -177,7 +177,7 @@ class Disk:
         finally:
             readiness.unregister(self._worker.bell)
 
-    def _append(self, causes: Sequence[Cause]) -> bool:
+    def _append(self, causes: Sequence[OperationRecord]) -> bool:
         """Start appending a batch of operations to the journal. Return False if the journal is full."""
         data = Batch(self._version, time.time_ns(), self._digest, tuple(causes)).encode()
         if not self._journal.has_room(len(data[0]) + len(data[1]), self._checkpointed):
@@ -265,7 +265,7 @@ class Disk:
         while True:
             with suppress(OSError):
                 await self.ask(Database.tidy, time.time_ns())
-            await trio.sleep(TIDY_S)
+            await trio.sleep(PRUNE_INTERVAL_S)
 
 
 def _run_at_low_priority(work: Callable[..., T], *arguments: object) -> T:
@@ -279,7 +279,7 @@ def _run_at_low_priority(work: Callable[..., T], *arguments: object) -> T:
     def run() -> None:
         with suppress(OSError):
             # This affects only the current thread, which matters because it cannot be undone.
-            os.nice(BEGINS_NICER)
+            os.nice(STARTUP_NICE)
         try:
             done.set_result(work(*arguments))
         except BaseException as error:

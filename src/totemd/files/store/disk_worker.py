@@ -12,7 +12,7 @@ from totemd.host.portability import RUSAGE_THREAD, Wakeup
 
 Job: TypeAlias = Callable[[], int]
 
-SLEEPS_MAX: Final = 8
+BLOCKED_SUBMITS_MAX: Final = 8
 """The number of consecutive blocking io_submit(2) calls after which writes go to the worker thread instead.
 
 Submissions do block on some file systems.
@@ -26,7 +26,7 @@ The number doubles after each failed attempt. Retrying matters because under loa
 """
 
 
-class Helper:
+class DiskWorker:
     """The disk worker, which runs one write at a time in the background.
 
     The descriptor `bell` becomes readable on completion; the caller must then call `end`.
@@ -71,7 +71,7 @@ class Helper:
         """
         if self._aio is None:
             return False
-        if self._blocked_submits < SLEEPS_MAX:
+        if self._blocked_submits < BLOCKED_SUBMITS_MAX:
             self._retry_after = AGAIN_AFTER
         elif self._bypassed_writes < self._retry_after:
             self._bypassed_writes += 1

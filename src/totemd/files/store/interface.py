@@ -15,9 +15,9 @@ import trio
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, check_name, split
 from totemd.files.core.errors import FileError
-from totemd.files.core.messages import FEATURE_PRIVATE_RIGHTS, LIFE_BYTES
-from totemd.files.core.operations import Acquire, Change, Dismiss, Release, SetLimits, Withdraw
-from totemd.files.core.rights import READ, SEARCH, Caller, allowed, check, may, places_of, reach
+from totemd.files.core.messages import FEATURE_PRIVATE_RIGHTS, INCARNATION_BYTES
+from totemd.files.core.operations import Acquire, Change, Release, RemoveReplica, SetLimits, Withdraw
+from totemd.files.core.rights import READ, SEARCH, Caller, allowed, check, may, reach, targets_of
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
 from totemd.files.core.steps import MakeDirectory, SetRights, Step
@@ -37,7 +37,7 @@ from totemd.files.store.lock_requests import LOCK_REQUESTS, LockRequests
 from totemd.files.store.outbox import Outbox, Subscription
 from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, Answer, Later, Request, optional
 from totemd.files.store.store import FileStore
-from totemd.files.store.watching import Recent, Watcher, event_map
+from totemd.files.store.watching import RecentEvents, Watcher, event_map
 from totemd.ipc.native.arguments import (
     BOOLEAN,
     BYTES,
@@ -70,7 +70,7 @@ class Interface(LockRequests, HistoryRequests):
         caller: Caller,
         session: int,
         outbox: Outbox,
-        recent: Recent,
+        recent: RecentEvents,
         later: Later,
         share: AbstractAsyncContextManager[object],
     ) -> None:
@@ -276,7 +276,7 @@ class Interface(LockRequests, HistoryRequests):
         number, outcome = await self._commit(self._parse_change(given), given["timeout_s"])
         return self._change_reply(number, outcome)
 
-    def change_at_once(self, given: Mapping[Any, object], answer: Callable[[Answer | FileError], None]) -> bool:
+    def change_on_fast_path(self, given: Mapping[Any, object], answer: Callable[[Answer | FileError], None]) -> bool:
         """Start a client's change on the fast path, which needs no trio task and takes half the time. Most changes
         qualify.
 
@@ -330,7 +330,7 @@ class Interface(LockRequests, HistoryRequests):
 
     def _is_private(self, step: Step) -> bool:
         tree = self._store.state.tree
-        for place in places_of(step):
+        for place in targets_of(step):
             entry = tree.get(place) if isinstance(place, int) else None
             names = split(place) if isinstance(place, str) else () if entry is None else tree.names_of(entry)
             if names[:1] == (PRIVATE,):
@@ -349,7 +349,7 @@ class Interface(LockRequests, HistoryRequests):
             key = bytes.fromhex(incarnation), int(number)
         except ValueError:
             key = b"", 0
-        if len(key[0]) != LIFE_BYTES:
+        if len(key[0]) != INCARNATION_BYTES:
             raise BadRequest(
                 f"files_outcome: name is {shown(given['name'])}; it must be the id that was reported for a change"
             )
@@ -421,7 +421,7 @@ class Interface(LockRequests, HistoryRequests):
         if not replicas:
             raise FileError("not_found", f"node {given['nodeid']} has no replica")
         for copy in replicas:
-            await self._commit(Dismiss(copy), given["timeout_s"])
+            await self._commit(RemoveReplica(copy), given["timeout_s"])
         return {}
 
     async def go_on(self, given: Arguments, ident: int) -> Answer:

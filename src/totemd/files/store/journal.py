@@ -18,8 +18,8 @@ from zlib import crc32
 
 import msgpack
 
-from totemd.files.core.effects import Cause
-from totemd.files.store.disk_worker import Helper
+from totemd.files.core.effects import OperationRecord
+from totemd.files.store.disk_worker import DiskWorker
 from totemd.host.portability import MADV_HUGEPAGE, O_DIRECT, write_durably
 from totemd.packed import packed_up_to_bytes
 from totemd.record import record
@@ -39,7 +39,7 @@ SHORT_BYTES: Final = 64 * 1024
 Larger batches extend the file only as far as they need, so that little padding is written.
 """
 
-ROOMY_BYTES: Final = 1 << 30
+PREALLOCATE_MIN_FREE_BYTES: Final = 1 << 30
 """The minimum free disk space at which the journal files are preallocated to their full size."""
 
 _BUFFER_BYTES: Final = 2 * 1024 * 1024
@@ -65,7 +65,7 @@ class Batch:
     before: int
     time_ns: int
     digest: bytes
-    causes: tuple[Cause, ...]
+    causes: tuple[OperationRecord, ...]
 
     def encode(self) -> tuple[bytes, bytes]:
         """Encode the batch in two pieces, so that the last operation, which may be large, is not copied."""
@@ -83,7 +83,7 @@ def batch_from(data: bytes) -> Batch:
         digest = b""
     else:
         time_ns, digest, causes = rest
-    return Batch(before, time_ns, digest, tuple(Cause(*one) for one in causes))
+    return Batch(before, time_ns, digest, tuple(OperationRecord(*one) for one in causes))
 
 
 class Journal:
@@ -92,7 +92,7 @@ class Journal:
     Failures raise OSError, and the failed batch may still have reached the disk.
     """
 
-    def __init__(self, beside: Path, copy: bytes, helper: Helper) -> None:
+    def __init__(self, beside: Path, copy: bytes, helper: DiskWorker) -> None:
         """Open the journal next to the database file `beside`, whose id is `copy`. The disk worker `helper` must not be
         shared."""
         self._database_id = copy
@@ -145,7 +145,7 @@ class Journal:
         demand.
         """
         with suppress(OSError):
-            if disk_usage(self._paths[0]).free < ROOMY_BYTES:
+            if disk_usage(self._paths[0]).free < PREALLOCATE_MIN_FREE_BYTES:
                 return
             for number, file in enumerate(self._files):
                 for offset in range(_round_up(self._sizes[number], BLOCK_BYTES), PART_BYTES, _BUFFER_BYTES):

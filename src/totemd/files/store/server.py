@@ -14,10 +14,10 @@ from typing import Final
 import trio
 
 from totemd.errors import BadFrame
-from totemd.files.core.errors import FileError, NotKnown
+from totemd.files.core.errors import FileError, OutcomeUnknown
 from totemd.files.core.operations import STEPS_MAX
 from totemd.files.core.rights import Caller
-from totemd.files.store.callers import caller_with, has_all, numbers_of
+from totemd.files.store.callers import caller_with, is_privileged, peer_credentials
 from totemd.files.store.interface import CHANGE, Interface, find_request
 from totemd.files.store.outbox import Outbox
 from totemd.files.store.readiness import Readiness
@@ -25,7 +25,7 @@ from totemd.files.store.requests import Answer, Request
 from totemd.files.store.stamps import StampWriter
 from totemd.files.store.store import FileStore
 from totemd.files.store.verification import Verification
-from totemd.files.store.watching import Recent
+from totemd.files.store.watching import RecentEvents
 from totemd.host.listener import Listener
 from totemd.ipc.native.arguments import BadRequest, shown
 from totemd.ipc.native.frames import Frame, FrameBounds, FrameDecoder, encode_frame
@@ -46,7 +46,7 @@ REQUESTS_MAX: Final = 64
 LARGE_BYTES: Final = 16 * 1024
 """The size above which an unprivileged client's request is answered before its next is read, to bound memory use."""
 
-TOGETHER_MAX: Final = 16
+REQUEST_BURST_MAX: Final = 16
 """Maximum number of one client's requests that are answered without yielding."""
 
 HELLO_S: Final = 10.0
@@ -74,7 +74,7 @@ class Server:
         self._listener = Listener(directory / SOCKET_NAME)
         self._version = version
         self._incarnation = os.urandom(8).hex()
-        self._recent = Recent(store)
+        self._recent = RecentEvents(store)
         stamps = StampWriter(directory)
         store.followers.append(lambda changes: stamps.changed(changes.entries))
         self._verification = Verification(store)
@@ -103,10 +103,10 @@ class Server:
         # Use a plain socket, because every operation on a trio socket must be awaited.
         client = socket.socket(fileno=stream.socket.detach())
         client.setblocking(False)
-        uid, gid = numbers_of(client)
+        uid, gid = peer_credentials(client)
         self._connections[uid] += 1
         try:
-            connection = _Connection(client, self._store.readiness, None if has_all(uid) else self._read_lock)
+            connection = _Connection(client, self._store.readiness, None if is_privileged(uid) else self._read_lock)
             if self._exceeds_connection_limit(uid):
                 await connection.send_frame(
                     {"error": {"code": "no_resources", "message": f"uid {uid} has too many connections"}}
@@ -130,8 +130,10 @@ class Server:
             client.close()
 
     def _exceeds_connection_limit(self, uid: int) -> bool:
-        unprivileged = sum(number for user, number in self._connections.items() if not has_all(user))
-        return not has_all(uid) and (unprivileged > CONNECTIONS_MAX or self._connections[uid] > USER_CONNECTIONS_MAX)
+        unprivileged = sum(number for user, number in self._connections.items() if not is_privileged(user))
+        return not is_privileged(uid) and (
+            unprivileged > CONNECTIONS_MAX or self._connections[uid] > USER_CONNECTIONS_MAX
+        )
 
     async def _serve_requests(self, connection: "_Connection", interface: Interface, caller: Caller) -> None:
         try:
@@ -278,7 +280,7 @@ class _Connection:
         self._decoder.append(data)
         if self._interface is None:
             return not self._decoder.has_frame
-        for _ in range(TOGETHER_MAX):
+        for _ in range(REQUEST_BURST_MAX):
             if not self._decoder.has_frame:
                 return True
             if not self._unanswered.value or not self.outbox.has_room:
@@ -350,7 +352,7 @@ class _Connection:
     def _answer_now(self, interface: Interface, ident: int, request: Request, given: Mapping[object, object]) -> bool:
         """Try to handle a request without a task. Return False, having done nothing, if it needs one."""
         if request.waits:
-            return request.name == CHANGE and interface.change_at_once(given, partial(self._reply, ident))
+            return request.name == CHANGE and interface.change_on_fast_path(given, partial(self._reply, ident))
         try:
             value = interface.answer(request, given, ident)
         except (FileError, BadRequest) as error:
@@ -387,7 +389,7 @@ class _Connection:
             self._reply(ident, error)
 
     def _reply(self, ident: int, value: Answer | FileError | BadRequest) -> None:
-        if isinstance(value, NotKnown):
+        if isinstance(value, OutcomeUnknown):
             self._answer(ident, error={"code": value.code, "message": str(value), "change": value.change})
         elif isinstance(value, FileError):
             self._answer(ident, error={"code": value.code, "message": str(value)})

@@ -20,21 +20,21 @@ from totemd.files.core.effects import (
     Announce,
     Answer,
     Effect,
+    LogMessage,
     Promise,
-    PutAside,
+    SaveConflictCopies,
     Send,
+    SendUnicast,
     ShareCountdowns,
     Store,
-    Tell,
-    Whisper,
 )
-from totemd.files.core.errors import FileError, NotKnown
+from totemd.files.core.errors import FileError, OutcomeUnknown
 from totemd.files.core.extensions import TIMEOUT_S, Extensions
-from totemd.files.core.fragments import is_followed
-from totemd.files.core.messages import LIFE_BYTES, NODE_NAME_MAX
+from totemd.files.core.fragments import has_more_fragments
+from totemd.files.core.messages import INCARNATION_BYTES, NODE_NAME_MAX
 from totemd.files.core.notes import Notes
-from totemd.files.core.operations import COPY_BYTES, Change, Operation
-from totemd.files.core.replica import SOON_S, Identity, Replica
+from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation
+from totemd.files.core.replica import UNICAST_ACK_S, Identity, Replica
 from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage
 from totemd.files.store.disk import Disk
@@ -132,7 +132,7 @@ class FileStore:
     def check(self, number: int, outcome: Outcome) -> None:
         """Raise FileError unless `outcome` says that the operation with this number has succeeded."""
         if outcome.code == "open":
-            raise NotKnown(outcome.text, self.name_of(number))
+            raise OutcomeUnknown(outcome.text, self.name_of(number))
         if outcome.code:
             raise FileError(outcome.code, outcome.text or f"the change was rejected ({outcome.code})")
 
@@ -163,7 +163,7 @@ class FileStore:
         if isinstance(effect, Send):
             if self._outbox or not self._post(effect.data):
                 self._outbox.append(effect)
-        elif isinstance(effect, Whisper):
+        elif isinstance(effect, SendUnicast):
             if self._outbox or not self._post(effect.data, effect.member[0]):
                 self._emit(Send(effect.data, effect.round))
         elif isinstance(effect, Announce):
@@ -176,15 +176,15 @@ class FileStore:
             answer = self._waiting.pop(effect.number, None)
             if answer is not None:
                 answer(effect.outcome)
-        elif isinstance(effect, PutAside):
+        elif isinstance(effect, SaveConflictCopies):
             self._save_conflict_copies(effect)
         elif isinstance(effect, ShareCountdowns) and self._daemon is not None:
             self._daemon.share(effect.data)
-        elif isinstance(effect, Tell):
+        elif isinstance(effect, LogMessage):
             self.log(effect.severity, effect.text)
 
     def _post(self, data: bytes, only: int = 0) -> bool:
-        return self._daemon is not None and self._daemon.post(data, only, more=is_followed(data))
+        return self._daemon is not None and self._daemon.post(data, only, more=has_more_fragments(data))
 
     def _notify_followers(self, changes: Stored) -> None:
         for follower in list(self.followers):
@@ -197,7 +197,7 @@ class FileStore:
                 )
                 self.log("error", text)
 
-    def _save_conflict_copies(self, effect: PutAside) -> None:
+    def _save_conflict_copies(self, effect: SaveConflictCopies) -> None:
         directory = self.disk.path.parent / "aside" / time.strftime("%Y-%m-%dT%H%M%S")
         for path, entry in effect.files:
             target = directory / path.lstrip("/")
@@ -218,7 +218,7 @@ class FileStore:
         """After any input, start pending disk writes and wake the timer task if the replica's deadline is earlier."""
         self.disk.begin()
         self._is_busy = True
-        if self._wakes_at < self._clock() + SOON_S:
+        if self._wakes_at < self._clock() + UNICAST_ACK_S:
             # The timer task wakes up soon enough for any new deadline.
             return
         if self.replica is not None and self.replica.next_deadline() < self._wakes_at:
@@ -310,9 +310,9 @@ class FileStore:
         loaded = self.disk.loaded
         name = self.nodes.get(self.nodeid, f"node {self.nodeid}")
         # A disk that was moved or copied to another node counts as a different replica.
-        replica_id = blake2b(loaded.copy + self.nodeid.to_bytes(4, "big"), digest_size=COPY_BYTES).digest()
+        replica_id = blake2b(loaded.copy + self.nodeid.to_bytes(4, "big"), digest_size=REPLICA_ID_BYTES).digest()
         replica = Replica(
-            Identity(os.urandom(LIFE_BYTES), replica_id, self.nodeid, name[:NODE_NAME_MAX]),
+            Identity(os.urandom(INCARNATION_BYTES), replica_id, self.nodeid, name[:NODE_NAME_MAX]),
             loaded.state,
             store=loaded.store,
             promised=loaded.promised,
@@ -352,7 +352,7 @@ class FileStore:
         elif isinstance(event, MembersChanged):
             members = [(member.nodeid, member.pid) for member in event.members]
             if event.group == LOCKS:
-                self.replica.leases.watched_are(members)
+                self.replica.leases.set_watched(members)
             else:
                 self.replica.view((self.nodeid, os.getpid()), members, now)
         elif isinstance(event, Countdowns):
@@ -362,7 +362,7 @@ class FileStore:
                 self.refused += 1
         elif isinstance(event, Membership):
             if event.kind == "transitional":
-                self.replica.ring_ends(event.left, now)
+                self.replica.handle_transitional(event.left, now)
         elif isinstance(event, QuorumStatus):
             self.replica.set_quorate(event.quorate, now)
             self._nodes_changed.set()
@@ -385,7 +385,7 @@ class FileStore:
             self._wakes_at = inf if self.replica is None else self.replica.next_deadline()
             if self._is_busy:
                 # Each change moves the deadlines slightly. Polling while busy avoids a wakeup per change.
-                self._wakes_at = min(self._wakes_at, self._clock() + SOON_S)
+                self._wakes_at = min(self._wakes_at, self._clock() + UNICAST_ACK_S)
                 self._is_busy = False
             with trio.move_on_at(self._wakes_at):
                 await self._timer_wakeup.wait()

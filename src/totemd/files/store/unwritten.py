@@ -3,7 +3,7 @@
 from collections import deque
 from typing import Final
 
-from totemd.files.core.effects import Cause, Promise, Store
+from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.entry import Entry
 from totemd.files.store.change_times import ChangeTimes
 from totemd.record import record
@@ -71,7 +71,7 @@ class Unwritten:
         """The memory used by the former file versions that this batch holds for the undo log."""
         self._largest_bytes = 0
         self._is_late = False
-        self.causes: list[Cause] | None = []
+        self.causes: list[OperationRecord] | None = []
         """The operations to journal; None if the batch must go straight to the database, as after a state transfer."""
         self.causes_bytes = 0
 

@@ -13,7 +13,7 @@ from totemd.record import record
 EVENTS_MAX: Final = 4096
 """The minimum number of past events kept for clients that resume from an earlier version."""
 
-TELLS_MAX: Final = 50_000
+NOTIFICATIONS_MAX: Final = 50_000
 """The most notifications (steps times watching clients) that one change may cause.
 
 Beyond it, all watchers are told to read everything again, because the store does no other work while it notifies them.
@@ -23,7 +23,7 @@ Names = tuple[str, ...]
 
 
 @record
-class Place:
+class EventPath:
     """A path in an event, with the permissions that the directories above it had at the time."""
 
     names: Names
@@ -35,12 +35,12 @@ class Place:
 
 
 @record
-class Known:
+class RecordedEvent:
     """A file change event, with the directory permissions that decide which clients may see its paths."""
 
     event: Event
-    place: Place
-    to: Place | None
+    place: EventPath
+    to: EventPath | None
 
 
 class Watcher:
@@ -52,7 +52,7 @@ class Watcher:
         self._outbox = outbox
         self._subscription = subscription
 
-    def tell(self, known: Known) -> None:
+    def tell(self, known: RecordedEvent) -> None:
         """Send an event to the client, as far as it is relevant and visible."""
         event, place, to = known.event, known.place, known.to
         if to is not None and self._sees(place) and self._sees(to):
@@ -67,7 +67,7 @@ class Watcher:
             # The change may have granted or revoked access to the watched path.
             self._send_if_visible(place, event.version, "all")
 
-    def _send_if_visible(self, place: Place, version: int, what: str) -> None:
+    def _send_if_visible(self, place: EventPath, version: int, what: str) -> None:
         """Send the client an event about the path `place`, if that is inside the watched path or is one of its
         ancestors."""
         if self._sees(place) or (self._is_ancestor(place) and self._has_permission(place)):
@@ -77,11 +77,11 @@ class Watcher:
         """Tell the client to read everything again, because the individual changes are not available."""
         self._send(version, "all", self._path)
 
-    def _sees(self, place: Place) -> bool:
+    def _sees(self, place: EventPath) -> bool:
         """Return whether `place` is inside the watched path and visible to the caller."""
         return place.names[: len(self._path)] == self._path and self._has_permission(place)
 
-    def _has_permission(self, place: Place) -> bool:
+    def _has_permission(self, place: EventPath) -> bool:
         """Return whether the caller may see a path.
 
         Reaching the watched path needs search permission. Seeing the names below it also needs read permission.
@@ -93,7 +93,7 @@ class Watcher:
             for depth, rights in enumerate(place.above)
         )
 
-    def _is_ancestor(self, place: Place) -> bool:
+    def _is_ancestor(self, place: EventPath) -> bool:
         """Return whether `place` is an ancestor of the watched path."""
         return len(place.names) < len(self._path) and self._path[: len(place.names)] == place.names
 
@@ -112,11 +112,11 @@ def event_map(version: int, what: str, path: Names, to: Names | None = None) -> 
     }
 
 
-class Recent:
+class RecentEvents:
     """The recent events, shared by all watchers."""
 
     def __init__(self, store: FileStore) -> None:
-        self._events: list[Known] = []
+        self._events: list[RecordedEvent] = []
         self._first = store.state.version
         """The oldest version from which a client can resume without missing events."""
         self._state = store.state
@@ -125,7 +125,7 @@ class Recent:
 
     def _follow(self, changes: Stored) -> None:
         new = [
-            Known(event, self._place(event.path), self._place(event.to) if event.to else None)
+            RecordedEvent(event, self._place(event.path), self._place(event.to) if event.to else None)
             for event in changes.events
         ]
         self._events += new
@@ -133,7 +133,7 @@ class Recent:
         if is_transfer:
             self._events.clear()
             self._first = changes.version
-        if is_transfer or len(new) * len(self.watchers) > TELLS_MAX:
+        if is_transfer or len(new) * len(self.watchers) > NOTIFICATIONS_MAX:
             for watcher in self.watchers.values():
                 watcher.start_anew(changes.version)
         else:
@@ -144,12 +144,12 @@ class Recent:
             self._first = self._events[EVENTS_MAX - 1].event.version
             del self._events[:EVENTS_MAX]
 
-    def _place(self, path: str) -> Place:
+    def _place(self, path: str) -> EventPath:
         names = tuple(name for name in path.split("/") if name)
         above = tuple(Rights(one.mode, one.owner, one.group) for one in self._state.tree.way(names))
-        return Place(names, above if len(above) == len(names) else None)
+        return EventPath(names, above if len(above) == len(names) else None)
 
-    def since(self, version: int) -> Iterable[Known] | None:
+    def since(self, version: int) -> Iterable[RecordedEvent] | None:
         """Return the events after `version`, or None if they are not all available."""
         if not self._first <= version <= self._state.version:
             return None

@@ -8,7 +8,7 @@ from typing import Final
 from totemd.errors import Code, ServiceError
 from totemd.ipc.libqb.api import Port, QbService
 from totemd.ipc.libqb.codec import response
-from totemd.ipc.libqb.handling import Later, fields
+from totemd.ipc.libqb.handling import DeferredResponse, fields
 from totemd.ipc.native.services import Services
 from totemd.services.base import ServiceId
 from totemd.services.cfg import RELOAD_REFUSED, ShutdownKind, ShutdownTested
@@ -185,9 +185,9 @@ class CfgFront:
             kind = ShutdownKind(flags)
         except ValueError:
             raise ServiceError(Code.INVALID_PARAM, f"unknown shutdown type {flags}") from None
-        later = Later(self._port)
+        later = DeferredResponse(self._port)
         self._cfg.try_shutdown(kind, self, lambda code: later.give(response(Reply.TRYSHUTDOWN, code)))
-        return later.leave_open()
+        return later.result_or_defer()
 
     def _reply_to_shutdown(self, message: bytes) -> bytes:
         (answer,) = fields(_FLAGS, message)
@@ -205,13 +205,13 @@ class CfgFront:
     # files
 
     def _reload(self, message: bytes) -> bytes | None:
-        later = Later(self._port)
+        later = DeferredResponse(self._port)
 
         def done(error: str | None) -> None:
             later.give(response(Reply.RELOAD_CONFIG, Code.OK if error is None else RELOAD_REFUSED))
 
         self._cfg.reload(done)
-        return later.leave_open()
+        return later.result_or_defer()
 
     def _reopen_logs(self, message: bytes) -> bytes:
         self._cfg.reopen_logs()

@@ -29,7 +29,7 @@ def c_string(field: bytes) -> bytes:
     return text
 
 
-class Later:
+class DeferredResponse:
     """A response that may be produced while its request is being handled, or at any later time."""
 
     def __init__(self, port: Port) -> None:
@@ -47,7 +47,7 @@ class Later:
         else:
             self._answer = message
 
-    def leave_open(self) -> bytes | None:
+    def result_or_defer(self) -> bytes | None:
         """Return the response if it is already available. Otherwise return None, and let `give` send it to the client
         later.
 

@@ -22,7 +22,7 @@ CHUNK_HEADER_SIZE: Final = CHUNK_HEADER.size
 CHUNK_SPARE: Final = 12
 """The free bytes that a libqb ring buffer needs, in addition to a message's length, to accept the message."""
 
-READ_PLACE: Final = 4
+READ_POSITION: Final = 4
 """Header offset of the read position, in words."""
 REFERENCES: Final = 8204
 """Header offset of the reference count. A client sends requests only while it is 2."""
@@ -39,7 +39,7 @@ _read_chunk_header: Final = CHUNK_HEADER.unpack_from
 
 READ_AT_ONCE: Final = 65536
 """Approximate maximum of bytes read from the ring buffer for one batch of requests."""
-GUESS: Final = 256
+REQUEST_SIZE_ESTIMATE: Final = 256
 LARGE: Final = 65536
 """The size in bytes from which a request is read on its own instead of in a batch with others."""
 READ_AHEAD: Final = 65536
@@ -110,9 +110,9 @@ class RingReader:
         """The number of messages read from the ring buffer whose space `release` has not freed yet."""
         self._available = 0
         """The number of unread messages in the ring buffer, as of the last time the semaphore was read."""
-        self._size_estimate = GUESS
+        self._size_estimate = REQUEST_SIZE_ESTIMATE
         """The estimated size in bytes of the next request, which determines how much is read at once. It is the size of
-        the previous request, but at least GUESS."""
+        the previous request, but at least REQUEST_SIZE_ESTIMATE."""
 
     def take(self) -> bytes | None:
         """Return the client's next message, or None if there is none. Call `release` soon afterwards to free its space.
@@ -172,7 +172,7 @@ class RingReader:
                 messages.append(self._read(self._at, CHUNK_HEADER_SIZE + length)[CHUNK_HEADER_SIZE:])
                 data = b""
             chunk = CHUNK_HEADER_SIZE + -(-length // WORD) * WORD
-            self._size_estimate = chunk if chunk > GUESS else GUESS
+            self._size_estimate = chunk if chunk > REQUEST_SIZE_ESTIMATE else REQUEST_SIZE_ESTIMATE
             self._at = (self._at + chunk) % self._size
             at += chunk
             taken += chunk
@@ -205,7 +205,7 @@ class RingReader:
         if self._taken:
             self._semaphore.take(self._taken)
             self._taken = 0
-            self._header.write(READ_PLACE, _POSITION.pack(self._at // WORD))
+            self._header.write(READ_POSITION, _POSITION.pack(self._at // WORD))
 
 
 class RingWriter:
@@ -331,7 +331,7 @@ class RingWriter:
         return (self._read_at - self._at) % self._size - WORD
 
     def _refresh_read_position(self) -> None:
-        place = self._header.read(READ_PLACE, _POSITION.size)
+        place = self._header.read(READ_POSITION, _POSITION.size)
         if len(place) < _POSITION.size:
             raise BadRing("a ring buffer's header was truncated")
         words = _POSITION.unpack(place)[0]

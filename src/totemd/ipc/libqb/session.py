@@ -35,7 +35,7 @@ FLUSH_MAX: Final = 64
 """Maximum queued messages written to a client by one `flush`. Without a limit, an emptied ring buffer would accept tens
 of thousands at once."""
 
-PATIENCE_S: Final = 0.1
+THROTTLE_MAX_S: Final = 0.1
 """The longest time for which a client's requests are paused because it sends faster than it reads its events.
 
 The pause must end even if the client reads nothing, because some clients read only after they have finished sending.
@@ -90,7 +90,7 @@ class Counters:
         """The number of times that flow control told the client to stop sending multicasts."""
 
 
-class Room(Protocol):
+class FlowState(Protocol):
     """The node state that flow control of a libqb client needs: the time, and whether multicasts are accepted."""
 
     @property
@@ -113,7 +113,7 @@ class QbSession:
         services: Services,
         credentials: Credentials,
         channel: Channel,
-        room: Room,
+        room: FlowState,
         with_work: dict["QbSession", None],
         *,
         reads_only: bool = False,
@@ -351,7 +351,7 @@ class QbSession:
         times = self._account.queued_bytes // QB_UNREAD_BYTES + self._backlog.total_bytes // QB_UNREAD_TOGETHER_BYTES
         if times:
             self._unread_bytes = sent_bytes * times
-            self._throttled_until = self._node.now + PATIENCE_S
+            self._throttled_until = self._node.now + THROTTLE_MAX_S
             self._with_work[self] = None
 
     def _serve(self, ident: int, message: bytes) -> None:

@@ -86,7 +86,7 @@ class QbSessions:
             session.closed()
             self._statistics.closing(session)
 
-    def tell_flow(self) -> bool:
+    def update_flow_control(self) -> bool:
         """Update all sessions' flow control, and return whether it changed. Call this after each input to the node."""
         state = (self._node.synchronizing, self._node.queue_critical)
         if state == self._flow_state:

@@ -12,10 +12,10 @@ from totemd.errors import Code, ServiceError
 from totemd.ids import RingId
 from totemd.ipc.libqb.api import Port, QbService
 from totemd.ipc.libqb.codec import response, ring_id
-from totemd.ipc.libqb.handling import Later, c_string, fields
+from totemd.ipc.libqb.handling import DeferredResponse, c_string, fields
 from totemd.ipc.native.services import Services
 from totemd.services.base import ServiceId
-from totemd.services.votequorum.events import ExpectedVotesChanged, NodelistChanged, NodeStanding, QuorumChanged
+from totemd.services.votequorum.events import ExpectedVotesChanged, NodelistChanged, NodeVotes, QuorumChanged
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.wire.votequorum import DEVICE_NODEID
 
@@ -188,13 +188,13 @@ class VotequorumFront:
 
     def _register(self, message: bytes) -> bytes | None:
         (name,) = fields(_NAME, message)
-        later = Later(self._port)
+        later = DeferredResponse(self._port)
 
         def answer(refusal: ServiceError | None) -> None:
             later.give(_DONE if refusal is None else response(Reply.STATUS, refusal.code))
 
         self._votes.device.register(c_string(name), answer)
-        return later.leave_open()
+        return later.result_or_defer()
 
     def _unregister(self, message: bytes) -> bytes:
         (name,) = fields(_NAME, message)
@@ -217,7 +217,7 @@ class VotequorumFront:
         return _DONE
 
 
-def _encode_node_state(node: NodeStanding) -> bytes:
+def _encode_node_state(node: NodeVotes) -> bytes:
     # As in corosync, the quorum device has no state here; a GETINFO flag shows whether it is alive.
     return _NODE_STATE.pack(node.nodeid, 0 if node.nodeid == DEVICE_NODEID else node.state)
 

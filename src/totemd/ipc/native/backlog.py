@@ -12,7 +12,7 @@ from typing import Final
 
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, CLIENT_SILENCE_MAX_S, CLIENTS_BACKLOG_BYTES_MAX
 
-PAUSE_S: Final = 1.0
+STALLED_AFTER_S: Final = 1.0
 """How long a client with too much queued output may go without reading before it counts as stalled. When clients must
 be disconnected to free memory, stalled ones go first."""
 
@@ -28,7 +28,7 @@ class Backlog:
         self._waiting: dict[Account, None] = {}
 
     @property
-    def too_much(self) -> bool:
+    def over_limit(self) -> bool:
         """Whether the output queued for all clients together exceeds the limit, so that `enforce` would disconnect a
         client."""
         return self.total_bytes > CLIENTS_BACKLOG_BYTES_MAX
@@ -36,7 +36,7 @@ class Backlog:
     def enforce(self) -> None:
         """Disconnect clients until the output queued for all of them is within the limit. Call this after writing all
         that can be written."""
-        while self.too_much:
+        while self.over_limit:
             by_user: Counter[int] = Counter()
             for account in self._waiting:
                 by_user[account.uid] += account.queued_bytes
@@ -129,4 +129,4 @@ class Account:
 
 
 def _disconnect_priority(account: Account) -> tuple[bool, int]:
-    return account.silent_s > PAUSE_S, account.queued_bytes
+    return account.silent_s > STALLED_AFTER_S, account.queued_bytes

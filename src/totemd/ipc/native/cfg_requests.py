@@ -9,7 +9,7 @@ from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.services.cfg import ShutdownKind
 from totemd.services.pauses import PAUSE_MAX_S
-from totemd.services.reload_rounds import ReloadOutcome
+from totemd.services.reload_results import ReloadOutcome
 
 _SHUTDOWN_KINDS: Final = {kind.name.lower(): kind for kind in ShutdownKind}
 _REASON_CHARACTERS_MAX: Final = 4096

@@ -28,7 +28,7 @@ def not_managed(then: str) -> ServiceError:
     )
 
 
-def who_asks(services: Services, client: Client) -> str:
+def describe_caller(services: Services, client: Client) -> str:
     """Return the client's uid and node as text, to record in the configuration history who requested a change."""
     return f"uid {client.credentials.uid} on node {services.node.nodeid}"
 
@@ -51,7 +51,7 @@ class Answer:
         self._client.when_gone(self._ident, end)
 
 
-def answer_by(client: Client, ident: int) -> Answer:
+def deferred_answer(client: Client, ident: int) -> Answer:
     """Defer the reply to the request `ident`, and return the callback that sends it."""
     client.begin_later(ident)
     return Answer(client, ident)
@@ -66,39 +66,41 @@ def _cluster(services: Services) -> ClusterPort:
 
 
 def _invite(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _cluster(services).invite(given["ttl_s"], given["node_name"], given["votes"], answer_by(client, ident))
+    _cluster(services).invite(given["ttl_s"], given["node_name"], given["votes"], deferred_answer(client, ident))
     return LATER
 
 
 def _tickets(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _cluster(services).tickets(answer_by(client, ident))
+    _cluster(services).tickets(deferred_answer(client, ident))
     return LATER
 
 
 def _revoke(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _cluster(services).revoke(given["ticket"], answer_by(client, ident))
+    _cluster(services).revoke(given["ticket"], deferred_answer(client, ident))
     return LATER
 
 
 def _remove(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _cluster(services).remove(given["node"], given["force"], who_asks(services, client), answer_by(client, ident))
+    _cluster(services).remove(
+        given["node"], given["force"], describe_caller(services, client), deferred_answer(client, ident)
+    )
     return LATER
 
 
 def _leave(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _cluster(services).leave(who_asks(services, client), answer_by(client, ident))
+    _cluster(services).leave(describe_caller(services, client), deferred_answer(client, ident))
     return LATER
 
 
 def _add_link(services: Services, client: Client, ident: int, given: Arguments) -> object:
     port = _cluster(services)
-    port.add_link(given["addresses"], given["force"], who_asks(services, client), answer_by(client, ident))
+    port.add_link(given["addresses"], given["force"], describe_caller(services, client), deferred_answer(client, ident))
     return LATER
 
 
 def _remove_link(services: Services, client: Client, ident: int, given: Arguments) -> object:
     _cluster(services).remove_link(
-        given["number"], given["force"], who_asks(services, client), answer_by(client, ident)
+        given["number"], given["force"], describe_caller(services, client), deferred_answer(client, ident)
     )
     return LATER
 

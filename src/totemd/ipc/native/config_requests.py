@@ -7,7 +7,7 @@ from typing import Final
 
 from totemd.ipc.native.arguments import Argument, Arguments, integer, text
 from totemd.ipc.native.client import Client
-from totemd.ipc.native.cluster_requests import answer_by, not_managed, who_asks
+from totemd.ipc.native.cluster_requests import deferred_answer, describe_caller, not_managed
 from totemd.ipc.native.ports import ConfigurationPort
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
@@ -31,7 +31,7 @@ def _history(services: Services, client: Client, ident: int, given: Arguments) -
 
 
 def _validate(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _replicated(services).validate(given["text"], answer_by(client, ident))
+    _replicated(services).validate(given["text"], deferred_answer(client, ident))
     return LATER
 
 
@@ -40,20 +40,20 @@ def _propose(services: Services, client: Client, ident: int, given: Arguments) -
         given["text"],
         given["base_version"],
         given["rollback_after_s"],
-        who_asks(services, client),
+        describe_caller(services, client),
         given["what"],
-        answer_by(client, ident),
+        deferred_answer(client, ident),
     )
     return LATER
 
 
 def _rollback(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _replicated(services).roll_back(given["version"], who_asks(services, client), answer_by(client, ident))
+    _replicated(services).roll_back(given["version"], describe_caller(services, client), deferred_answer(client, ident))
     return LATER
 
 
 def _rotate_key(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _replicated(services).rotate_key(who_asks(services, client), answer_by(client, ident))
+    _replicated(services).rotate_key(describe_caller(services, client), deferred_answer(client, ident))
     return LATER
 
 

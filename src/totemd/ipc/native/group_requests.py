@@ -49,7 +49,7 @@ def _multicast(services: Services, client: Client, ident: int, given: Arguments)
     return {}
 
 
-def multicast_at_once(services: Services, client: Client, frame: Frame) -> bool:
+def multicast_fast_path(services: Services, client: Client, frame: Frame) -> bool:
     """Handle an ordinary cpg_multicast request without the general argument validation, for speed, and return True.
 
     If the request is unusual, do nothing and return False; the normal path then validates it and reports any error.
@@ -86,7 +86,7 @@ def is_quiet(frame: Frame) -> bool:
     return type(given) is dict and given.get("quiet") is True and frame.get("do") == "cpg_multicast"
 
 
-def multicast_together(services: Services, client: Client, frames: Sequence[Frame]) -> int:
+def multicast_batch(services: Services, client: Client, frames: Sequence[Frame]) -> int:
     """Queue consecutive multicast requests from the start of `frames` in one call, and return how many were queued.
 
     This covers valid requests to the same group that use agreed order and ask for no reply ("quiet"), as long as the

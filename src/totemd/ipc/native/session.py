@@ -27,7 +27,7 @@ from totemd.errors import BadFrame, Code, ServiceError
 from totemd.ipc.native.arguments import IDENT, BadRequest, check_arguments, shown
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.frames import Frame, FrameDecoder
-from totemd.ipc.native.group_requests import is_quiet, multicast_at_once, multicast_together
+from totemd.ipc.native.group_requests import is_quiet, multicast_batch, multicast_fast_path
 from totemd.ipc.native.ports import Credentials
 from totemd.ipc.native.requests import find_request
 from totemd.ipc.native.services import Services
@@ -196,7 +196,7 @@ class Session(Client):
         if not is_quiet(frames[0]):
             self._handle(frames.popleft())
             return True
-        for _ in range(multicast_together(self.services, self, frames)):
+        for _ in range(multicast_batch(self.services, self, frames)):
             frames.popleft()
         if not frames or not is_quiet(frames[0]):
             return True
@@ -216,7 +216,7 @@ class Session(Client):
         assert type(ident) is int
         quiet = is_quiet(frame)
         try:
-            if frame.get("do") == "cpg_multicast" and multicast_at_once(self.services, self, frame):
+            if frame.get("do") == "cpg_multicast" and multicast_fast_path(self.services, self, frame):
                 value: object = {}
             else:
                 value = self._call(ident, frame)

@@ -7,7 +7,7 @@ from totemd.ipc.native.events import membership_map, ring_map
 from totemd.ipc.native.ports import Synchronized
 from totemd.ipc.native.services import Services
 from totemd.services.votequorum.electorate import VoterState
-from totemd.services.votequorum.events import ExpectedVotesChanged, NodeStanding, QuorumChanged
+from totemd.services.votequorum.events import ExpectedVotesChanged, NodeVotes, QuorumChanged
 from totemd.totem.api import RingMembership
 
 _STATE_WORDS: Final = {VoterState.MEMBER: "member", VoterState.DEAD: "dead", VoterState.LEAVING: "leaving"}
@@ -63,7 +63,7 @@ def quorum_now(services: Services) -> dict[str, object]:
     }
 
 
-def _quorum_map(services: Services, quorate: bool, nodes: tuple[NodeStanding, ...]) -> dict[str, object]:
+def _quorum_map(services: Services, quorate: bool, nodes: tuple[NodeVotes, ...]) -> dict[str, object]:
     assert services.votequorum is not None
     info = services.votequorum.get_info()
     return {

@@ -48,7 +48,7 @@ def _rank(datagram: Datagram) -> int:
     return _RANKS.get(data[_TYPE_OFFSET], 0)
 
 
-class Reading:
+class ReadOrder:
     """Decides whether the message socket must be read before a received token is handled. One instance per pair of
     token and message sockets."""
 

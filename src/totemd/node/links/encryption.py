@@ -30,14 +30,14 @@ from totemd.seal.verdict import Verdict
 from totemd.services.cfg import Cfg
 from totemd.totem.ring import Ring
 
-FIRST_LOOK_S: Final = 5.0
-LOOK_S: Final = 60.0
+FIRST_REPORT_S: Final = 5.0
+REPORT_INTERVAL_S: Final = 60.0
 """Delay before the first report of dropped datagrams, and minimum interval between later reports."""
-AGAIN_S: Final = 3600.0
+REPEAT_REPORT_S: Final = 3600.0
 """Interval between log summaries of dropped datagrams, as long as no new drop reason occurs."""
 
 REFUSALS_MAX: Final = 64
-STRANGERS_MAX: Final = 64
+REPLY_ADDRESSES_MAX: Final = 64
 """Maximum number of unlisted nodes' addresses kept for replies."""
 
 UNLISTED: Final = "sealed by a node that is not in the nodelist"
@@ -77,7 +77,7 @@ def cluster_id_of(configuration: Configuration) -> bytes:
     return sha256(b"totemd cluster " + configuration.cluster_name.encode()).digest()[:16]
 
 
-class Sealing(Envelope):
+class EncryptedEnvelope(Envelope):
     """Decrypts and encrypts a node's datagrams, and sends the encryption layer's control messages."""
 
     def __init__(
@@ -102,7 +102,7 @@ class Sealing(Envelope):
         self.keys = EncryptionKeys(self.seal)
         self.networks = Networks(context, link_changed, self.seal)
         self.dropped: Counter[str] = Counter()
-        self.on_stranger: Callable[[bytes, str], object] = _ignore
+        self.on_unencrypted: Callable[[bytes, str], object] = _ignore
         """Callback for unencrypted data and its source. If it returns true, the data is not counted as dropped."""
         self.seal.on_refused = self._was_refused
         self._reply_addresses: dict[NodeId, str] = {}
@@ -205,7 +205,7 @@ class Sealing(Envelope):
 
     def _renew_last_will(self) -> None:
         # Defer this, because encryption or decryption of a datagram may be in progress.
-        self._context.timers.set("last will", self._context.now, self._ring.hand_will_over)
+        self._context.timers.set("last will", self._context.now, self._ring.reissue_last_will)
 
     def _was_refused(self, nodeid: NodeId, verdict: Verdict) -> None:
         if nodeid in self.refusals or len(self.refusals) < REFUSALS_MAX:
@@ -219,7 +219,7 @@ class Sealing(Envelope):
     def _not_for_ring(self, data: bytes, source: str, now: float) -> None:
         if self.seal.outbox:
             self._send(source)
-        if data[: len(MAGIC)] != MAGIC and self.on_stranger(data, source):
+        if data[: len(MAGIC)] != MAGIC and self.on_unencrypted(data, source):
             self.seal.counters[NOT_SEALED] -= 1
             return
         if self.seal.counters[UNKNOWN_KEY] != self._unknown_keys:
@@ -231,7 +231,7 @@ class Sealing(Envelope):
             self._unlisted_peers.dropped(source, OTHER_PROTECTION)
         if not self._watching:
             self._watching = True
-            self._context.timers.set(_TIMER, now + FIRST_LOOK_S, self._report_drops)
+            self._context.timers.set(_TIMER, now + FIRST_REPORT_S, self._report_drops)
 
     def _send(self, source: str | None) -> None:
         """Flush the encryption layer's outbox. `source` is the address of the datagram being answered, if any."""
@@ -256,7 +256,7 @@ class Sealing(Envelope):
     def _remember(self, nodeid: NodeId, source: str) -> None:
         self._reply_addresses.pop(nodeid, None)
         self._reply_addresses[nodeid] = source
-        if len(self._reply_addresses) > STRANGERS_MAX:
+        if len(self._reply_addresses) > REPLY_ADDRESSES_MAX:
             del self._reply_addresses[next(iter(self._reply_addresses))]
 
     # Logging
@@ -268,8 +268,8 @@ class Sealing(Envelope):
         self._watching = bool(new_drops)
         if not new_drops:
             return
-        self._context.timers.set(_TIMER, now + LOOK_S, self._report_drops)
-        if all(now - self._reported_at.get(kind, -AGAIN_S) < AGAIN_S for kind in new_drops):
+        self._context.timers.set(_TIMER, now + REPORT_INTERVAL_S, self._report_drops)
+        if all(now - self._reported_at.get(kind, -REPEAT_REPORT_S) < REPEAT_REPORT_S for kind in new_drops):
             # No new kind of drop: the ongoing ones are reported later, with their counts.
             return
         self._reported = dropped

@@ -15,7 +15,7 @@ from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.node.links.envelope import Sender
 from totemd.totem.core import RING_SEQ_MAX
-from totemd.wire.packets import Beat, CommitToken, Join, Mcast, MergeDetect, Packet, Whisper, decode_packet
+from totemd.wire.packets import Beat, CommitToken, Join, Mcast, MergeDetect, Packet, UnorderedUnicast, decode_packet
 
 UNLISTED_SOURCE = "source address is not in the nodelist"
 
@@ -54,7 +54,7 @@ class Gate:
         dropped, because they may release quorum lease grants."""
         self.on_beat: Callable[[Beat], None] = _ignore
         """Callback for received beats (periodic packets that measure loss and latency), which bypass the ring."""
-        self.on_whisper: Callable[[Whisper], None] = _ignore
+        self.on_whisper: Callable[[UnorderedUnicast], None] = _ignore
         """Callback for unordered unicasts, which bypass the ring."""
         self._shut = False
         self._me = nodeid
@@ -140,7 +140,7 @@ class Gate:
         if isinstance(packet, Beat):
             self.on_beat(packet)
             return None
-        if isinstance(packet, Whisper):
+        if isinstance(packet, UnorderedUnicast):
             self.on_whisper(packet)
             return None
         return packet

@@ -21,7 +21,7 @@ from totemd.node.links.envelope import Datagram, Envelope, MonitoredLinks
 from totemd.node.links.gate import UNLISTED_SOURCE, Gate
 from totemd.node.links.knet_network import KnetNetwork
 from totemd.node.links.knet_statistics import KnetSource
-from totemd.node.links.link_messages import LinkChanged, down_warnings, link_map, tell_change
+from totemd.node.links.link_messages import LinkChanged, down_warnings, link_map, report_link_change
 from totemd.node.links.rekeying import Rekeying
 from totemd.node.links.unlisted_peers import OTHER_PROTECTION, UnlistedPeers
 from totemd.node.nodelist.report import RingWarning
@@ -37,7 +37,7 @@ FIRST_LINKS_S: Final = 5.0
 _CHECK_INTERVAL_S: Final = 0.05
 _TIMER: Final = "first links"
 
-STRANGE_MAX: Final = 256
+UNDECRYPTABLE_MAX: Final = 256
 """Maximum number of undecryptable datagrams buffered while the key is reread."""
 LOOK_FOR_KEY_S: Final = 0.5
 LOOK_FOR_KEY_MAX_S: Final = 60.0
@@ -74,9 +74,9 @@ class KnetLinks(Envelope):
         self.links_changed: Callable[[], None] = _nothing
         """Callback for when the set of links may have changed."""
         self._configure(context.configuration)
-        self.knet.on_strange = self._on_undecryptable
+        self.knet.on_undecodable = self._on_undecryptable
         self.knet.on_unlisted = self._on_unlisted
-        self._undecryptable: deque[tuple[bytes, str, int]] = deque(maxlen=STRANGE_MAX)
+        self._undecryptable: deque[tuple[bytes, str, int]] = deque(maxlen=UNDECRYPTABLE_MAX)
         self._suspects: set[str] = set()
         """Addresses whose datagrams could not be decrypted even after rereading the key."""
         self._other_protection: set[str] = set()
@@ -192,7 +192,7 @@ class KnetLinks(Envelope):
         decrypted.
         """
         protection = Protection(settings.cipher, settings.hash, settings.key)
-        undecryptable, self._undecryptable = self._undecryptable, deque(maxlen=STRANGE_MAX)
+        undecryptable, self._undecryptable = self._undecryptable, deque(maxlen=UNDECRYPTABLE_MAX)
         if protection == self.knet.protection:
             sources = {source for _, source, _ in undecryptable}
             self._other_protection |= sources & self._suspects
@@ -269,7 +269,9 @@ class KnetLinks(Envelope):
     # Status reporting
 
     def _changed(self, link: Link) -> None:
-        tell_change(self._context, self._record_change, "KNET", link, self.knet.peers[link.nodeid].links.values())
+        report_link_change(
+            self._context, self._record_change, "KNET", link, self.knet.peers[link.nodeid].links.values()
+        )
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
         """Return the state of each link to a node; for this node, its local endpoints."""

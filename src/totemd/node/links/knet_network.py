@@ -6,7 +6,7 @@ from totemd.ids import NodeId
 from totemd.knet import Knet
 from totemd.knet.link import MTU_MAX
 from totemd.node.context import NodeContext
-from totemd.services.links import LinkStatus, NodeStatus, Way
+from totemd.services.links import LinkStatus, NodeStatus, PeerLink
 
 LOOPBACK: Final = 0
 """The link number that corosync always uses for its loopback link."""
@@ -44,13 +44,13 @@ class KnetNetwork:
         own = {number: _scoped(address) for number, address in self._context.configuration.local.links}
         if nodeid == self._context.nodeid:
             address = own.get(LOOPBACK)
-            ways = () if address is None else (Way(LOOPBACK, address, address, connected=True, mtu_bytes=MTU_MAX),)
+            ways = () if address is None else (PeerLink(LOOPBACK, address, address, connected=True, mtu_bytes=MTU_MAX),)
             return NodeStatus(nodeid, True, ways)
         return NodeStatus(
             nodeid,
             peer.reachable,
             tuple(
-                Way(number, own.get(number, ""), _scoped(link.address), link.up, self._knet.payload_bytes(link))
+                PeerLink(number, own.get(number, ""), _scoped(link.address), link.up, self._knet.payload_bytes(link))
                 for number, link in sorted(peer.links.items())
             ),
         )

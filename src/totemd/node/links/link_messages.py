@@ -19,7 +19,7 @@ LINK_DOWN: Final = "link down"
 link's far end."""
 
 
-def tell_change(
+def report_link_change(
     context: NodeContext, record: LinkChanged, subsystem: str, link: "Link", links: "Collection[Link]"
 ) -> None:
     """Report a link's state change to the log and the history, once. `links` are all links to the same node."""

@@ -20,13 +20,13 @@ ROTATIONS: Final = 25
 """The upper limit for `fail_recv_const`, in token rotations, while the interface MTU is too small. A lost message is
 resent within 10 rotations, and an idle token is held after 30."""
 
-AGAIN_S: Final = 60.0
-AGAIN_MAX_S: Final = 3600.0
+RETRY_S: Final = 60.0
+RETRY_MAX_S: Final = 3600.0
 """Initial and maximum delay before a node that excluded itself for its small MTU tries to rejoin. The delay doubles
 each time, because retries disturb the other nodes."""
 
 
-class KeptOut:
+class MtuExclusion:
     """Keeps this node out of the ring while its interface MTU is too small to receive the other nodes' packets."""
 
     def __init__(self, context: NodeContext, ring: Ring, gate: Gate, envelope: Envelope) -> None:
@@ -37,7 +37,7 @@ class KeptOut:
         self._interface = ""
         self._mtu_bytes: int | None = None
         self._failures = 0
-        self._wait_s = AGAIN_S
+        self._wait_s = RETRY_S
         self._until: float | None = None
 
     def interface_carries(self, name: str, mtu_bytes: int) -> None:
@@ -49,7 +49,7 @@ class KeptOut:
         if self._too_small:
             text = f"{self._problem}; this works only if all nodes have the same MTU"
             self._context.log("warning", "TOTEM", f"{text}: {self._remedy}")
-        self._wait_s = AGAIN_S
+        self._wait_s = RETRY_S
         self._end(Cause(CauseKind.MTU_CHANGED, (), (name, mtu_bytes)))
 
     def parameters(self, parameters: TotemParameters) -> TotemParameters:
@@ -76,7 +76,7 @@ class KeptOut:
         )
         context.log("err", "TOTEM", f"to do: {self._remedy}")
         self._until = context.now + self._wait_s
-        self._wait_s = min(2 * self._wait_s, AGAIN_MAX_S)
+        self._wait_s = min(2 * self._wait_s, RETRY_MAX_S)
         core.membership.keep_silent(True)
         self._gate.shut = True
         context.timers.set("kept out", self._until, lambda: self._end(Cause(CauseKind.MTU_TRIED)))

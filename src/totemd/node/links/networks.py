@@ -11,12 +11,12 @@ from typing import Final
 
 from totemd.config.model import Configuration, LinkMode
 from totemd.ids import NodeId
-from totemd.knet.choice import choose_ways
+from totemd.knet.choice import choose_links
 from totemd.knet.link import Link, LinkCounts
-from totemd.knet.watch import Watch
+from totemd.knet.watch import LinkMonitor
 from totemd.node.context import NodeContext
 from totemd.node.effects import SendNow
-from totemd.node.links.link_messages import LinkChanged, down_warnings, link_map, tell_change
+from totemd.node.links.link_messages import LinkChanged, down_warnings, link_map, report_link_change
 from totemd.node.nodelist.report import RingWarning
 from totemd.seal.datagram import HEADER_SIZE
 from totemd.seal.messages import Body
@@ -33,7 +33,7 @@ generations of this size are kept.
 """
 
 
-class ToAll:
+class MulticastTarget:
     """The multicast destination on one network."""
 
     def __init__(self, number: int, target: tuple[str, int]) -> None:
@@ -51,11 +51,11 @@ class Networks:
         self._seal = seal
         self._links: dict[NodeId, dict[int, Link]] = {}
         self._unicast_links: dict[NodeId, list[Link]] = {}
-        self._to_all: dict[int, ToAll] = {}
-        self.ways_to_all: list[ToAll] | list[Link] = []
+        self._to_all: dict[int, MulticastTarget] = {}
+        self.ways_to_all: list[MulticastTarget] | list[Link] = []
         """The current destinations of multicasts."""
         self.several = False
-        self._watch = Watch(self, self._choose)
+        self._watch = LinkMonitor(self, self._choose)
         self._now = context.now
         """The time at which the last datagram was read."""
         self._opened: set[bytes] = set()
@@ -71,7 +71,7 @@ class Networks:
         group = transport.mcast_address
         self._to_all = {}
         if group is not None:
-            self._to_all = {number: ToAll(number, (group, link.port)) for number, link in settings.items()}
+            self._to_all = {number: MulticastTarget(number, (group, link.port)) for number, link in settings.items()}
         links: dict[NodeId, dict[int, Link]] = {}
         for node in configuration.nodes:
             if node.nodeid == self._context.nodeid or not self.several:
@@ -142,7 +142,7 @@ class Networks:
     def _choose(self) -> None:
         doubts = self._watch.misses_something
         mode = LinkMode.ACTIVE if doubts else LinkMode.PASSIVE
-        self._unicast_links = {nodeid: choose_ways(links.values(), mode) for nodeid, links in self._links.items()}
+        self._unicast_links = {nodeid: choose_links(links.values(), mode) for nodeid, links in self._links.items()}
         if not self._to_all:
             self.ways_to_all = [link for ways in self._unicast_links.values() for link in ways]
             return
@@ -192,7 +192,7 @@ class Networks:
 
     def changed(self, link: Link) -> None:
         self._choose()
-        tell_change(self._context, self._record_change, "LINK", link, self._links[link.nodeid].values())
+        report_link_change(self._context, self._record_change, "LINK", link, self._links[link.nodeid].values())
 
     def _send_control(self, link: Link, body: bytes) -> None:
         # Without a session the peer could not decrypt the message.

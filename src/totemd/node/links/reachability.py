@@ -26,7 +26,7 @@ HEARD_S: Final = 1.0
 """Minimum interval between the beats (link quality probes) that a node receives from all members together. Each one may
 wake an idle process."""
 
-KNOWN_AFTER: Final = 10
+SAMPLES_MIN: Final = 10
 """Number of beats (link quality probes) needed before packet loss is estimated."""
 WINDOW: Final = 30
 """Approximate number of beats (link quality probes) over which loss and latency are averaged: a minute, or more in
@@ -34,7 +34,7 @@ large rings."""
 SENT_MAX: Final = 8
 """Number of this node's recent beats (link quality probes) whose send time is kept to measure latency. A reply always
 refers to a recent one."""
-OVERTAKEN: Final = 5
+REORDER_MAX: Final = 5
 """How far the number of a beat (link quality probe) may be below the latest one and still count as late or duplicated.
 A lower number means that the sender has restarted."""
 
@@ -44,7 +44,7 @@ MISSED_MAX: Final = 10
 """The longest run of missing beats (link quality probes) that counts as packet loss. A longer gap means that the link
 was down, or the sender was in another ring."""
 
-SHARES: Final = 200
+LOSS_SCALE: Final = 200
 """The wire value that stands for 100 % packet loss in a link quality report."""
 
 
@@ -65,7 +65,7 @@ class _Peer:
         """Update the loss estimate with the number of a received beat (link quality probe). Return False if the beat is
         late or a duplicate."""
         missed = number - self.number - 1
-        if self.number and -OVERTAKEN <= missed < 0:
+        if self.number and -REORDER_MAX <= missed < 0:
             return False
         if self.number and 0 <= missed <= MISSED_MAX:
             for _ in range(missed):
@@ -77,10 +77,10 @@ class _Peer:
     @property
     def loss(self) -> float | None:
         """The fraction of packets lost from this peer to this node; None if there are too few samples."""
-        return self.losses.share if self.losses.count >= KNOWN_AFTER else None
+        return self.losses.share if self.losses.count >= SAMPLES_MIN else None
 
 
-class Beats:
+class LinkQuality:
     """Measures packet loss and latency between members by sending and receiving beats, small periodic numbered
     packets."""
 
@@ -149,7 +149,7 @@ class Beats:
         peer = self._peers.get(nodeid)
         if peer is None:
             return 0, 0, NOT_KNOWN
-        lost = NOT_KNOWN if peer.loss is None else round(peer.loss * SHARES)
+        lost = NOT_KNOWN if peer.loss is None else round(peer.loss * LOSS_SCALE)
         held_us = min(int((self._context.now - peer.heard_at) * 1e6), U32_MAX) if peer.number else 0
         return peer.number, held_us, lost
 
@@ -163,8 +163,8 @@ class Beats:
             return
         peer.reported_loss.clear()
         for nodeid, (number, held_us, lost) in zip(self._members, beat.heard, strict=True):
-            if lost <= SHARES:
-                peer.reported_loss[nodeid] = lost / SHARES
+            if lost <= LOSS_SCALE:
+                peer.reported_loss[nodeid] = lost / LOSS_SCALE
             if nodeid == self._context.nodeid and number in self._sent:
                 peer.latencies.add(max(now - self._sent[number] - held_us / 1e6, 0.0), WINDOW)
 
@@ -206,7 +206,7 @@ class Beats:
         if links is None or membership is None:
             return {}
         for nodeid in membership.members:
-            measured = [link for link in links.links_to(nodeid) if link.up and link.losses.count >= KNOWN_AFTER]
+            measured = [link for link in links.links_to(nodeid) if link.up and link.losses.count >= SAMPLES_MIN]
             if measured:
                 found[nodeid, self._context.nodeid] = min(link.losses.share for link in measured)
         return found

@@ -24,7 +24,7 @@ from totemd.wire.groups import SERVICE_GROUP
 ACTIVATE: Final = 1
 CLEAN_UP: Final = 2
 
-AGAIN_S: Final = 0.05
+RETRY_S: Final = 0.05
 """Retry delay when the send queue is full."""
 _TIMER: Final = "rekeying"
 
@@ -83,7 +83,7 @@ class Rekeying:
             return
         self._withdraws = False
         self._knet.send_with(self._next)
-        self._ring.hand_will_over()
+        self._ring.reissue_last_will()
         how = "unencrypted" if self._next.hash == "none" else "with the new key"
         self._context.log("notice", "KNET", f"packets are now sent {how}")
 
@@ -91,7 +91,7 @@ class Rekeying:
         announced = self._knet.protection if self._withdraws else self._next
         message = encode_crypto_reconfig(CryptoReconfig(phase, _fingerprint(announced)))
         if not self._groups.multicast(SERVICE_GROUP, message, safe=True, after_sync=True):
-            self._context.timers.set(_TIMER, self._context.now + AGAIN_S, lambda: self._announce(phase))
+            self._context.timers.set(_TIMER, self._context.now + RETRY_S, lambda: self._announce(phase))
 
     def ring_begins(self) -> None:
         """Announce a pending key change again after a new ring has synchronized, because new members may not know of

@@ -51,10 +51,10 @@ TRANSPORT_WORDS: Final = {number: kind.value for kind, number in TRANSPORTS.item
 KEPT_CONSENSUS_TIMEOUTS: Final = 3
 """Lifetime of a nodelist announced by a node outside this ring, in consensus timeouts."""
 
-SHOW_AGAIN_S: Final = 1.0
+NOTIFY_INTERVAL_S: Final = 1.0
 """Minimum interval between packets that send this ring's nodelist to an excluded node."""
 
-JOIN_ROOM: Final = 160
+JOIN_OVERHEAD_BYTES: Final = 160
 """Size of a join in bytes, including the UDP and IP headers but excluding its lists and its nodelist."""
 
 REPORT_AFTER_S: Final = 1.0
@@ -62,7 +62,7 @@ REPORT_AFTER_S: Final = 1.0
 theirs first.
 """
 
-TAKEN_OUT_S: Final = 0.1
+REMOVAL_DELAY_S: Final = 0.1
 """Delay between removing a member from the nodelist and forming a ring without it. It gives all members time to learn
 of the removal, and the removed node time to return its quorum lease grants, so that the others agree immediately."""
 
@@ -73,7 +73,7 @@ _FOLLOWED: Final = "nodelists followed"
 _TAKEN_OUT: Final = "nodelists taken out"
 
 
-def stated_by(configuration: Configuration) -> Nodelist:
+def announced_nodelist(configuration: Configuration) -> Nodelist:
     """Return the nodelist that a node with this configuration announces."""
     nodes = sorted(configuration.nodes, key=lambda node: node.nodeid)
     return Nodelist(
@@ -125,7 +125,7 @@ class Nodelists:
         self._multicast = multicast
         self._configuration = context.configuration
         self._managed = context.configuration.cluster_id is not None
-        self._own = stated_by(context.configuration)
+        self._own = announced_nodelist(context.configuration)
         self.in_force = context.configuration
         """The configuration with the active nodelist: the nodes that may be in the ring."""
         self._announced: dict[NodeId, tuple[Nodelist, float]] = {}
@@ -195,7 +195,7 @@ class Nodelists:
             # Members of an installed ring are still heard until that ring ends.
             self._choose(at_once=self._ring.state is State.GATHER)
 
-    def heard_nothing(self, sender: NodeId) -> None:
+    def join_without_nodelist(self, sender: NodeId) -> None:
         """Handle a join that carries no nodelist."""
         if not self._managed:
             self._unsupported.add(sender)
@@ -221,7 +221,7 @@ class Nodelists:
         before = self._own
         former = self._configuration.quorum
         self._configuration = configuration
-        self._own = stated_by(configuration)
+        self._own = announced_nodelist(configuration)
         # Other nodes' files may have changed too, and a node excluded from an encrypted ring would not learn that.
         ring = self._context.membership
         here = {*self._members, *(() if ring is None else ring.members)}
@@ -319,14 +319,14 @@ class Nodelists:
             # That node cannot receive from this ring. Keep its announcement valid while its packets keep arriving.
             self._announced[nodeid] = stated[0], now
             return
-        if self._ring.core.membership.nodelist and now - self._notified_at >= SHOW_AGAIN_S:
+        if self._ring.core.membership.nodelist and now - self._notified_at >= NOTIFY_INTERVAL_S:
             self._notified_at = now
             address = next((where for where, known in self._gate.known.items() if known == nodeid), None)
             packet = self._ring.shown()
             if address is not None and packet is not None:
                 self._context.emit(SendNow(address, packet))
 
-    def can_tell(self, nodeid: NodeId) -> bool:
+    def supports_extensions(self, nodeid: NodeId) -> bool:
         """Return whether the node supports the messages that totemd adds to corosync's."""
         return nodeid not in self._unsupported
 
@@ -485,14 +485,14 @@ class Nodelists:
         self._choose()
         if gone:
             # The removed node gets no more tokens or is ignored, so do not wait for a token that it holds.
-            self.leave_behind_soon()
+            self.drop_removed_soon()
         else:
             # Announce the ring, so that newly admitted nodes learn of their admission.
             self._ring.show()
 
-    def leave_behind_soon(self) -> None:
-        """After `TAKEN_OUT_S`, start ignoring the removed members and form a ring without them."""
-        self._context.timers.set(_TAKEN_OUT, self._context.now + TAKEN_OUT_S, self._drop_removed)
+    def drop_removed_soon(self) -> None:
+        """After `REMOVAL_DELAY_S`, start ignoring the removed members and form a ring without them."""
+        self._context.timers.set(_TAKEN_OUT, self._context.now + REMOVAL_DELAY_S, self._drop_removed)
 
     def _drop_removed(self) -> None:
         self._envelope.configure(self.in_force)
@@ -555,7 +555,7 @@ class Nodelists:
         self._gate.configure(configuration, () if at_once else members)
         if not at_once and not added and self._ring.notices_silence and not listed.issuperset(members):
             # A removed member first returns its lease grants, and an encrypted ring would drop that packet.
-            self.leave_behind_soon()
+            self.drop_removed_soon()
         else:
             self._envelope.configure(configuration)
         if added:
@@ -588,8 +588,8 @@ class Nodelists:
             self._statement = self._ring_statement()
         self._statement = self._statement.stated(unconfirmed=self._must_confirm)
         data = b"" if self._managed else encode_nodelist(self._statement)
-        room = self._configuration.totem.netmtu_bytes - JOIN_ROOM - 8 * len(self._statement.nodes)
-        self._ring.core.membership.state_nodelist(data if len(data) <= room else b"")
+        room = self._configuration.totem.netmtu_bytes - JOIN_OVERHEAD_BYTES - 8 * len(self._statement.nodes)
+        self._ring.core.membership.advertise_nodelist(data if len(data) <= room else b"")
 
     def _confirm(self, nodeid: NodeId, nodelist: Nodelist) -> None:
         digest, listed = nodelist.digest, self._configuration.node(nodeid) is not None

@@ -8,21 +8,21 @@ from totemd.node.nodelist.report import RingWarning
 
 PROCESSOR: Final = "processor"
 
-SHORT_S: Final = 0.002
+STARVED_S: Final = 0.002
 """Scheduling delay per wake-up that counts as CPU starvation. At this level it dominates message latency."""
 
-ENOUGH_S: Final = 0.001
+RECOVERED_S: Final = 0.001
 """Scheduling delay below which a starved host counts as recovered."""
 
-LOOKS: Final = 5
+AVERAGE_SAMPLES: Final = 5
 """Approximate number of samples in the moving average of the scheduling delay."""
 
-LASTS_LOOKS: Final = 60
+WARN_AFTER_SAMPLES: Final = 60
 """Number of consecutive samples with high scheduling delay (two minutes) before a warning, so that brief episodes are
 not reported."""
 
 
-class Processor:
+class CpuMonitor:
     """Tracks whether the daemon gets a CPU when it needs one."""
 
     def __init__(self) -> None:
@@ -32,14 +32,14 @@ class Processor:
 
     def looked_at(self, wait_s: float) -> None:
         """Record the average scheduling delay per wake-up since the previous sample."""
-        self._wait_s += (wait_s - self._wait_s) / LOOKS
+        self._wait_s += (wait_s - self._wait_s) / AVERAGE_SAMPLES
         self._starved_samples = (
-            self._starved_samples + 1 if self._wait_s >= (ENOUGH_S if self._starved_samples else SHORT_S) else 0
+            self._starved_samples + 1 if self._wait_s >= (RECOVERED_S if self._starved_samples else STARVED_S) else 0
         )
 
     def warnings(self, me: NodeId) -> Iterator[RingWarning]:
         """Yield a warning if the host has been short of CPU time for a sustained period. Its text is always the
         same."""
-        if self._starved_samples >= LASTS_LOOKS:
+        if self._starved_samples >= WARN_AFTER_SAMPLES:
             text = f"the host of node {me} is short of CPU time, which delays messages"
             yield RingWarning(PROCESSOR, (me,), f"{text}: reduce other load, or give the host more CPUs")

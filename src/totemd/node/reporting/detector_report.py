@@ -7,7 +7,7 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.link_report import link_warnings
-from totemd.services.history.words import listed
+from totemd.services.history.event_texts import listed
 from totemd.totem.core import Core
 from totemd.totem.detector import admission
 from totemd.totem.detector.blame import Cut

@@ -14,10 +14,10 @@ LOSS: Final = "loss"
 two nodes, either may be at fault.
 """
 
-MUCH: Final = 0.1
+WARNING_LOSS: Final = 0.1
 """The fraction of lost packets that triggers a warning. A ring tolerates a tenth of this loss without noticeable
 effect."""
-SOME: Final = 0.05
+EVIDENCE_LOSS: Final = 0.05
 """The smallest fraction of lost packets at which a path between two nodes counts as evidence when locating the faulty
 node."""
 
@@ -26,9 +26,9 @@ LOOK_AT: Final = "check the cable, switch port and interface there (ip -s link)"
 
 def loss_warnings(losses: Mapping[Way, float]) -> list[RingWarning]:
     """Return a warning for each node with high loss on several paths, then for the remaining lossy paths."""
-    left = {way: share for way, share in losses.items() if share >= SOME}
+    left = {way: share for way, share in losses.items() if share >= EVIDENCE_LOSS}
     found = []
-    while max(left.values(), default=0.0) >= MUCH:
+    while max(left.values(), default=0.0) >= WARNING_LOSS:
         others: dict[NodeId, set[NodeId]] = {}
         sums: dict[NodeId, float] = {}
         for (one, other), share in left.items():

@@ -11,14 +11,14 @@ from totemd.ids import NodeId
 from totemd.node.context import NodeContext
 from totemd.node.links.envelope import Envelope
 from totemd.node.links.link_messages import LINK_DOWN
-from totemd.node.links.mtu_exclusion import KeptOut
+from totemd.node.links.mtu_exclusion import MtuExclusion
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.detector_report import cuts_of
 from totemd.services.base import Host
 from totemd.services.history.event import EventKind, HistoryEvent
-from totemd.services.history.repetitions import Repetitions
+from totemd.services.history.event_texts import listed, membership_text, quorum_text
+from totemd.services.history.repetitions import EventRateLimiter
 from totemd.services.history.service import History
-from totemd.services.history.words import listed, membership_text, quorum_text
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, Departure
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 LINKS_S: Final = 1.0
 """Link changes within this time form one event, because one cable can affect several nodes."""
 
-LOOK_S: Final = 5.0
+CHECK_INTERVAL_S: Final = 5.0
 """Interval between checks for warnings."""
 TURN_S: Final = 0.25
 """Time by which the members stagger their periodic warning checks, so that each has already received the previous
@@ -69,7 +69,7 @@ class Reporter:
         self._boot = boot
         self.history = History(host, lambda: context.now + context.clock_ahead_s(), self._supports_history)
         self.history.on_stored = lambda error: self.disk("write", error)
-        self._repetitions = Repetitions(host)
+        self._repetitions = EventRateLimiter(host)
         self._ring.core.membership.announce(FEATURE_HISTORY)
         # Changes accumulated since the last synchronized ring.
         self._cause: Cause | None = None
@@ -106,7 +106,7 @@ class Reporter:
             found = {**details, "times": times} if times > 1 else details
             self.history.note(kind, text, nodes, found, at=at)
 
-        self._repetitions.happens((what, tuple(nodes)), note)
+        self._repetitions.record_occurrence((what, tuple(nodes)), note)
 
     # Startup and shutdown
 
@@ -126,7 +126,7 @@ class Reporter:
         details = {"version": __version__, "machine": machine, "boot": self._boot, "first": last is None}
         self.history.note(EventKind.STARTED, f"the daemon of node {me} started (totemd {__version__})", (me,), details)
         # By then most nodes know their position in the ring.
-        self._context.timers.set(_WARNINGS, self._context.now + LOOK_S, self._schedule_warning_check)
+        self._context.timers.set(_WARNINGS, self._context.now + CHECK_INTERVAL_S, self._schedule_warning_check)
 
     def stops(self, reason: str, exit_status: int) -> None:
         """Record that the daemon is stopping, and why."""
@@ -233,7 +233,7 @@ class Reporter:
             details |= {"who": change.who, "kind": change.kind}
             self._note("configuration", EventKind.CONFIGURATION, text, (), details)
 
-    def not_configured(self, why: str) -> None:
+    def reload_rejected(self, why: str) -> None:
         """Record that the configuration file was rejected."""
         me = self._context.nodeid
         self._file_is_refused = True
@@ -309,7 +309,7 @@ class Reporter:
         context = self._context
         members = context.members
         turn = members.index(context.nodeid) if context.nodeid in members else 0
-        context.timers.set(_WARNINGS, context.now + LOOK_S + TURN_S * turn, self._check_warnings)
+        context.timers.set(_WARNINGS, context.now + CHECK_INTERVAL_S + TURN_S * turn, self._check_warnings)
 
     def _check_warnings(self) -> None:
         """Record new warnings and those that have cleared."""
@@ -334,7 +334,7 @@ class Reporter:
 
 
 def history_warnings(
-    context: NodeContext, status_warnings: Iterable[RingWarning], envelope: Envelope, mtu_exclusion: KeptOut
+    context: NodeContext, status_warnings: Iterable[RingWarning], envelope: Envelope, mtu_exclusion: MtuExclusion
 ) -> Iterator[RingWarning]:
     """Yield the warnings to record in the history: those of `status`, and the reasons why this node is rejected or
     excluded. Links that are down are omitted, because they have their own events."""

@@ -56,7 +56,7 @@ class MetricsSource:
         return value
 
 
-class PausesSource:
+class StallsSource:
     """Source of stats.schedmiss: this process's most recent scheduling stalls, newest first."""
 
     def __init__(self, statistics: Statistics) -> None:
@@ -86,9 +86,9 @@ class PausesSource:
         return values
 
 
-def add_sources(statistics: Statistics, node: MetricInputs) -> PausesSource:
+def add_sources(statistics: Statistics, node: MetricInputs) -> StallsSource:
     """Register the node's statistics sources, and return the one that records stalls."""
-    pauses = PausesSource(statistics)
+    pauses = StallsSource(statistics)
     statistics.add_source(RING_PREFIX, MetricsSource(node, RING_PREFIX), cleared_by="totem")
     statistics.add_source(QUEUE_PREFIX, MetricsSource(node, QUEUE_PREFIX), cleared_by="totem")
     statistics.add_source(PAUSES_PREFIX, pauses, cleared_by="schedmiss")

@@ -10,7 +10,7 @@ from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting import detector_report
 from totemd.node.reporting.link_report import latent_warnings
-from totemd.node.reporting.timeout_report import silence_warnings
+from totemd.node.reporting.timeout_report import failure_timeout_warnings
 from totemd.services.quorum import Quorum
 from totemd.services.versions import Versions
 from totemd.services.votequorum.forced import Forced
@@ -160,7 +160,7 @@ def warnings(node: WarningSources) -> Iterator[RingWarning]:
     yield from node.nodelists.warnings()
     yield from node.unlisted_peers.warnings()
     yield from _link_warnings(node)
-    yield from silence_warnings(node.ring.core.detector.timeouts)
+    yield from failure_timeout_warnings(node.ring.core.detector.timeouts)
     if node.links is not None:
         yield from node.links.warnings()
     yield from node.beats.warnings()

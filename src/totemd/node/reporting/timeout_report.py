@@ -10,7 +10,7 @@ SILENCE = "silence"
 timeout."""
 
 
-def silence_warnings(silences: Mapping[NodeId, float]) -> Iterator[RingWarning]:
+def failure_timeout_warnings(silences: Mapping[NodeId, float]) -> Iterator[RingWarning]:
     """Warn if the members' failure timeouts, in seconds, differ. A 0 means that the ring has no failure detector."""
     wanted = sorted(set(silences.values()))
     if len(wanted) < 2 or not wanted[0]:

@@ -8,11 +8,11 @@ from totemd.config.model import Configuration
 from totemd.ids import NodeId
 from totemd.managed.change import Change
 
-PATIENCE_S: Final = 10.0
+PREPARE_TIMEOUT_S: Final = 10.0
 """Timeout for the members' replies to a proposed configuration change. The change is then rejected, unless an earlier
 ring may already have committed it."""
 
-SLOW_S: Final = 5.0
+DISK_TIMEOUT_S: Final = 5.0
 """A member whose disk has not completed the write within this time reports that it cannot store the change."""
 
 

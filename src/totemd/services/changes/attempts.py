@@ -11,14 +11,14 @@ from totemd.ids import NodeId, RingId
 from totemd.managed.change import Change, clipped
 from totemd.services.base import Host
 from totemd.services.changes.api import Environment
-from totemd.services.changes.attempt import PATIENCE_S, SLOW_S, Attempt
+from totemd.services.changes.attempt import DISK_TIMEOUT_S, PREPARE_TIMEOUT_S, Attempt
 from totemd.services.changes.ledger import Accepted
 from totemd.services.changes.listed import lists_node
 from totemd.services.changes.majorities import can_decide_without_others, problem
-from totemd.services.changes.store import ChangeStore, Meaning
+from totemd.services.changes.store import ChangeStore, ParseResult
 from totemd.wire.changes import ChangesMessage, Commit, Prepared, Rejected, Unable, Withdraw
 
-AGAIN_S: Final = 1.0
+STORE_RETRY_S: Final = 1.0
 _ACCEPT: Final = "accept"
 NOT_STORED: Final = "it cannot be stored"
 
@@ -62,7 +62,7 @@ class Attempts:
         already have committed it (`firm`).
         """
         self._number += 1
-        self.current = Attempt(self._number, change, firm, self._host.now + PATIENCE_S, self._members)
+        self.current = Attempt(self._number, change, firm, self._host.now + PREPARE_TIMEOUT_S, self._members)
         if objection and not firm:
             self._refuse(self.current, objection)
         else:
@@ -107,7 +107,7 @@ class Attempts:
         if attempt.change is None or attempt.firm:
             return
         self._number += 1
-        deadline = self._host.now + PATIENCE_S
+        deadline = self._host.now + PREPARE_TIMEOUT_S
         why = clipped(message.reason)
         self.current = Attempt(
             self._number, None, False, deadline, self._members, attempt.change, why, attempt.reasons, attempt.unable
@@ -130,7 +130,7 @@ class Attempts:
             # The change may already be decided, so the attempt stays open until the member has stored it.
             attempt.unable[sender] = reason
             if sender == self._host.nodeid:
-                self._host.set_timer(_ACCEPT, AGAIN_S, lambda: self._accept_again(attempt))
+                self._host.set_timer(_ACCEPT, STORE_RETRY_S, lambda: self._accept_again(attempt))
         elif attempt.reasons and attempt.change is not None:
             attempt.reasons.setdefault(sender, f"{NOT_STORED}: {reason}")
         elif not enough and attempt.change is not None:
@@ -153,7 +153,7 @@ class Attempts:
         self.current = replace(
             attempt,
             number=self._number,
-            deadline=self._host.now + PATIENCE_S,
+            deadline=self._host.now + PREPARE_TIMEOUT_S,
             voters=voters,
             unable={**attempt.unable, sender: reason},
             storing_since=inf,
@@ -195,13 +195,13 @@ class Attempts:
             self._refuse(attempt, str(error))
             return
         if listed:
-            self._store.understand(change, lambda meaning: self._parsed(attempt, change, meaning))
+            self._store.parse_change(change, lambda meaning: self._parsed(attempt, change, meaning))
         elif empty and not attempt.firm:
             self._refuse(attempt, "none of the present nodes would remain in the nodelist")
         else:
             self._accept(attempt)
 
-    def _parsed(self, attempt: Attempt, change: Change, meaning: Meaning) -> None:
+    def _parsed(self, attempt: Attempt, change: Change, meaning: ParseResult) -> None:
         if attempt is not self.current or attempt.answered:
             return
         if isinstance(meaning, str):
@@ -257,7 +257,7 @@ class Attempts:
             self._send(Rejected(self._own_ring, attempt.number, clipped(f"{NOT_STORED}: {error}")))
         else:
             self._host.log("err", f"the decision on a configuration change cannot be stored, retrying: {error}")
-            self._host.set_timer(_ACCEPT, AGAIN_S, lambda: self._accept_again(attempt))
+            self._host.set_timer(_ACCEPT, STORE_RETRY_S, lambda: self._accept_again(attempt))
 
     def _accept_again(self, attempt: Attempt) -> None:
         if attempt is self.current:
@@ -274,9 +274,13 @@ class Attempts:
         """Advance the vote on a change. On the coordinator, send COMMIT once all voters have prepared, or WITHDRAW
         after a rejection or timeout. On any member, report a local disk write that takes too long."""
         attempt = self.current
-        if attempt is not None and self._tolerates_disk_failure and self._host.now >= attempt.storing_since + SLOW_S:
+        if (
+            attempt is not None
+            and self._tolerates_disk_failure
+            and self._host.now >= attempt.storing_since + DISK_TIMEOUT_S
+        ):
             attempt.storing_since = inf
-            reason = f"the disk has not responded for {SLOW_S:g} s"
+            reason = f"the disk has not responded for {DISK_TIMEOUT_S:g} s"
             self._send(Unable(self._own_ring, attempt.number, True, reason))
         if attempt is None or attempt.decision_sent or self._host.nodeid != self._members[0]:
             return
@@ -287,7 +291,9 @@ class Attempts:
         elif can_be_refused and (attempt.reasons or self._host.now >= attempt.deadline):
             attempt.decision_sent = True
             missing = sorted(set(attempt.voters) - attempt.prepared)
-            late = f"not prepared within {PATIENCE_S:g} s: node {', '.join(map(str, missing))}" if missing else ""
+            late = (
+                f"not prepared within {PREPARE_TIMEOUT_S:g} s: node {', '.join(map(str, missing))}" if missing else ""
+            )
             lost = self._environment.obstacle() if self._environment.quorate() else "quorum was lost"
             why = "" if attempt.reasons else late or lost
             self._send(Withdraw(self._own_ring, attempt.number, why))

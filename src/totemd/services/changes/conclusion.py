@@ -5,7 +5,7 @@ All members reach the same conclusion, because they evaluate the same messages.
 
 from totemd.ids import NodeId
 from totemd.record import record
-from totemd.wire.changes import FLAG_CONFIRMED, FLAG_FIRM, FLAG_REVERTED, FLAG_SPARES, NO_IDENT, State
+from totemd.wire.changes import FLAG_CONFIRMED, FLAG_FIRM, FLAG_REVERTED, FLAG_UNDERSTANDS_UNABLE, NO_IDENT, State
 
 
 @record
@@ -64,7 +64,7 @@ def conclude(states: dict[NodeId, State]) -> Conclusion:
         doubtful_holders=holders,
         firm=firm,
         conflict=len({state.digest for state in of_latest.values()}) > 1,
-        spares=all(state.flags & FLAG_SPARES for state in states.values()),
+        spares=all(state.flags & FLAG_UNDERSTANDS_UNABLE for state in states.values()),
     )
 
 

@@ -78,7 +78,7 @@ class Ledger:
         previous = replace(self.active, boxes={})
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
-    def handed_over(self) -> "Ledger":
+    def without_own_vote(self) -> "Ledger":
         """Return a copy of the configuration versions for another node, without this node's vote on a pending
         change.
         """
@@ -241,7 +241,7 @@ def decode_entries(data: bytes) -> list[HistoryEntry]:
 
 def encode_record(ledger: Ledger, history: History) -> bytes:
     """Serialize the current and previous configuration and the recent history, for sending to an outdated node."""
-    data: bytes = msgpack.packb([ledger.handed_over().encode(), encode_entries(history.latest())])
+    data: bytes = msgpack.packb([ledger.without_own_vote().encode(), encode_entries(history.latest())])
     return data
 
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from totemd.config.model import Configuration, NodeEntry, QuorumSettings, TieBreaker
 from totemd.ids import NodeId
-from totemd.managed.standing import joining_votes
+from totemd.managed.node_status import joining_votes
 from totemd.record import record
 from totemd.wire.votequorum import DEVICE_NODEID
 

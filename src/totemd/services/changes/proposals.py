@@ -14,7 +14,7 @@ WAIT_S: Final = 10.0
 DECIDE_S: Final = 40.0
 """How long to wait for a decision on a sent proposal before telling the client that the outcome is unknown."""
 
-NOBODY_WAITS: Final = "the requesting client has disconnected"
+CLIENT_DISCONNECTED: Final = "the requesting client has disconnected"
 
 
 @dataclass(slots=True, eq=False)
@@ -67,7 +67,7 @@ class Proposals:
             if proposal.change.ident == ident:
                 proposal.abandoned = True
                 if not (proposal.on_its_way or proposal.uncertain):
-                    self.finish(proposal, Outcome(False, why=NOBODY_WAITS))
+                    self.finish(proposal, Outcome(False, why=CLIENT_DISCONNECTED))
 
     def ring_changed(self) -> None:
         """Note that the outcome of configuration changes proposed in the previous ring is unknown.

@@ -19,14 +19,14 @@ from totemd.managed.change import Change, HistoryEntry, clipped
 from totemd.managed.text import with_version
 from totemd.services.base import Host, ServiceId
 from totemd.services.changes.api import Environment, Outcome, OutcomeDone
-from totemd.services.changes.attempt import PATIENCE_S, Attempt
+from totemd.services.changes.attempt import PREPARE_TIMEOUT_S, Attempt
 from totemd.services.changes.attempts import Attempts
-from totemd.services.changes.checks import Checks
 from totemd.services.changes.confirmation import Confirmation
+from totemd.services.changes.dry_runs import DryRuns
 from totemd.services.changes.ledger import Ledger, decode_record, encode_record
 from totemd.services.changes.listed import lists_node
-from totemd.services.changes.proposals import DECIDE_S, NOBODY_WAITS, Proposal, Proposals
-from totemd.services.changes.store import ChangeStore, Meaning
+from totemd.services.changes.proposals import CLIENT_DISCONNECTED, DECIDE_S, Proposal, Proposals
+from totemd.services.changes.store import ChangeStore, ParseResult
 from totemd.services.changes.synchronization import Synchronization
 from totemd.totem.api import RingMembership
 from totemd.totem.causes import Cause, CauseKind
@@ -50,7 +50,7 @@ from totemd.wire.changes import (
 )
 
 TICK_S: Final = 0.5
-TELL_AFTER_S: Final = 3.0
+REPORT_REJECTION_AFTER_S: Final = 3.0
 """Maximum delay before a client learns why its configuration change was rejected, if members are slow to store that."""
 
 GONE: Final = "this node is no longer in the nodelist"
@@ -81,7 +81,7 @@ class ReplicatedConfiguration:
         self._synchronization = Synchronization(host, environment, self._store, self._multicast)
         self._proposals = Proposals()
         self._outbox: list[ChangesMessage] = []
-        self._checks = Checks(host, self._send, self._examine_text)
+        self._checks = DryRuns(host, self._send, self._examine_text)
         self._confirmation = Confirmation(host, environment, self._store)
         self._attempts = Attempts(host, environment, self._store, self._send)
         self._proceeding = False
@@ -190,13 +190,13 @@ class ReplicatedConfiguration:
     ) -> None:
         version = record.current.version
 
-        def on_parsed(parsed: Meaning) -> None:
+        def on_parsed(parsed: ParseResult) -> None:
             if version < self._store.ledger.current.version:
                 done(Outcome(False, why="this node already has a newer version"))
             elif not isinstance(parsed, Configuration):
                 done(Outcome(False, why=parsed or GONE))
             else:
-                self._synchronization.hand(record, entries, key_ring)
+                self._synchronization.queue_fetched(record, entries, key_ring)
                 self._environment.form_ring(Cause(CauseKind.VERSION_TAKEN, (), (version,)))
                 done(Outcome(True, version))
 
@@ -206,7 +206,7 @@ class ReplicatedConfiguration:
             done(Outcome(False, why=str(error)))
             return
         if listed:
-            self._store.understand(record.active, on_parsed)
+            self._store.parse_change(record.active, on_parsed)
         else:
             done(Outcome(False, why=GONE))
             self._store.end(record.active)
@@ -230,7 +230,7 @@ class ReplicatedConfiguration:
 
     # --- callbacks from the node
 
-    def configuration_checked(self, ident: bytes, configuration: Meaning) -> None:
+    def configuration_checked(self, ident: bytes, configuration: ParseResult) -> None:
         """Handle the result of parsing a configuration text for the request with the id `ident`: the configuration, an
         error text, or None if this node is not listed."""
         self._store.configuration_checked(ident, configuration)
@@ -332,7 +332,7 @@ class ReplicatedConfiguration:
         self._synchronization.highest = max(self._synchronization.highest, change.version)
         unwanted = mine is not None and mine.change.ident == change.ident and mine.abandoned
         self._attempts.open(
-            change, firm=in_doubt is not None and in_doubt.firm, objection=NOBODY_WAITS if unwanted else ""
+            change, firm=in_doubt is not None and in_doubt.firm, objection=CLIENT_DISCONNECTED if unwanted else ""
         )
 
     def _may_follow(self, change: Change) -> bool:
@@ -417,7 +417,9 @@ class ReplicatedConfiguration:
         missing = sorted(set(attempt.voters) - attempt.prepared)
         waits = f"version {attempt.subject.version} is waiting for node {', '.join(map(str, missing))}"
         # By then the reasons for the rejection are known, although not all members have stored it.
-        late = attempt.change is None and self._host.now >= attempt.deadline - PATIENCE_S + TELL_AFTER_S
+        late = (
+            attempt.change is None and self._host.now >= attempt.deadline - PREPARE_TIMEOUT_S + REPORT_REJECTION_AFTER_S
+        )
         for proposal in self._proposals.all():
             own = proposal.change.ident == attempt.subject.ident
             if self._host.now >= proposal.deadline or (own and late):
@@ -440,7 +442,7 @@ class ReplicatedConfiguration:
                 return True
             return False
         if proposal.abandoned:
-            self._proposals.finish(proposal, Outcome(False, why=NOBODY_WAITS, undecided=proposal.uncertain))
+            self._proposals.finish(proposal, Outcome(False, why=CLIENT_DISCONNECTED, undecided=proposal.uncertain))
             return True
         if change.base_version != ledger.current.version:
             why = (
@@ -508,7 +510,7 @@ class ReplicatedConfiguration:
         return self._host.multicast(encode_changes(message), safe=isinstance(message, _SAFE))
 
     def _examine_text(self, ident: bytes, text: str, then: Callable[[str], None]) -> None:
-        def examined(parsed: Meaning) -> None:
+        def examined(parsed: ParseResult) -> None:
             then(self._attempts.objection(parsed, self._members) if isinstance(parsed, Configuration) else parsed or "")
 
         self._store.examine(ident, text, examined)

@@ -32,9 +32,9 @@ STORE_AGAIN_S: Final = 1.0
 _STORE: Final = "changes.store"
 REASONS_KEPT_MAX: Final = 16
 REASON_KEPT_MAX: Final = 256
-UNDER_WAY_MAX: Final = 64
+PENDING_PARSES_MAX: Final = 64
 
-Meaning: TypeAlias = Configuration | str | None
+ParseResult: TypeAlias = Configuration | str | None
 """The result of parsing a corosync.conf: the configuration, an error message, or None if it does not list this node."""
 
 
@@ -65,35 +65,35 @@ class ChangeStore:
         self._write_error = ""
         """The last error from writing the configuration state, while that write is being retried; otherwise ""."""
         self._parsed: dict[bytes, Configuration] = {ledger.active.ident: configuration}
-        self._parse_callbacks: dict[bytes, list[Callable[[Meaning], None]]] = {}
+        self._parse_callbacks: dict[bytes, list[Callable[[ParseResult], None]]] = {}
 
     def prepare(self) -> None:
         """Parse the previous configuration in advance, so that an automatic rollback can activate it at once."""
         ledger = self.ledger
         if not ledger.confirmed and not ledger.reverted and ledger.previous is not None:
-            self.understand(ledger.previous, lambda meaning: None)
+            self.parse_change(ledger.previous, lambda meaning: None)
 
     # Parsing
 
-    def understand(self, change: Change, then: Callable[[Meaning], None]) -> None:
+    def parse_change(self, change: Change, then: Callable[[ParseResult], None]) -> None:
         """Parse the configuration in `change`, or use the cached result, and pass it to `then`, possibly at once."""
         known = self._parsed.get(change.ident)
         if known is not None:
             then(known)
             return
 
-        def on_parsed(meaning: Meaning) -> None:
+        def on_parsed(meaning: ParseResult) -> None:
             if isinstance(meaning, Configuration):
                 self._parsed[change.ident] = meaning
             then(meaning)
 
         self.examine(change.ident, change.text, on_parsed)
 
-    def examine(self, ident: bytes, text: str, then: Callable[[Meaning], None]) -> None:
+    def examine(self, ident: bytes, text: str, then: Callable[[ParseResult], None]) -> None:
         """Parse a configuration text and call `then` with the result. Concurrent requests with the same id (`ident`)
         share one parse."""
         waiting = self._parse_callbacks.get(ident, [])
-        if (not waiting and len(self._parse_callbacks) >= UNDER_WAY_MAX) or len(waiting) >= UNDER_WAY_MAX:
+        if (not waiting and len(self._parse_callbacks) >= PENDING_PARSES_MAX) or len(waiting) >= PENDING_PARSES_MAX:
             then("too many configuration checks are running on this node; try again")
             return
         self._parse_callbacks[ident] = waiting
@@ -101,7 +101,7 @@ class ChangeStore:
         if len(waiting) == 1:
             self._environment.check(ident, text)
 
-    def configuration_checked(self, ident: bytes, meaning: Meaning) -> None:
+    def configuration_checked(self, ident: bytes, meaning: ParseResult) -> None:
         """Pass a parse result to the waiting callbacks."""
         for then in self._parse_callbacks.pop(ident, []):
             then(meaning)

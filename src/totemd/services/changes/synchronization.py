@@ -18,12 +18,12 @@ from totemd.services.changes.api import Environment
 from totemd.services.changes.conclusion import Conclusion, conclude
 from totemd.services.changes.ledger import Accepted, Ledger, decode_record, encode_record
 from totemd.services.changes.listed import lists_node
-from totemd.services.changes.store import ChangeStore, Meaning
+from totemd.services.changes.store import ChangeStore, ParseResult
 from totemd.wire.changes import (
     FLAG_CONFIRMED,
     FLAG_FIRM,
     FLAG_REVERTED,
-    FLAG_SPARES,
+    FLAG_UNDERSTANDS_UNABLE,
     NO_IDENT,
     ChangesMessage,
     Record,
@@ -83,7 +83,7 @@ class Synchronization:
         self._fetched: tuple[Ledger, list[HistoryEntry], bytes | None] | None = None
         self._key_ring: bytes | None = None
 
-    def hand(self, ledger: Ledger, entries: list[HistoryEntry], key_ring: bytes | None) -> None:
+    def queue_fetched(self, ledger: Ledger, entries: list[HistoryEntry], key_ring: bytes | None) -> None:
         """Queue a newer configuration, fetched from another node, for adoption when the next ring forms. All members
         then adopt it at the same point."""
         self._fetched = (ledger, entries, key_ring)
@@ -208,12 +208,12 @@ class Synchronization:
             self._target_parsed(sync, change, str(error))
             return
         if listed:
-            self._store.understand(change, lambda parsed: self._target_parsed(sync, change, parsed))
+            self._store.parse_change(change, lambda parsed: self._target_parsed(sync, change, parsed))
         else:
             sync.ready = True
             self._store.end(change)
 
-    def _target_parsed(self, sync: _SyncState, change: Change, parsed: Meaning) -> None:
+    def _target_parsed(self, sync: _SyncState, change: Change, parsed: ParseResult) -> None:
         sync.ready = True
         if not isinstance(parsed, Configuration) and sync is self._sync:
             self._store.gone = True
@@ -223,7 +223,9 @@ class Synchronization:
     def _state(self, ring: RingId, accepted: Accepted | None) -> State:
         ledger = self._store.ledger
         current = ledger.current
-        flags = FLAG_SPARES | (FLAG_CONFIRMED if ledger.confirmed else FLAG_REVERTED if ledger.reverted else 0)
+        flags = FLAG_UNDERSTANDS_UNABLE | (
+            FLAG_CONFIRMED if ledger.confirmed else FLAG_REVERTED if ledger.reverted else 0
+        )
         head = (ring, current.version, current.ident, digest(current.text))
         if accepted is None:
             return State(*head, flags, ledger.highest, 0, 0, 0, NO_IDENT, ())

@@ -139,7 +139,7 @@ class Statistics:
             for key in keys:
                 entry = self._find(key)
                 if entry is not None:
-                    self._trackers.tell_prefixes(CmapChanged(TrackKind.ADD, key, entry, None))
+                    self._trackers.notify_prefix_trackers(CmapChanged(TrackKind.ADD, key, entry, None))
 
     def goes(self, keys: Iterable[str]) -> None:
         """Notify the clients that track a key prefix of statistics keys that are about to be removed."""
@@ -147,7 +147,7 @@ class Statistics:
             for key in keys:
                 entry = self._find(key)
                 if entry is not None:
-                    self._trackers.tell_prefixes(CmapChanged(TrackKind.DELETE, key, None, entry))
+                    self._trackers.notify_prefix_trackers(CmapChanged(TrackKind.DELETE, key, None, entry))
 
     def _sources_for(self, prefix: str) -> list[Source]:
         return [
@@ -169,7 +169,7 @@ class Statistics:
             change = rules.change_of(polled.key, polled.entry, entry)
             polled.entry = entry
             if change is not None:
-                self._trackers.tell_one(handle, change)
+                self._trackers.notify_tracker(handle, change)
         if self._polled:
             self._arm()
 

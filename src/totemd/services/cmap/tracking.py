@@ -98,13 +98,13 @@ class Trackers:
             if tracker.wants(change):
                 tracker.listener.push(change)
 
-    def tell_prefixes(self, change: CmapChanged) -> None:
+    def notify_prefix_trackers(self, change: CmapChanged) -> None:
         """Push the change to the matching prefix trackers."""
         for tracker in list(self._trackers.values()):
             if tracker.prefix and tracker.wants(change):
                 tracker.listener.push(change)
 
-    def tell_one(self, handle: int, change: CmapChanged) -> None:
+    def notify_tracker(self, handle: int, change: CmapChanged) -> None:
         """Push the change to one tracker, if it exists and matches."""
         tracker = self._trackers.get(handle)
         if tracker is not None and tracker.wants(change):

@@ -24,13 +24,13 @@ from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 PIECE_BYTES: Final = 8 * 1024
 """Maximum total size of the history events in one message. A single larger event is sent alone."""
 
-PATIENCE_S: Final = 5.0
+STATE_TIMEOUT_S: Final = 5.0
 """How long to wait for all members to announce which history events they have (STATE), before sending missing events
 anyway."""
 
 _STATE_TIMER: Final = "patience"
 
-Lasts: TypeAlias = dict[NodeId, int]
+LatestNumbers: TypeAlias = dict[NodeId, int]
 """The number of the latest event that a member has, per originating node."""
 
 
@@ -42,7 +42,7 @@ class Function(IntEnum):
 class Store(Protocol):
     """The operations on the local history that replication between members needs."""
 
-    def lasts(self) -> Lasts:
+    def lasts(self) -> LatestNumbers:
         """Return, for each originating node, the number of its latest event that this node has."""
 
     def after(self, node: NodeId, number: int) -> Iterable[Entry]:
@@ -70,7 +70,7 @@ class Exchange:
         self._members: tuple[NodeId, ...] = ()
         self._transitional: tuple[NodeId, ...] = ()
         """The members that come from the same ring as this node."""
-        self._positions: dict[NodeId, Lasts] = {}
+        self._positions: dict[NodeId, LatestNumbers] = {}
         """Each member's position in the history: the number of the latest event that it has from each node. Members
         with equal positions share one object."""
         self._announces_for: tuple[NodeId, ...] = ()
@@ -78,7 +78,7 @@ class Exchange:
 
         When partitions merge, one node announces for all members of its partition if they have the same events.
         """
-        self._common: Lasts = {}
+        self._common: LatestNumbers = {}
         """The latest event number per originating node, if this node announces them for its whole former partition."""
         self._sending = False
         """Whether an EVENTS message from this node is waiting for delivery."""
@@ -107,7 +107,7 @@ class Exchange:
     def synchronized(self) -> None:
         """Start exchanging missing history events with the members, now that the ring has synchronized."""
         self._awaiting_states = True
-        self._host.set_timer(_STATE_TIMER, PATIENCE_S, self._state_timed_out)
+        self._host.set_timer(_STATE_TIMER, STATE_TIMEOUT_S, self._state_timed_out)
         self.go_on()
 
     def _state_timed_out(self) -> None:
@@ -190,7 +190,7 @@ class Exchange:
             self._store.take(node, (entry for entry in entries if entry.number > here))
         self._share_equal_positions()
 
-    def _distinct(self) -> list[Lasts]:
+    def _distinct(self) -> list[LatestNumbers]:
         return list({id(lasts): lasts for lasts in self._positions.values()}.values())
 
     def _share_equal_positions(self) -> None:
@@ -198,7 +198,7 @@ class Exchange:
 
         Comparing them by value is slow with many nodes.
         """
-        distinct: list[Lasts] = []
+        distinct: list[LatestNumbers] = []
         for member, lasts in self._positions.items():
             same = next((other for other in distinct if other is lasts or other == lasts), None)
             if same is None:

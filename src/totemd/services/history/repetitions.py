@@ -8,10 +8,10 @@ from typing import Final, TypeAlias
 
 from totemd.services.base import Host
 
-FIRST: Final = 20
+BURST_EVENTS: Final = 20
 """Number of occurrences of a repeating event that are recorded immediately, before rate limiting starts."""
 
-AGAIN_S: Final = 300.0
+RATE_LIMIT_INTERVAL_S: Final = 300.0
 """Interval at which a rate-limited event is recorded in the history. Rate limiting ends after a quiet period of the
 same length."""
 
@@ -33,22 +33,22 @@ class _Repeated:
         self.latest: Note | None = None
 
 
-class Repetitions:
+class EventRateLimiter:
     """One node's rate limiter for history events."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
         self._known: dict[object, _Repeated] = {}
 
-    def happens(self, what: object, note: Note) -> None:
+    def record_occurrence(self, what: object, note: Note) -> None:
         """Record an occurrence of the event `what` by calling `note`. If the event has occurred often recently, the
         call is deferred, and only the latest `note` is called."""
         now = self._host.now
         repeated = self._known.get(what)
-        if repeated is None or (repeated.latest is None and now - repeated.noted_at > AGAIN_S):
+        if repeated is None or (repeated.latest is None and now - repeated.noted_at > RATE_LIMIT_INTERVAL_S):
             self._evict_if_full()
             repeated = self._known[what] = _Repeated()
-        if repeated.count < FIRST:
+        if repeated.count < BURST_EVENTS:
             repeated.count += 1
             repeated.noted_at = now
             note(1)
@@ -60,13 +60,15 @@ class Repetitions:
     def _arm_timer(self) -> None:
         due = [repeated.noted_at for repeated in self._known.values() if repeated.latest is not None]
         if due:
-            self._host.set_timer(_TIMER, max(0.0, min(due) + AGAIN_S - self._host.now), self._record_deferred)
+            self._host.set_timer(
+                _TIMER, max(0.0, min(due) + RATE_LIMIT_INTERVAL_S - self._host.now), self._record_deferred
+            )
 
     def _record_deferred(self) -> None:
         """Record the deferred events that are due."""
         now = self._host.now
         for repeated in self._known.values():
-            if repeated.latest is not None and now >= repeated.noted_at + AGAIN_S:
+            if repeated.latest is not None and now >= repeated.noted_at + RATE_LIMIT_INTERVAL_S:
                 note, repeated.latest = repeated.latest, None
                 missed, repeated.missed = repeated.missed, 0
                 repeated.noted_at = now

@@ -15,11 +15,11 @@ from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.services.base import Host, Listener, ServiceId
 from totemd.services.history.event import HistoryEvent, decode_event, encode_event
-from totemd.services.history.exchange import Exchange, Lasts
+from totemd.services.history.exchange import Exchange, LatestNumbers
 from totemd.services.history.node_log import Entry, NodeLog, make_entry, pack, unpacked
 from totemd.totem.api import RingMembership
 
-OTHERS_S: Final = 30.0
+STORE_OTHERS_DELAY_S: Final = 30.0
 _OTHERS: Final = "others"
 
 UNSHARED_MAX: Final = 1000
@@ -157,7 +157,7 @@ class History:
 
     # Interface for the exchange
 
-    def lasts(self) -> Lasts:
+    def lasts(self) -> LatestNumbers:
         return {node: log.last for node, log in self.logs.items() if log.last}
 
     def after(self, node: NodeId, number: int) -> Iterable[Entry]:
@@ -181,7 +181,7 @@ class History:
             self._notify(decode_event(node, entry.number, entry.data))
             if not self._others_dirty:
                 self._others_dirty = True
-                self._host.set_timer(_OTHERS, OTHERS_S, self.store_others)
+                self._host.set_timer(_OTHERS, STORE_OTHERS_DELAY_S, self.store_others)
 
     def settle(self) -> None:
         self.take(self._host.nodeid, list(self.after(self._host.nodeid, self.own.last)))

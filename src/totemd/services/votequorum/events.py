@@ -36,7 +36,7 @@ FLAG_WORDS: tuple[tuple[InfoFlag, str], ...] = (
 
 
 @record
-class NodeStanding:
+class NodeVotes:
     """A known node's state and votes. Node 0 is the quorum device registered on this node."""
 
     nodeid: NodeId
@@ -49,7 +49,7 @@ class QuorumChanged:
     """Event: the quorate state and all known nodes, ascending. Sent after each synchronization and on each change."""
 
     quorate: bool
-    nodes: tuple[NodeStanding, ...]
+    nodes: tuple[NodeVotes, ...]
 
 
 @record

@@ -49,7 +49,7 @@ class Owner(Protocol):
     @property
     def electorate(self) -> Electorate: ...
 
-    def state_expected(self) -> bytes:
+    def configured_expected_message(self) -> bytes:
         """Return the message that resets all members to the configured expected votes."""
 
     def expects_as_configured(self) -> None:
@@ -206,7 +206,7 @@ class ForcedExpectation:
     def _revert(self) -> None:
         self._host.set_timer(TIMER, _RESTORE_RETRY_S, self._revert)
         if not self._host.sync_in_progress:
-            self._owner.send("forced", self._owner.state_expected)
+            self._owner.send("forced", self._owner.configured_expected_message)
 
 
 def _is_redundant(electorate: Electorate, *, lowered: bool) -> bool:

@@ -25,7 +25,7 @@ from totemd.services.votequorum.events import (
     ExpectedVotesChanged,
     NodeInfoReply,
     NodelistChanged,
-    NodeStanding,
+    NodeVotes,
     QuorumChanged,
 )
 from totemd.services.votequorum.forced import FORCED_S_MAX, ForcedExpectation
@@ -227,7 +227,7 @@ class VoteQuorum:
             self._quorum_changed(self._published)
             # Some members may not have announced their votes yet.
             here, known = self._published.members, {node.nodeid: node for node in self.nodes()}
-            found = (known.get(each, NodeStanding(each, VoterState.DEAD, 0)) for each in sorted({*here, *known}))
+            found = (known.get(each, NodeVotes(each, VoterState.DEAD, 0)) for each in sorted({*here, *known}))
             states = (VoterState.DEAD, VoterState.MEMBER)
             self._push(QuorumChanged(False, tuple(replace(node, state=states[node.nodeid in here]) for node in found)))
 
@@ -246,9 +246,9 @@ class VoteQuorum:
         """Return votes and quorum, and the state of `nodeid` (0: this node). ServiceError: NOT_EXIST (never seen)."""
         return node_info(self._electorate, nodeid, self.device.name, quorate=self.quorate)
 
-    def nodes(self) -> tuple[NodeStanding, ...]:
+    def nodes(self) -> tuple[NodeVotes, ...]:
         """Return the state and votes of all nodes ever seen, ascending, without the quorum device."""
-        return tuple(NodeStanding(voter.nodeid, voter.state, voter.votes) for voter in self._electorate.voters)
+        return tuple(NodeVotes(voter.nodeid, voter.state, voter.votes) for voter in self._electorate.voters)
 
     def flags(self) -> tuple[str, ...]:
         """Return the flag names that status prints, in order: 2Node Quorate WaitForAll and so on."""
@@ -396,7 +396,7 @@ class VoteQuorum:
         """Multicast a message that resets all members to the configured expected votes. While an operator forces the
         expected votes, this is left until the override expires."""
         if self.forced.now is None:
-            self.send(_EXPECTED, self.state_expected)
+            self.send(_EXPECTED, self.configured_expected_message)
 
     def nodelists_changed(self) -> None:
         """Recompute the expected votes after a change in the members' nodelists, which may list nodes unknown here.
@@ -625,7 +625,7 @@ class VoteQuorum:
         barrier = self._electorate.settings.expected_votes
         self._adopt(recalculate(replace(self._electorate, expected_barrier=barrier), allow_decrease=True))
 
-    def state_expected(self) -> bytes:
+    def configured_expected_message(self) -> bytes:
         """Return the message that resets all members to the configured expected votes."""
         self._expected_in_flight = self._host.nodeid, self._expected
         return encode_reconfigure(Reconfigure(BY_FILES, self._expected, RECONFIGURE_EXPECTED_VOTES))
@@ -743,7 +743,7 @@ class VoteQuorum:
         if self.device.registered:
             alive = bool(self._electorate.own.flags & NODE_QDEVICE_ALIVE)
             state = VoterState.MEMBER if alive else VoterState.DEAD
-            nodes = (NodeStanding(DEVICE_NODEID, state, self._electorate.device_votes), *nodes)
+            nodes = (NodeVotes(DEVICE_NODEID, state, self._electorate.device_votes), *nodes)
         return QuorumChanged(self.quorate, nodes)
 
     def _sync_messages(self) -> list[bytes]:

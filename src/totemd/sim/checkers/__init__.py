@@ -9,10 +9,10 @@ from typing import Final
 
 from totemd.sim.checkers import (
     configurations,
+    failure_detection,
     groups,
     links,
     liveness,
-    machines,
     majority,
     messages,
     order,
@@ -54,8 +54,8 @@ ALL: Final[tuple[Checker, ...]] = (
     Checker("rest under a cut", "CUT-12", links.rest_under_a_cut),
     Checker("links carry the ring", "KNET-21", links.links_carry),
     Checker("all links cut", "KNET-22", links.all_links_cut),
-    Checker("gone in time", "LATE-10", machines.gone_in_time),
-    Checker("healthy nodes stay", "LATE-11", machines.healthy_stay),
+    Checker("gone in time", "LATE-10", failure_detection.gone_in_time),
+    Checker("healthy nodes stay", "LATE-11", failure_detection.healthy_stay),
     Checker("no overlap", "LEASE-1", overlap.no_overlap),
     Checker("healthy majority", "QUAR-1", majority.healthy_majority),
     Checker("all delivered", "ORD-32", liveness.all_delivered),

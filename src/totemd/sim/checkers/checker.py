@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from typing import TypeAlias
 
 from totemd.record import record
-from totemd.sim.checkers.chronicle import Chronicle
+from totemd.sim.checkers.chronicle import IndexedHistory
 from totemd.sim.history import Limits
 
 Finding: TypeAlias = tuple[str, float]
@@ -18,4 +18,4 @@ class Checker:
 
     name: str
     anchor: str
-    find: Callable[[Chronicle, Limits], Iterator[Finding]]
+    find: Callable[[IndexedHistory, Limits], Iterator[Finding]]

@@ -1,8 +1,8 @@
 """A history indexed by incarnation: the input of all checkers.
 
-One pass over the events gives each incarnation a `Story`, divided into `Span`s at its regular configurations. A span's
-deliveries form `Piece`s, one for each uninterrupted period of group membership. A process that joins or leaves in the
-middle of a span receives only part of it, and is checked only for that part.
+One pass over the events gives each incarnation a `IncarnationLog`, divided into `Span`s at its regular
+configurations. A span's deliveries form `Piece`s, one for each uninterrupted period of group membership. A process
+that joins or leaves in the middle of a span receives only part of it, and is checked only for that part.
 
 A recording of real daemons may start late, when a client connects to a daemon that is already in a ring. The story's
 first span then has no ring (`ring` is None), and its first piece is not `from_start`.
@@ -75,7 +75,7 @@ class Piece:
 class Span:
     """The events that one daemon incarnation saw in one ring, from that ring's regular configuration to the next."""
 
-    story: "Story"
+    story: "IncarnationLog"
     index: int
     """The index of this record in `story.spans`, the list of rings that the daemon went through."""
     configured: Configured | None
@@ -111,7 +111,7 @@ class Span:
 
 
 @dataclass(slots=True, eq=False)
-class Story:
+class IncarnationLog:
     """The events of one daemon incarnation, from its start to its end.
 
     `process` is the daemon's client in the process group, once that has joined.
@@ -145,15 +145,15 @@ class Story:
 
 
 @dataclass(slots=True, eq=False)
-class Chronicle:
+class IndexedHistory:
     """A cluster's recorded history, indexed by daemon incarnation, node and ring for the checkers.
 
     `by_node` lists each node's incarnations in the order in which they started.
     """
 
     history: History
-    stories: dict[LifeId, Story]
-    by_node: dict[NodeId, list[Story]]
+    stories: dict[LifeId, IncarnationLog]
+    by_node: dict[NodeId, list[IncarnationLog]]
     by_ring: dict[RingId, list[Span]]
     """For each ring, the events that each of its daemons saw in it, in the order in which the daemons first appear."""
     calm: Calm | None
@@ -179,9 +179,9 @@ def common_begin(one: Piece, two: Piece) -> tuple[int, int] | None:
     return None if joined is None else (joined, 0)
 
 
-def read(history: History) -> Chronicle:
+def read(history: History) -> IndexedHistory:
     """Index the events of `history` by daemon incarnation, node and ring, for the checkers."""
-    stories: dict[LifeId, Story] = {}
+    stories: dict[LifeId, IncarnationLog] = {}
     calm: Calm | None = None
     stops: list[Stopping] = []
     stays: list[LinksStay] = []
@@ -203,11 +203,11 @@ def read(history: History) -> Chronicle:
             continue
         story = stories.get(event.life)
         if story is None:
-            story = stories[event.life] = Story(event.life, event.node, event.time)
+            story = stories[event.life] = IncarnationLog(event.life, event.node, event.time)
             story.spans.append(Span(story, 0, None))
         story.events.append(event)
         _note(story, event)
-    by_node: defaultdict[NodeId, list[Story]] = defaultdict(list)
+    by_node: defaultdict[NodeId, list[IncarnationLog]] = defaultdict(list)
     by_ring: defaultdict[RingId, list[Span]] = defaultdict(list)
     for story in stories.values():
         by_node[story.node].append(story)
@@ -226,10 +226,10 @@ def read(history: History) -> Chronicle:
         for span in spans:
             for piece in span.pieces:
                 piece.parted = parted
-    return Chronicle(history, stories, dict(by_node), dict(by_ring), calm, stops, stays, watches)
+    return IndexedHistory(history, stories, dict(by_node), dict(by_ring), calm, stops, stays, watches)
 
 
-def _note(story: Story, event: Event) -> None:
+def _note(story: IncarnationLog, event: Event) -> None:
     span = story.spans[-1]
     span.events.append(event)
     if isinstance(event, Delivered):
@@ -255,7 +255,7 @@ def _note(story: Story, event: Event) -> None:
         assert isinstance(event, Synchronized | QuorumChanged | Measured | VersionInForce | ChangeAnswered)
 
 
-def _deliver(story: Story, span: Span, event: Delivered) -> None:
+def _deliver(story: IncarnationLog, span: Span, event: Delivered) -> None:
     if not story.hears:
         # The process's join was not recorded, because the recording started later.
         story.hears = True
@@ -264,7 +264,7 @@ def _deliver(story: Story, span: Span, event: Delivered) -> None:
     (piece.regular if span.transition is None else piece.transitional).append(event)
 
 
-def _change_group(story: Story, span: Span, event: GroupChanged) -> None:
+def _change_group(story: IncarnationLog, span: Span, event: GroupChanged) -> None:
     story.view = frozenset(event.members)
     if story.process is None:
         own = [(nodeid, pid) for nodeid, pid, _ in event.joined if nodeid == story.node]

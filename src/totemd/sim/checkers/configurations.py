@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from totemd.ids import NodeId, RingId
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle, Story
+from totemd.sim.checkers.chronicle import IncarnationLog, IndexedHistory
 from totemd.sim.history import Configured, Limits
 from totemd.totem.api import MembershipKind
 
@@ -12,7 +12,7 @@ REGULAR = MembershipKind.REGULAR
 TRANSITIONAL = MembershipKind.TRANSITIONAL
 
 
-def transitional_first(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def transitional_first(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that each membership change is a transitional configuration followed by the same ring's regular one.
 
     The transitional members come from the previous regular configuration. Every regular member was reported as staying
@@ -23,7 +23,7 @@ def transitional_first(chronicle: Chronicle, limits: Limits) -> Iterator[Finding
         yield from _check_alternation(story)
 
 
-def _check_alternation(story: Story) -> Iterator[Finding]:
+def _check_alternation(story: IncarnationLog) -> Iterator[Finding]:
     regular: Configured | None = None
     transitional: Configured | None = None
     first = True
@@ -72,7 +72,7 @@ def _wrong_regular(event: Configured, transitional: Configured | None) -> Iterat
         yield f"wrong joined list {event.joined} or left list {event.left}: {change}"
 
 
-def transitional_members(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def transitional_members(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that a transitional configuration consists of nodes that come from the same ring.
 
     All of them must get the same member list, and each one that installs the new ring must come from that old ring.
@@ -98,7 +98,7 @@ def transitional_members(chronicle: Chronicle, limits: Limits) -> Iterator[Findi
                     yield f"{text}, but its previous ring was {origin}", transition.time
 
 
-def _origins(chronicle: Chronicle, ring: RingId) -> dict[NodeId, RingId | None]:
+def _origins(chronicle: IndexedHistory, ring: RingId) -> dict[NodeId, RingId | None]:
     """Return the previous ring of each node that has installed `ring`, as far as it was recorded."""
     result: dict[NodeId, RingId | None] = {}
     for span in chronicle.by_ring.get(ring, ()):
@@ -109,7 +109,7 @@ def _origins(chronicle: Chronicle, ring: RingId) -> dict[NodeId, RingId | None]:
     return result
 
 
-def ring_ids_grow(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def ring_ids_grow(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that no ring id is reused.
 
     A node's ring sequence numbers must increase across all its incarnations, and the number on its disk at startup must
@@ -131,7 +131,7 @@ def ring_ids_grow(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 last = span.configured.ring
 
 
-def one_membership(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def one_membership(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that a ring id stands for one set of members and one incarnation of each node."""
     for ring, spans in chronicle.by_ring.items():
         first = spans[0].configured

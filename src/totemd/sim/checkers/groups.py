@@ -6,7 +6,7 @@ from typing import TypeAlias
 
 from totemd.ids import NodeId, RingId
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle, Span, Story
+from totemd.sim.checkers.chronicle import IncarnationLog, IndexedHistory, Span
 from totemd.sim.history import Configured, Delivered, GroupChanged, Limits, MessageId, Process, Synchronized
 from totemd.totem.api import MembershipKind
 
@@ -16,7 +16,7 @@ _Point: TypeAlias = MessageId | str
 """A point in a ring's total order: a message, the end of synchronization, or the start of the next ring."""
 
 
-def views_follow(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def views_follow(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that each view is the previous view plus `joined` and minus `left`.
 
     A joining process must be new, and a leaving one must have been a member. A process is in each of its own views
@@ -26,7 +26,7 @@ def views_follow(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
         yield from _follow(story)
 
 
-def _follow(story: Story) -> Iterator[Finding]:
+def _follow(story: IncarnationLog) -> Iterator[Finding]:
     view: View | None = None
     synchronized = True
     for event in story.events:
@@ -54,7 +54,7 @@ def _follow(story: Story) -> Iterator[Finding]:
             yield f"{text}, which is not among the group members {sorted(view)}", event.time
 
 
-def reasons(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def reasons(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that each join or leave of a process group is reported with the correct reason.
 
     During synchronization, a process leaves with "nodedown" if its node was missing from a transitional configuration
@@ -81,7 +81,7 @@ def reasons(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 renewed = changing
 
 
-def _wrong_reasons(story: Story, event: GroupChanged, stayed: set[NodeId] | None) -> Iterator[Finding]:
+def _wrong_reasons(story: IncarnationLog, event: GroupChanged, stayed: set[NodeId] | None) -> Iterator[Finding]:
     """Yield a finding for each process in the group change `event` that joins or leaves with the wrong reason.
 
     During synchronization, `stayed` holds the nodes that stayed in the ring. At other times it is None.
@@ -96,7 +96,7 @@ def _wrong_reasons(story: Story, event: GroupChanged, stayed: set[NodeId] | None
             yield f"{where}: process {(nodeid, pid)} joined the group with the wrong reason {word!r}", event.time
 
 
-def same_views(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def same_views(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that the group members in a ring see the same views.
 
     When synchronization ends, all have the same view, which contains only processes on the ring's members. After that
@@ -123,8 +123,8 @@ class _SameViews:
         self.ring = ring
         self.whole = whole
         """Whether group memberships are compared up to the next ring, or only during the regular configuration."""
-        self.at: dict[_Point, tuple[View, Story]] = {}
-        self.between: dict[tuple[_Point, _Point], tuple[list[GroupChanged], Story]] = {}
+        self.at: dict[_Point, tuple[View, IncarnationLog]] = {}
+        self.between: dict[tuple[_Point, _Point], tuple[list[GroupChanged], IncarnationLog]] = {}
 
     def check(self, span: Span) -> Iterator[Finding]:
         """Yield a finding wherever one member's group views in this ring differ from those of the
@@ -164,14 +164,14 @@ class _SameViews:
                     yield from self._compare_changes((previous, here), changes, story, event.time)
             previous, changes = here if synchronized else None, []
 
-    def _compare_view(self, here: _Point, view: View, story: Story, time: float) -> Iterator[Finding]:
+    def _compare_view(self, here: _Point, view: View, story: IncarnationLog, time: float) -> Iterator[Finding]:
         known, other = self.at.setdefault(here, (view, story))
         if known != view:
             text = f"the group members differ in ring {self.ring} at {here}"
             yield f"{text}: {sorted(view)} on {story}, {sorted(known)} on {other}", time
 
     def _compare_changes(
-        self, place: tuple[_Point, _Point], changes: list[GroupChanged], story: Story, time: float
+        self, place: tuple[_Point, _Point], changes: list[GroupChanged], story: IncarnationLog, time: float
     ) -> Iterator[Finding]:
         known, other = self.between.setdefault(place, (changes, story))
         if [_content(change) for change in known] != [_content(change) for change in changes]:

@@ -7,7 +7,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle, Story
+from totemd.sim.checkers.chronicle import IncarnationLog, IndexedHistory
 from totemd.sim.history import (
     Configured,
     Ended,
@@ -36,7 +36,7 @@ PAST_S: Final = 8.0
 """The time after which a link fault, or a node's start or exit, is assumed to cause no more ring changes."""
 
 
-def rest_under_a_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def rest_under_a_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that while the same links stay cut, the largest possible ring forms and works nearly all the time."""
     for stay in chronicle.stays:
         size = largest_ring(stay.nodes, stay.cuts)
@@ -87,7 +87,7 @@ def _text(stay: LinksStay) -> str:
     return ", ".join(f"{speaker}>{listener}" for speaker, listener in stay.cuts)
 
 
-def _members_at(story: Story, time: float) -> tuple[NodeId, ...]:
+def _members_at(story: IncarnationLog, time: float) -> tuple[NodeId, ...]:
     members: tuple[NodeId, ...] = ()
     for span in story.spans:
         if span.configured is not None and span.configured.time <= time:
@@ -95,7 +95,7 @@ def _members_at(story: Story, time: float) -> tuple[NodeId, ...]:
     return members
 
 
-def _share(story: Story, begin: float, end: float) -> float:
+def _share(story: IncarnationLog, begin: float, end: float) -> float:
     """Return the fraction of the period in which the node's ring was synchronized and delivered promptly."""
     ready = [
         (event.time, end if span.transition is None else span.transition.time)
@@ -118,7 +118,7 @@ def _covered(before: float, after: float, spans: Collection[tuple[float, float]]
     return any(begin <= before and after <= end for begin, end in spans)
 
 
-def links_carry(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def links_carry(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that link faults cause no ring change as long as every pair of nodes has a working link."""
     for event, _, connectivity in _rings(chronicle):
         if connectivity.connect(connectivity.running, event.time):
@@ -126,7 +126,7 @@ def links_carry(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             yield f"{text}, although every pair of nodes had a working link", event.time
 
 
-def all_links_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that nodes stay in one ring if each of them has a working link to every other node."""
     for event, before, connectivity in _rings(chronicle):
         whole = {
@@ -139,7 +139,7 @@ def all_links_cut(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             yield f"{text}, although both have a working link to every node", event.time
 
 
-def _rings(chronicle: Chronicle) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Connectivity"]]:
+def _rings(chronicle: IndexedHistory) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Connectivity"]]:
     """Yield each ring change that no recent start or exit of a node explains, with the previous
     members and the link state."""
     connectivity: _Connectivity | None = None

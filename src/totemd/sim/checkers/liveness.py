@@ -8,11 +8,11 @@ from collections.abc import Iterator
 
 from totemd.ids import NodeId
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle, Span, Story, common_begin
+from totemd.sim.checkers.chronicle import IncarnationLog, IndexedHistory, Span, common_begin
 from totemd.sim.history import Calm, End, Limits, Measured, Synchronized
 
 
-def one_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def one_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that the nodes form one synchronized ring within `limits.settle_s` after the last fault, and stay in it."""
     calm = chronicle.calm
     if calm is None:
@@ -42,7 +42,7 @@ def one_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             yield f"{where}: in ring {span.ring}, but {stories[0]} is in ring {stories[0].last.ring}", deadline
 
 
-def leaves_at_once(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def leaves_at_once(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that when nodes stop cleanly, the remaining nodes form a new ring without waiting for a timeout.
 
     The nodes may stop together or in quick succession. No other node may be excluded meanwhile.
@@ -79,7 +79,7 @@ def _synchronized(span: Span, members: tuple[NodeId, ...]) -> float | None:
     return next((event.time for event in span.events if isinstance(event, Synchronized)), None)
 
 
-def all_delivered(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def all_delivered(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that once all faults have ended, each surviving sender receives all its messages within `limits.settle_s`.
 
     All processes in the group must also have delivered the same messages in the last ring, and have the same view.
@@ -110,7 +110,7 @@ def all_delivered(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             yield f"{text} on {model}", calm.time + limits.settle_s
 
 
-def _own_delivered(story: Story, calm: Calm, limits: Limits) -> Iterator[Finding]:
+def _own_delivered(story: IncarnationLog, calm: Calm, limits: Limits) -> Iterator[Finding]:
     came = {event.message: event.time for event in story.delivered() if event.message[0] == story.life}
     for accepted in story.accepted:
         due = max(accepted.time, calm.time) + limits.settle_s
@@ -123,17 +123,17 @@ def _own_delivered(story: Story, calm: Calm, limits: Limits) -> Iterator[Finding
             return
 
 
-def _living(chronicle: Chronicle, calm: Calm, limits: Limits) -> list[Story]:
+def _living(chronicle: IndexedHistory, calm: Calm, limits: Limits) -> list[IncarnationLog]:
     lasts = [chronicle.by_node[nodeid][-1] for nodeid in sorted(calm.nodes) if nodeid in chronicle.by_node]
     return [story for story in lasts if story.ended is None and story.node not in limits.apart]
 
 
-def _in_last_piece(story: Story) -> list[tuple[int, int]]:
+def _in_last_piece(story: IncarnationLog) -> list[tuple[int, int]]:
     pieces = story.last.pieces
     return [event.message for event in pieces[-1].regular] if pieces else []
 
 
-def bounds(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def bounds(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that no measured queue or buffer exceeds its bound."""
     for event in chronicle.history:
         if isinstance(event, Measured) and event.amount > event.bound:

@@ -9,14 +9,14 @@ from typing import Final
 
 from totemd.ids import NodeId, RingId
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle
+from totemd.sim.checkers.chronicle import IndexedHistory
 from totemd.sim.history import Configured, Ended, GroupChanged, Health, Limits, MessageId, QuorumChanged
 from totemd.totem.api import MembershipKind
 
 LATE_SHARE_MAX: Final = 0.05
 
 
-def healthy_majority(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def healthy_majority(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that a connected healthy majority gains quorum, keeps it and makes progress.
 
     Needs `limits.health` and `limits.votes`.
@@ -26,7 +26,7 @@ def healthy_majority(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
     yield from _makes_progress(chronicle, limits)
 
 
-def _gains_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def _gains_quorum(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that healthy nodes with a majority of the votes are not all without quorum for a whole grace period."""
     if not limits.majority_decides:
         return
@@ -50,7 +50,7 @@ def _is_majority(nodes: frozenset[NodeId], limits: Limits) -> bool:
     return 2 * sum(limits.votes[nodeid - 1] for nodeid in nodes) > sum(limits.votes)
 
 
-def _keeps_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def _keeps_quorum(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that a healthy majority that was quorate together neither loses quorum nor excludes one of its nodes."""
     for event, majority in _with_majority(chronicle, limits):
         if isinstance(event, Health | Ended) or event.node not in majority:
@@ -63,7 +63,7 @@ def _keeps_quorum(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             yield f"{where} installs ring {event.ring} without {tuple(sorted(excluded))}", event.time
 
 
-def _makes_progress(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that 95 % of the healthy majority's messages reach all its nodes within `limits.delivery_s`.
 
     This applies once the grace period after the last fault is over. A multicast that the daemon rejects counts as late.
@@ -104,7 +104,7 @@ def _black_hole_onset(late: list[float], limits: Limits) -> float:
 
 
 def _with_majority(
-    chronicle: Chronicle, limits: Limits
+    chronicle: IndexedHistory, limits: Limits
 ) -> Iterator[tuple[Health | Ended | Configured | QuorumChanged, frozenset[NodeId]]]:
     """Yield each event with the healthy majority that must keep quorum at that moment, which is empty if there is none.
 
@@ -138,7 +138,7 @@ def _with_majority(
         yield event, majority
 
 
-def _windows(chronicle: Chronicle, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float, float]]:
+def _windows(chronicle: IndexedHistory, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float, float]]:
     """Yield each interval in which a healthy majority must deliver its messages in time.
 
     It is given as the nodes, its begin and end, and the begin of the grace period before it.
@@ -153,7 +153,7 @@ def _windows(chronicle: Chronicle, limits: Limits) -> Iterator[tuple[frozenset[N
             current, since, progress_from = majority, event.time, due
 
 
-def _group_members(chronicle: Chronicle, begin: float, end: float) -> set[NodeId]:
+def _group_members(chronicle: IndexedHistory, begin: float, end: float) -> set[NodeId]:
     """Return the nodes whose process was in the group from `begin` to `end`."""
     nodes: set[NodeId] = set()
     for event in chronicle.history:

@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle, Story
+from totemd.sim.checkers.chronicle import IncarnationLog, IndexedHistory
 from totemd.sim.history import Accepted, Delivered, GroupChanged, Limits, MessageId
 
 
-def integrity(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def integrity(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that each delivered message was accepted by its sender's daemon, and is delivered once per incarnation.
 
     Its bytes, its delivery guarantee and its sender must be unchanged.
@@ -47,7 +47,7 @@ def _word(safe: bool) -> str:
     return "safe" if safe else "agreed"
 
 
-def self_delivery(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def self_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that a process gets its own messages in the order accepted, without gaps, and before its own leave.
 
     Whether its last messages arrive at all is checked in the module `liveness`.
@@ -56,7 +56,7 @@ def self_delivery(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
         yield from _own_messages(story)
 
 
-def _own_messages(story: Story) -> Iterator[Finding]:
+def _own_messages(story: IncarnationLog) -> Iterator[Finding]:
     due = iter(event.message for event in story.accepted)
     came = 0
     where = str(story)
@@ -74,7 +74,7 @@ def _own_messages(story: Story) -> Iterator[Finding]:
                 return
 
 
-def _before(story: Story, accepted: Accepted, left: GroupChanged) -> bool:
+def _before(story: IncarnationLog, accepted: Accepted, left: GroupChanged) -> bool:
     """Return whether the daemon accepted a process's message strictly before it reported that the process left the
     group.
 

@@ -6,11 +6,11 @@ from itertools import pairwise
 
 from totemd.ids import RingId
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle, Piece, Span, common_begin
+from totemd.sim.checkers.chronicle import IndexedHistory, Piece, Span, common_begin
 from totemd.sim.history import Delivered, LifeId, Limits, MessageId
 
 
-def agreed_order(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def agreed_order(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that the deliveries of all incarnations are consistent with one total order.
 
     This is stronger than pairwise agreement: it also rules out a cycle among three incarnations.
@@ -54,7 +54,7 @@ def _describe_cycle(after: dict[MessageId, dict[MessageId, Delivered]], left: se
     return f"messages were delivered in contradictory orders: {text}", max(after[one][two].time for one, two in steps)
 
 
-def one_configuration(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def one_configuration(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that a message is delivered in only one ring, counting that ring's transitional configuration."""
     home: dict[MessageId, tuple[RingId, LifeId]] = {}
     for ring, spans in chronicle.by_ring.items():
@@ -66,7 +66,7 @@ def one_configuration(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]
                     yield f"{text}, and in {ring} by {span.story}", event.time
 
 
-def no_gaps(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def no_gaps(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that members deliver a ring's messages without gaps.
 
     In a regular configuration, of any two members' deliveries one is a prefix of the other; a process that joins the

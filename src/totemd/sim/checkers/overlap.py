@@ -4,11 +4,11 @@ from collections.abc import Iterator
 from math import inf
 
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle
+from totemd.sim.checkers.chronicle import IndexedHistory
 from totemd.sim.history import Ended, Exemption, LifeId, Limits, QuorumChanged
 
 
-def no_overlap(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that no node claims quorum while another node claims it for a membership that lacks the first.
 
     A merge is not an overlap: a newcomer may claim quorum for the new ring while a member of that ring still claims it
@@ -34,7 +34,7 @@ def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
     return other.node not in claim.members and claim.ring.seq >= other.ring.seq
 
 
-def _simultaneous_claims(chronicle: Chronicle) -> Iterator[tuple[QuorumChanged, QuorumChanged, float]]:
+def _simultaneous_claims(chronicle: IndexedHistory) -> Iterator[tuple[QuorumChanged, QuorumChanged, float]]:
     """Yield each pair of quorum claims that were in force at the same time, with the time at which
     the first one ended."""
     claims: dict[LifeId, QuorumChanged] = {}

@@ -6,11 +6,11 @@ from itertools import pairwise
 
 from totemd.ids import NodeId, RingId
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle, Span
+from totemd.sim.checkers.chronicle import IndexedHistory, Span
 from totemd.sim.history import Ended, LifeId, Limits, QuorumChanged, Synchronized
 
 
-def one_quorate(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def one_quorate(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that two nodes are quorate at the same instant only in the same ring, or in a ring and its ancestor.
 
     In the second case, the node in the earlier ring has not yet learned of the change. A ring's ancestors are the rings
@@ -41,7 +41,7 @@ def one_quorate(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
 class _Ancestry:
     """A record of which rings descend from which. A ring descends from those that its members installed before it."""
 
-    def __init__(self, chronicle: Chronicle) -> None:
+    def __init__(self, chronicle: IndexedHistory) -> None:
         self._next: defaultdict[RingId, set[RingId]] = defaultdict(set)
         self._rings = chronicle.by_ring.keys()
         self._known: dict[tuple[RingId, RingId], bool] = {}
@@ -73,7 +73,7 @@ class _Ancestry:
         return False
 
 
-def verdict_in_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def verdict_in_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that each member of a synchronized ring has reported a quorum state for that ring and its members.
 
     A history without any quorum report is skipped: it has no quorum provider, or quorum was not tracked.
@@ -97,7 +97,7 @@ def verdict_in_ring(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                     yield f"{story} synchronized ring {span.ring} without reporting a quorum state", event.time
 
 
-def verdict_by_votes(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def verdict_by_votes(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that a ring is quorate exactly if it has more than half of all votes.
 
     A synchronized ring with enough votes must be quorate within `limits.quorum_wait_s`, if it lasts that long. With a
@@ -121,7 +121,7 @@ def verdict_by_votes(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
                 yield f"{who} is not quorate in {ring}", due
 
 
-def _quorum_due(chronicle: Chronicle, span: Span, limits: Limits) -> float | None:
+def _quorum_due(chronicle: IndexedHistory, span: Span, limits: Limits) -> float | None:
     """Return the time by which the ring of `span` must have quorum.
 
     Return None if there is no such deadline: the ring was never synchronized, it ended earlier for some member, or a

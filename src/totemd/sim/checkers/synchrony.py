@@ -5,12 +5,12 @@ from collections.abc import Iterator
 
 from totemd.ids import RingId
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle, Span, Story, common_begin
+from totemd.sim.checkers.chronicle import IncarnationLog, IndexedHistory, Span, common_begin
 from totemd.sim.history import Configured, Delivered, Limits, Synchronized
 from totemd.totem.api import MembershipKind
 
 
-def virtual_synchrony(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def virtual_synchrony(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that incarnations that move to the next ring together have delivered the same messages in the old one.
 
     This includes the transitional configuration. A process that joined the group later is checked from its join on.
@@ -43,7 +43,7 @@ def _same_messages(ring: RingId, following: RingId, spans: list[Span]) -> Iterat
             yield f"{text}, but delivered other messages: missing {lacking}, extra {foreign}", span.following.time
 
 
-def safe_delivery(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that a SAFE message that one member delivers in the regular configuration is delivered by every member.
 
     The others may deliver it in the following transitional configuration, and are excused if they end first.
@@ -69,7 +69,7 @@ def safe_delivery(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
         yield from _never_installed(chronicle, ring, spans, next(iter(safe.values())))
 
 
-def _never_installed(chronicle: Chronicle, ring: RingId, spans: list[Span], sure: Delivered) -> Iterator[Finding]:
+def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span], sure: Delivered) -> Iterator[Finding]:
     """Find members that survived without ever installing the ring, and so cannot have delivered its SAFE messages."""
     configured = spans[0].configured
     assert configured is not None
@@ -84,7 +84,7 @@ def _never_installed(chronicle: Chronicle, ring: RingId, spans: list[Span], sure
                 yield f"{text}, but its member {story} never installed that ring", passed.time
 
 
-def _first_later_ring(story: Story, configured: Configured) -> Configured | None:
+def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configured | None:
     """Return the first ring after `configured` that a daemon installed, as evidence that it skipped `configured`.
 
     Return None if there is no later ring, or the daemon's recording began too late to tell.
@@ -97,7 +97,7 @@ def _first_later_ring(story: Story, configured: Configured) -> Configured | None
     return next((event for event in before if event.ring.seq > configured.ring.seq), None)
 
 
-def synchronized_service(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def synchronized_service(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that no group message is delivered in a regular configuration before synchronization is complete.
 
     Completion must be reported once, and for the installed ring.

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from totemd.ids import RingId
 from totemd.sim.checkers.checker import Finding
-from totemd.sim.checkers.chronicle import Chronicle, Span, Story
+from totemd.sim.checkers.chronicle import IncarnationLog, IndexedHistory, Span
 from totemd.sim.history import (
     ChangeAnswered,
     Configured,
@@ -18,7 +18,7 @@ from totemd.sim.history import (
 from totemd.totem.api import MembershipKind
 
 
-def one_history(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def one_history(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that the committed configuration versions form a single history.
 
     Each version has the same content everywhere and is based on the previous one, so each commit has its own version.
@@ -48,7 +48,7 @@ def one_history(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
         before = version
 
 
-def one_version(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def one_version(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that the members of a synchronized ring activate the same configuration versions between the same messages.
 
     This must hold whatever any of them is doing in the meantime.
@@ -66,7 +66,7 @@ class _VersionSequence:
     message delivered before."""
 
     def __init__(self, span: Span) -> None:
-        self.story: Story = span.story
+        self.story: IncarnationLog = span.story
         self.versions: list[tuple[int, bytes]] = []
         self.places: list[tuple[int, int] | None] = []
         self.times: list[float] = []
@@ -124,7 +124,7 @@ def _compare(ring: RingId, one: _VersionSequence, two: _VersionSequence) -> Iter
             yield text, time
 
 
-def answers_hold(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
+def answers_hold(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that a configuration change reported as "accepted" comes into force, and one reported as "refused" never
     does.
 
@@ -147,7 +147,7 @@ def answers_hold(chronicle: Chronicle, limits: Limits) -> Iterator[Finding]:
             yield from _kept(chronicle, event)
 
 
-def _kept(chronicle: Chronicle, answer: ChangeAnswered) -> Iterator[Finding]:
+def _kept(chronicle: IndexedHistory, answer: ChangeAnswered) -> Iterator[Finding]:
     calm = chronicle.calm
     for nodeid in calm.nodes if calm is not None else ():
         story = chronicle.by_node[nodeid][-1] if nodeid in chronicle.by_node else None
@@ -165,5 +165,5 @@ def _kept(chronicle: Chronicle, answer: ChangeAnswered) -> Iterator[Finding]:
             yield text, _end(chronicle)
 
 
-def _end(chronicle: Chronicle) -> float:
+def _end(chronicle: IndexedHistory) -> float:
     return chronicle.history[-1].time if chronicle.history else 0.0

@@ -10,7 +10,7 @@ from totemd.totem.detector import admission, evidence, grants
 from totemd.totem.detector.blame import Cut, Measurement
 from totemd.totem.detector.quarantine import Reason
 from totemd.totem.detector.timing import Timing
-from totemd.totem.effects import AskMachines
+from totemd.totem.effects import ProbeHosts
 from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
 
 
@@ -135,4 +135,4 @@ def survey_hosts(core: Core) -> None:
     """Probe the members' hosts while the ring is healthy, to learn which ones answer at all."""
     hosts = core.detector.hosts.survey([nodeid for nodeid in core.membership.memb if nodeid != core.me], core.now)
     if hosts:
-        core.emit(AskMachines(hosts))
+        core.emit(ProbeHosts(hosts))

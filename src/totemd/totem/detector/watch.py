@@ -11,7 +11,7 @@ from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
 from totemd.totem.detector import admission, evidence, grants, heartbeats, probing, verdicts
 from totemd.totem.detector.quarantine import Reason
-from totemd.totem.effects import AskMachines
+from totemd.totem.effects import ProbeHosts
 from totemd.totem.membership import gather
 from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Heartbeat, Probe
@@ -110,7 +110,7 @@ def _send(core: Core, peers: list[NodeId], probed: list[NodeId], *, asks: bool, 
     if late and now >= detector.progress_at + timing.late_s + timing.interval_s / 2:
         hosts = detector.hosts.to_ask(unheard, now)
         if hosts:
-            core.emit(AskMachines(hosts, encode_probe(Probe(core.me, 0, 0))))
+            core.emit(ProbeHosts(hosts, encode_probe(Probe(core.me, 0, 0))))
 
 
 def handle_heartbeat(core: Core, heartbeat: Heartbeat) -> None:

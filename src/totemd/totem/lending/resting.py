@@ -202,7 +202,7 @@ def release(core: Core) -> None:
     forward_token(core, data)
 
 
-def show_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[int, NodeId]:
+def update_token_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[int, NodeId]:
     """Return the token's aru and aru_addr after this node's visit, given its highest number `seq` [ORD-13]."""
     if precedes(core.ordering.aru, aru) or aru_addr in (core.me, 0) or aru_addr not in core.membership.new_memb:
         aru = core.ordering.aru
@@ -222,7 +222,7 @@ def _rebuild_token(core: Core) -> bytes:
     if core.detector.visited_at == lending.kept_at:
         # See `token.note_rotation`.
         retrans_flg = min(int((core.now - lending.kept_at) * US_PER_S), MASK >> 1)
-    aru, aru_addr = show_aru(core, lending.aru, lending.aru_addr, lending.seq)
+    aru, aru_addr = update_token_aru(core, lending.aru, lending.aru_addr, lending.seq)
     ring = core.membership.ring
     return pack_plain_token(
         core.me, target, lending.seq, (core.ordering.my_token_seq + 1) & MASK, aru, aru_addr, ring.rep, ring.seq,

@@ -22,13 +22,13 @@ from totemd.wire.packets import (
     encode_join,
 )
 
-JOIN_CROWD: Final = 8
-"""The join interval grows by one join timeout for every JOIN_CROWD known nodes."""
+NODES_PER_JOIN_TIMEOUT: Final = 8
+"""The join interval grows by one join timeout for every NODES_PER_JOIN_TIMEOUT known nodes."""
 
 
 def start(core: Core) -> None:
     """Enter GATHER for the first time after the daemon has started."""
-    core.membership.look_around_until = core.now + core.parameters.join_timeout_s
+    core.membership.discovery_until = core.now + core.parameters.join_timeout_s
     stored_number.begin(core)
     rings.node_starts(core)
     enter_gather(core, Cause(CauseKind.STARTED))
@@ -77,7 +77,7 @@ def enter_gather(core: Core, cause: Cause) -> None:
 
 def join_interval_s(core: Core) -> float:
     """Return the interval between joins. It grows with the number of candidates, who all process every join."""
-    return core.parameters.join_timeout_s * (1 + len(core.membership.proc) // JOIN_CROWD)
+    return core.parameters.join_timeout_s * (1 + len(core.membership.proc) // NODES_PER_JOIN_TIMEOUT)
 
 
 def send_join(core: Core) -> None:
@@ -91,7 +91,16 @@ def send_join(core: Core) -> None:
     features = membership.announced | (FEATURE_DIRECT_TOKEN if core.parameters.direct_token else 0)
     proc, failed = tuple(membership.proc), tuple(membership.failed)
     join = Join(
-        core.me, core.me, membership.shown_seq, proc, failed, features, membership.nodelist, b"", False, _flags(core)
+        core.me,
+        core.me,
+        membership.join_ring_seq,
+        proc,
+        failed,
+        features,
+        membership.nodelist,
+        b"",
+        False,
+        _flags(core),
     )
     core.broadcast(encode_join(join), to_self=True)
 
@@ -211,9 +220,9 @@ def handle_join(core: Core, join: Join) -> None:
             (membership.crashed if join.is_will else membership.leavers).add(sender)
         return
     if not join.is_leave and (
-        join.system_from in membership.shown_seqs or len(membership.shown_seqs) < PROCESSOR_COUNT_MAX
+        join.system_from in membership.join_ring_seqs or len(membership.join_ring_seqs) < PROCESSOR_COUNT_MAX
     ):
-        membership.shown_seqs[join.system_from] = join.ring_seq
+        membership.join_ring_seqs[join.system_from] = join.ring_seq
     if join.is_leave and len(membership.farewells) < PROCESSOR_COUNT_MAX:
         # Every packet that a node sent before its last will has at most the will's ring number.
         membership.farewells[join.system_from] = join.ring_seq + join.is_will, core.now + core.parameters.join_timeout_s
@@ -344,7 +353,7 @@ def _is_stale(core: Core, join: Join) -> bool:
         return True
     if join.is_leave:
         # The sender may never see the proposal, but the leave must come from the incarnation that is part of it.
-        return join.ring_seq < min(membership.ring.seq, membership.shown_seqs.get(sender, membership.ring.seq))
+        return join.ring_seq < min(membership.ring.seq, membership.join_ring_seqs.get(sender, membership.ring.seq))
     return join.ring_seq < membership.ring.seq and not (membership.state is State.COMMIT and _will_refuse(core, join))
 
 
@@ -389,7 +398,7 @@ def _merge(core: Core, join: Join) -> None:
             # old last will. Skip this if the sender lists the node as failed, which raises the sender's number above
             # the will's.
             if nodeid not in join.failed_list:
-                membership.shown_seqs.setdefault(nodeid, join.ring_seq)
+                membership.join_ring_seqs.setdefault(nodeid, join.ring_seq)
             if nodeid != sender and is_late(core, nodeid, 0):
                 # The node has left since the sender saw it.
                 membership.failed[nodeid] = None
@@ -437,7 +446,7 @@ def _commit_if_agreed(core: Core) -> None:
     nodes = candidates(core)
     if not nodes <= membership.consensus:
         return
-    if len(membership.proc) == 1 and core.now < membership.look_around_until:
+    if len(membership.proc) == 1 and core.now < membership.discovery_until:
         # Other nodes have not had time to reply yet. Our next join triggers this check again.
         return
     if membership.failed_to_receive:

@@ -47,7 +47,7 @@ def install_ring(core: Core) -> None:
     membership.settled = len(membership.memb) == 1
     core.lending.reset(in_ring=membership.all_announced(FEATURE_DIRECT_TOKEN, membership.memb))
     membership.newcomers = {}
-    membership.shown_until = 0.0
+    membership.merge_detect_not_before = 0.0
     rings.ring_installed(core)
     stored_number.renew(core, lost_members=bool(left))
     core.stats.operational_entered += 1

@@ -44,7 +44,7 @@ def _will(core: Core) -> LastWill:
         # The others would start their fencing timer earlier than with corosync, and the safety margin would shrink.
         return NO_WILL
     features = FEATURE_LAST_WILL | (FEATURE_DIRECT_TOKEN if core.parameters.direct_token else 0)
-    data = encode_leave(core, membership.shown_seq, features)
+    data = encode_leave(core, membership.join_ring_seq, features)
     # A repeated will would make a corosync node abandon its new ring.
     return LastWill(data, repeat=all(membership.features.get(nodeid) for nodeid in others))
 
@@ -57,7 +57,7 @@ def counts(core: Core, will: Join) -> bool:
     """
     membership = core.membership
     sender = will.system_from
-    newest = max(membership.shown_seqs.get(sender, 0), membership.wills.get(sender, -1) + 1)
+    newest = max(membership.join_ring_seqs.get(sender, 0), membership.wills.get(sender, -1) + 1)
     if sender not in membership.proc or will.ring_seq < newest:
         return False
     if membership.is_credible(will.ring_seq) and (

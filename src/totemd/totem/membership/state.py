@@ -116,7 +116,7 @@ class Membership:
         self.leavers: set[NodeId] = set()
         self.crashed: set[NodeId] = set()
         """Nodes whose crash notice (last will) has arrived since the last ring was installed."""
-        self.look_around_until = 0.0
+        self.discovery_until = 0.0
         """A newly started node forms no single-node ring before this time, to let other nodes reply."""
         self.waiting = False
         """Whether this node's last join asked the others to wait until an excluded node's quorum lease expires."""
@@ -134,7 +134,7 @@ class Membership:
         """The features in each node's last join."""
         self.without_lease: set[NodeId] = set()
         """Nodes whose last join said that they take no part in failure detection and the lease."""
-        self.shown_seqs: dict[NodeId, int] = {}
+        self.join_ring_seqs: dict[NodeId, int] = {}
         """The ring number in each node's last join."""
         self.wills: dict[NodeId, int] = {}
         """The ring number in the most recent crash notice (last will) of each node."""
@@ -174,7 +174,7 @@ class Membership:
         self.join_deadline = inf
         self.consensus_deadline = inf
         self.merge_deadline = inf
-        self.shown_until = 0.0
+        self.merge_detect_not_before = 0.0
         """The earliest time at which this representative sends its next merge detect."""
 
     def check(self) -> None:
@@ -205,7 +205,7 @@ class Membership:
         return self.state is State.LEFT
 
     @property
-    def shown_seq(self) -> int:
+    def join_ring_seq(self) -> int:
         """The ring number in this node's joins."""
         return max(self.ring.seq, self.refused_ring_seq)
 
@@ -238,7 +238,7 @@ class Membership:
         """Add the bits in `features` to the feature flags that this node announces in its joins."""
         self.announced |= features
 
-    def state_nodelist(self, nodelist: bytes) -> None:
+    def advertise_nodelist(self, nodelist: bytes) -> None:
         """Set the encoded nodelist that is appended to joins and merge detects. If it is empty, nothing is appended."""
         self.nodelist = nodelist
 
@@ -258,7 +258,7 @@ class Membership:
     def ring_is_idle(self, send_at: float) -> None:
         """Schedule the representative's merge detect."""
         if self.merge_deadline == inf and self.ring.rep == self.me:
-            self.merge_deadline = max(send_at, self.shown_until)
+            self.merge_deadline = max(send_at, self.merge_detect_not_before)
 
     def ring_is_busy(self) -> None:
         """Cancel the merge detect, since multicast messages already reveal the ring to other nodes."""
@@ -266,4 +266,4 @@ class Membership:
 
     def merge_detect_sent(self, until: float) -> None:
         """Record that a merge detect packet was sent, and suppress the next one before time `until`."""
-        self.merge_deadline, self.shown_until = inf, until
+        self.merge_deadline, self.merge_detect_not_before = inf, until

@@ -51,7 +51,7 @@ def renew(core: Core, *, lost_members: bool) -> None:
     )
 
 
-def is_durable(core: Core) -> None:
+def note_durable(core: Core) -> None:
     """Record that the ring number is now on disk, and release any token that was held back during the write."""
     membership = core.membership
     token, membership.withheld_token = membership.withheld_token, None

@@ -5,15 +5,15 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.totem.core import Core, State
-from totemd.totem.ordering.state import LAP_ANSWER_S, LAP_PATIENCE
+from totemd.totem.ordering.state import LAP_ANSWER_S, LAP_TIMEOUT_FACTOR
 from totemd.wire.packets import PacketType
 
 LAP_GROWS: Final = 2
 """Maximum growth factor of the expected rotation time. A single stall does not predict the next rotation."""
-SEARCHES_ALIKE: Final = 4
-SEARCHES_DOUBLED: Final = 10
+RETRANSMITS_PER_BACKOFF: Final = 4
+BACKOFF_STEPS_MAX: Final = 10
 """Maximum number of times that the representative doubles its wait between retransmissions of an overdue token. The
-wait doubles after every SEARCHES_ALIKE retransmissions."""
+wait doubles after every RETRANSMITS_PER_BACKOFF retransmissions."""
 SEARCH_S: Final = 0.1
 """Maximum wait between retransmissions of an overdue token in a ring with a failure detector, which must resume
 promptly after a short outage."""
@@ -62,13 +62,13 @@ def _search_again_s(core: Core) -> float:
     A retransmission can be lost like the original, so a large ring needs several.
     """
     answer_s = _lap_answer_s(core)
-    again_s: float = answer_s * (1 << min(core.ordering.searches // SEARCHES_ALIKE, SEARCHES_DOUBLED))
+    again_s: float = answer_s * (1 << min(core.ordering.searches // RETRANSMITS_PER_BACKOFF, BACKOFF_STEPS_MAX))
     return min(again_s, max(SEARCH_S, answer_s)) if core.detector.guards else again_s
 
 
 def _lap_answer_s(core: Core) -> float:
     """Return how long the representative waits for the token before it sends it again."""
-    return min(LAP_PATIENCE * core.ordering.lap_s, core.parameters.token_retransmit_timeout_s)
+    return min(LAP_TIMEOUT_FACTOR * core.ordering.lap_s, core.parameters.token_retransmit_timeout_s)
 
 
 def begin_lap(core: Core) -> None:
@@ -86,7 +86,7 @@ def end_lap(core: Core) -> None:
     # A token that needed a search may have been lost, so this rotation's time does not predict the next.
     if ordering.lap_begun_at != inf and not ordering.searches:
         took_s = min(core.now - ordering.lap_begun_at, ordering.lap_s * LAP_GROWS)
-        ordering.lap_s = max(LAP_ANSWER_S / LAP_PATIENCE, took_s)
+        ordering.lap_s = max(LAP_ANSWER_S / LAP_TIMEOUT_FACTOR, took_s)
 
 
 def handle_copy(core: Core) -> None:

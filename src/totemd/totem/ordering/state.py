@@ -10,7 +10,7 @@ from totemd.totem.ordering.window import Window
 
 LAP_ANSWER_S: Final = 0.025
 """The shortest time that the representative waits for a rotating token before it sends it again [ORD-34]."""
-LAP_PATIENCE: Final = 2
+LAP_TIMEOUT_FACTOR: Final = 2
 """Multiple of the expected rotation time that the representative waits before it retransmits the token."""
 
 UNSET_TOKEN_SEQ: Final = 0xFFFFFFFF
@@ -78,7 +78,7 @@ class Ordering:
         self.searches = 0
         """The number of times that this node, as the representative, has retransmitted the token in the current
         rotation."""
-        self.lap_s = LAP_ANSWER_S / LAP_PATIENCE
+        self.lap_s = LAP_ANSWER_S / LAP_TIMEOUT_FACTOR
         """How long the next rotation is expected to take."""
         self.copied_at = -inf
         """When this member last resent its token in response to a duplicate token from its predecessor."""

@@ -10,7 +10,7 @@ from totemd.limits import RETRANSMIT_ENTRIES_MAX, SEQUENCE_WINDOW
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
 from totemd.totem.detector import verdicts
-from totemd.totem.lending.resting import US_PER_S, note_visit, pass_on, show_aru
+from totemd.totem.lending.resting import US_PER_S, note_visit, pass_on, update_token_aru
 from totemd.totem.membership.gather import enter_gather, fail_to_receive, settle
 from totemd.totem.membership.install import install_ring
 from totemd.totem.membership.recovery import count_rotations
@@ -29,7 +29,7 @@ CALM_VISITS = 3
 """Number of token visits without a message or a retransmit request after which the token's flow control count must be
 0."""
 
-VAIN_VISITS: Final = 20
+UNSERVED_VISITS_MIN: Final = 20
 """Minimum number of token visits with an unserved retransmit request before the message counts as lost on all nodes.
 
 Fewer can be explained by repeated packet loss, which is common for long, fragmented messages.
@@ -91,7 +91,7 @@ def handle_token(core: Core, token: OrfToken) -> None:
     backlog = (token.backlog + ordering.cbl - ordering.pbl) & MASK
     ordering.trc = served + sent
     ordering.pbl = ordering.cbl
-    aru, aru_addr = show_aru(core, token.aru, token.aru_addr, seq)
+    aru, aru_addr = update_token_aru(core, token.aru, token.aru_addr, seq)
     ordering.aru_count = ordering.aru_count + 1 if aru == previous_last_aru and aru_addr != 0 else 0
     is_deaf = ordering.aru_count > core.parameters.fail_recv_const_rotations and aru_addr == core.me
     if is_deaf and not verdicts.blames_another(core):
@@ -234,7 +234,7 @@ def _is_lost_everywhere(core: Core, window: Window, rtr_list: list[tuple[RingId,
         if seq not in window:
             since, visits = before.get(seq, (core.now, 0))
             ordering.unserved[seq] = since, visits + 1
-            is_lost |= visits >= VAIN_VISITS and core.now - since > core.parameters.token_timeout_s
+            is_lost |= visits >= UNSERVED_VISITS_MIN and core.now - since > core.parameters.token_timeout_s
     return is_lost
 
 

@@ -1,0 +1,203 @@
+"""The long-running monitor that follows the cluster through the local daemon and passes alerts to the handlers."""
+
+import json
+import os
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+import trio
+
+from totemd.alerts.document import document
+from totemd.alerts.policy import Alert, AlertPolicy
+from totemd.alerts.programs import Outcome, outcome_lines
+from totemd.cli.command import counted, names_of
+from totemd.client import Client, Subscription, open_client
+from totemd.client.errors import CannotConnect, ConnectionLost
+from totemd.client.records import HistoryEvent, MembersChanged, Status, WatchEvent
+from totemd.errors import MachineError, OperatorError, printable
+from totemd.ipc.native.access import ALERTS
+
+EVENTS: Final = 1000
+"""The number of recent history events that the monitor keeps to diagnose problems. `totemctl why` uses as many."""
+
+RECONNECT_S: Final = 5.0
+"""The delay before the alert monitor reconnects to the daemon, or to the service that runs the handlers."""
+
+TRIES: Final = 3
+
+WAITING_MAX: Final = 100
+"""The maximum number of alerts queued for the handlers."""
+
+STATE_AGE_MAX_S: Final = 3600.0
+"""The maximum age of the monitor's state file. An older file is ignored at startup."""
+
+SAVED_S: Final = 600.0
+
+HandOver: TypeAlias = Callable[[Mapping[str, Any]], Awaitable[tuple[Outcome, ...]]]
+
+
+class AlertMonitor:
+    """The alert monitor, which watches the cluster through the local daemon and passes alerts to the handlers."""
+
+    def __init__(self, file: Path, hand_over: HandOver, log: Callable[[str], None]) -> None:
+        """Create a monitor that keeps its state across restarts in `file`."""
+        self._file = file
+        self._deliver = hand_over
+        self._log = log
+        self._policy: AlertPolicy | None = None
+        self._connected = False
+        self._snapshot: tuple[Status, Mapping[int, str]] | None = None
+        """The daemon's most recent status reply, and the node names by node id."""
+        self._events: deque[HistoryEvent] = deque(maxlen=EVENTS)
+        self._waiting: deque[Mapping[str, Any]] = deque()
+        self._changed, self._work = trio.Event(), trio.Event()
+        self._saved = ""
+        self._saved_at = 0.0
+        self._sent = self._failed = 0
+
+    def summary(self) -> str:
+        """Return the status line for `systemctl status`."""
+        state = "monitoring the cluster" if self._connected else "the daemon does not answer"
+        return f"{state}; {counted(self._sent, 'alert')} sent, {counted(self._failed, 'handler run')} failed"
+
+    async def run(self, socket: str | None) -> None:
+        """Monitor the cluster and deliver alerts until cancelled, reconnecting whenever the daemon is lost.
+
+        Raise Refused if the daemon denies access to this user or is too old.
+        """
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._deliver_queued)
+            while True:
+                try:
+                    async with open_client(socket, name="totemd-alerts") as client:
+                        await self._follow(client)
+                except (CannotConnect, ConnectionLost):
+                    pass
+                except BaseExceptionGroup as group:
+                    # Reconnect if the tasks failed only because the connection was lost. Propagate anything else.
+                    _, others = group.split(ConnectionLost)
+                    if others is not None:
+                        raise others from None
+                self._connected = False
+                await trio.sleep(RECONNECT_S)
+
+    # Following the cluster
+
+    async def _follow(self, client: Client) -> None:
+        if self._policy is None:
+            self._policy = AlertPolicy(client.welcome.nodeid)
+            self._restore(self._policy)
+        policy = self._policy
+        policy.set_monitors((), time.time())
+        self._connected = True
+        async with client.history_track() as events, trio.open_nursery() as nursery:
+            self._events = deque(await client.history(limit=EVENTS), EVENTS)
+            nursery.start_soon(self._collect_events, events)
+            joined = False
+            while True:
+                await self._evaluate(client, policy)
+                if not joined and policy.may_send_alerts(time.time()):
+                    joined = True
+                    nursery.start_soon(self._track_monitors, client, policy)
+                with trio.move_on_after(policy.next_check_s(time.time())):
+                    await self._changed.wait()
+                self._changed = trio.Event()
+
+    async def _collect_events(self, events: Subscription[WatchEvent]) -> None:
+        async for event in events:
+            assert isinstance(event, HistoryEvent)
+            if all((event.node, event.number) != (each.node, each.number) for each in self._events):
+                self._events.append(event)
+            self._changed.set()
+
+    async def _track_monitors(self, client: Client, policy: AlertPolicy) -> None:
+        async with client.join(ALERTS) as group:
+            async for event in group:
+                if isinstance(event, MembersChanged):
+                    self._enqueue(policy.set_monitors([member.nodeid for member in event.members], time.time()))
+
+    async def _evaluate(self, client: Client, policy: AlertPolicy) -> None:
+        status, nodes = await client.status(), await client.nodes()
+        if status.syncing:
+            return
+        self._snapshot = status, names_of(nodes)
+        events = sorted(self._events, key=lambda event: event.time)
+        self._enqueue(policy.look(status, nodes, events, time.time()))
+        self._save()
+
+    def _enqueue(self, alerts: Iterable[Alert]) -> None:
+        for alert in alerts:
+            assert self._snapshot is not None
+            self._waiting.append(document(alert, *self._snapshot))
+            if len(self._waiting) > WAITING_MAX:
+                self._log(f"too many pending alerts; dropped: {_line(self._waiting.popleft())}")
+            self._work.set()
+
+    # Running the handlers
+
+    async def _deliver_queued(self) -> None:
+        """Deliver the queued alerts one at a time. Each stays in the queue until its handlers have finished."""
+        while True:
+            while not self._waiting:
+                self._work = trio.Event()
+                await self._work.wait()
+            alert = self._waiting[0]
+            self._log(_line(alert))
+            for attempt in range(TRIES):
+                try:
+                    outcomes = await self._deliver(alert)
+                except (MachineError, OperatorError) as error:
+                    self._log(f"cannot deliver alerts: {error}")
+                    self._failed += 1
+                    if isinstance(error, OperatorError) or attempt == TRIES - 1:
+                        break
+                    await trio.sleep(RECONNECT_S)
+                else:
+                    for line in outcome_lines(outcomes):
+                        self._log(line)
+                    self._failed += sum(bool(outcome.problem) for outcome in outcomes)
+                    if any(not outcome.problem for outcome in outcomes):
+                        self._sent += 1
+                    break
+            with suppress(ValueError):
+                self._waiting.remove(alert)
+            self._save()
+
+    # Persistent state
+
+    def _restore(self, policy: AlertPolicy) -> None:
+        try:
+            state = json.loads(self._file.read_text())
+            if state["saved"] > time.time() - STATE_AGE_MAX_S:
+                policy.restore(state)
+                if not self._waiting:
+                    self._waiting.extend(state["waiting"])
+                    self._work.set()
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError, LookupError, TypeError) as error:
+            self._log(f"cannot use {self._file}, alerts may be repeated: {error}")
+
+    def _save(self) -> None:
+        if self._policy is None:
+            return
+        state = {**self._policy.state(), "waiting": [*self._waiting]}
+        text = json.dumps(state)
+        if text == self._saved and time.time() < self._saved_at + SAVED_S:
+            return
+        temporary = self._file.with_suffix(".new")
+        try:
+            temporary.write_text(json.dumps({**state, "saved": time.time()}))
+            os.replace(temporary, self._file)
+        except OSError as error:
+            # Carry on, because a full disk may be the very problem to alert about.
+            self._log(f"cannot write {self._file}, alerts may be repeated after a restart: {error.strerror}")
+        self._saved, self._saved_at = text, time.time()
+
+
+def _line(alert: Mapping[str, Any]) -> str:
+    return f"{alert['state']}: {printable(str(alert['sentence']))}"

@@ -1,0 +1,383 @@
+"""Alert policy: what deserves an alert, when, and which node sends it. No I/O; the caller passes in the time.
+
+All monitors in a partition see the same state and derive the same alerts at nearly the same moment. The one with the
+lowest node id (the "teller") sends them. If it disappears, another one resends the alerts younger than `TAKEOVER_S`,
+since a duplicate is better than a lost alert. The node that sent an alert also sends its resolution if it is still
+present, so each side of a partition resolves its own alerts.
+"""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from typing import Any, Final, TypeAlias
+
+from totemd.client.records import HistoryEvent, Node, Status
+from totemd.diagnosis.explanation import Explanation, current_problems, paused
+from totemd.diagnosis.incidents import rescues, returns, transient_incidents
+from totemd.ids import NodeId
+from totemd.record import record
+
+SETTLE_S: Final = 5.0
+"""How long a problem must last before an alert is sent for it.
+
+Problems that appear within this time share one alert. A problem that ends sooner counts as a transient incident.
+"""
+
+LEFT_S: Final = 600.0
+"""How long a node that left cleanly must be absent before an alert is sent. Most such nodes are just restarting."""
+
+START_S: Final = 60.0
+"""How long no new alerts are raised after the local daemon starts, because other nodes may still be starting."""
+
+JOIN_S: Final = 15.0
+"""How long a newly started monitor watches the cluster before it may send alerts.
+
+In this time it learns which problems already exist, whose alerts other nodes have sent.
+"""
+
+HOLD_DOWN_S: Final = 30.0
+HOLD_DOWN_MAX_S: Final = 3600.0
+"""The maximum hold-down time: how long a problem must be gone before its alert is resolved.
+
+The hold-down time starts at `HOLD_DOWN_S` and doubles whenever the problem recurs within `REMEMBERED_S`, so that a
+flapping problem causes a single alert.
+"""
+
+REMEMBERED_S: Final = 3600.0
+
+TAKEOVER_S: Final = 60.0
+
+CLOCK_SKEW_S: Final = 60.0
+"""The tolerated clock skew between nodes."""
+
+IDLE_S: Final = 30.0
+"""The longest interval between two checks of the cluster's state, which applies while no events arrive."""
+
+LOOK_MIN_S: Final = 0.5
+
+IDENT_NODES_MAX: Final = 10
+
+LATEST_MAX: Final = 100
+"""The maximum number of recent alerts kept, so that this node can resend them if the sending node fails."""
+
+Key: TypeAlias = tuple[str, NodeId]
+"""The identity of a problem: its kind and the id of the affected node (0 for the whole cluster).
+
+All absences of a node have the same kind, whatever their cause, because the diagnosis may change later.
+"""
+
+ABSENT: Final = "absent"
+QUORUM: Final = ("quorum", 0)
+
+
+@record
+class Alert:
+    """An alert to be passed to the handlers."""
+
+    ident: str
+    """The alert's id, which stays the same when the alert fires, resolves or is resent."""
+    state: str
+    """The state: "firing", "resolved", or "passed" if the problem ended before an alert could be sent."""
+    since: float
+    found: tuple[Explanation, ...]
+    """The descriptions of the problems that this alert reports, most important first."""
+
+
+@dataclass(slots=True)
+class OpenProblem:
+    """A problem whose alert has fired and is not resolved yet."""
+
+    ident: str
+    since: float
+    keys: set[Key]
+    cause: str
+    sentence: str
+    nodes: tuple[NodeId, ...]
+    teller: NodeId | None = None
+    """The node that sent the alert, or None if unknown."""
+    gone_at: float | None = None
+
+
+@dataclass(slots=True)
+class EndedProblem:
+    """The record of a reported problem that has ended, kept to avoid repeated alerts if the problem recurs."""
+
+    over_at: float
+    steady_s: float
+    """The hold-down time in seconds that applies if this problem recurs.
+
+    A lasting problem must be gone for this long before its alert is resolved. A transient incident is not reported
+    again within this time.
+    """
+    event_at: float = 0.0
+    """For a transient incident, the time of the last event that was reported. Only later events count as new."""
+
+
+_AlertAndSender: TypeAlias = tuple[Alert, NodeId | None]
+"""An alert, paired with the id of the node that should send it, or None if any node may."""
+
+
+@record
+class _Problem:
+    what: Explanation
+    keys: frozenset[Key]
+
+
+class AlertPolicy:
+    """The alert policy of one node's monitor: it tracks problems, and decides when to alert and which node sends."""
+
+    def __init__(self, me: NodeId) -> None:
+        self._me = me
+        self._open: dict[str, OpenProblem] = {}
+        self._past: dict[Key, EndedProblem] = {}
+        self._due: dict[Key, float] = {}
+        """The time at which each new problem is due for an alert."""
+        self._monitors: tuple[NodeId, ...] = ()
+        self._latest: list[tuple[float, Alert, NodeId | None]] = []
+        """The recent alerts, each with its time and sending node, kept for resending if that node disappears."""
+        self._watching_since = 0.0
+
+    # Observation
+
+    def look(
+        self, status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
+    ) -> tuple[Alert, ...]:
+        """Update the tracked problems from the cluster's current state, and return the alerts that this node must send.
+
+        `events` are the latest history events, in order.
+        """
+        members = {member.nodeid for member in status.members}
+        absent = {node.nodeid for node in nodes if node.state != "leaving"} - members
+        self._past = {key: past for key, past in self._past.items() if past.over_at > now - REMEMBERED_S}
+        found, passed = self._problems(status, nodes, events, absent, now), self._incidents(events, now)
+        present = {key for each in (*found, *passed) for key in each.keys}
+        alerts = self._resolve(present, events, now)
+        self._schedule((*found, *passed), now)
+        self._due = {key: due for key, due in self._due.items() if key in present}
+        starts = any(each.kind == "started" and each.node == self._me and each.time > now - START_S for each in events)
+        if starts or not self._watching_since:
+            self._watching_since = now
+        if not starts:
+            alerts += [*self._fire(found, now), *self._report_incidents(passed, now)]
+        return tuple(alert for alert, teller in alerts if self._assign_sender(alert, teller, now))
+
+    def may_send_alerts(self, now: float) -> bool:
+        """Return whether this node's monitor has watched the cluster for long enough (JOIN_S) to send alerts."""
+        return bool(self._watching_since) and now >= self._watching_since + JOIN_S
+
+    def next_check_s(self, now: float) -> float:
+        """Return the seconds until the cluster's state must be checked again with `look`, unless an event arrives
+        first."""
+        ends = [trouble.gone_at + self._hold_down_s(trouble) for trouble in self._open.values() if trouble.gone_at]
+        if not self.may_send_alerts(now):
+            ends.append(self._watching_since + JOIN_S)
+        return max(LOOK_MIN_S, min([IDLE_S, *(moment - now for moment in (*self._due.values(), *ends))]))
+
+    def _problems(
+        self,
+        status: Status,
+        nodes: Sequence[Node],
+        events: Sequence[HistoryEvent],
+        absent: Collection[NodeId],
+        now: float,
+    ) -> list[_Problem]:
+        paused_nodes, found = paused(events, now), []
+        for index, what in enumerate(current_problems(status, nodes, events, now)):
+            # The explanation for an isolated node names that node, but the absent nodes are all the others.
+            alone = self._me in what.nodes and what.cause in ("isolated", "key", "excluded")
+            about = absent if alone else what.nodes
+            keys = {(ABSENT if nodeid in absent else what.cause, nodeid) for nodeid in about or (0,)}
+            if not status.quorate and not index:
+                keys.add(QUORUM)
+            if unpaused := frozenset(key for key in keys if key[1] not in paused_nodes):
+                found.append(_Problem(what, unpaused))
+        return found
+
+    def _incidents(self, events: Sequence[HistoryEvent], now: float) -> list[_Problem]:
+        """Return the transient incidents, such as a stall or a brief absence, that have not been reported yet.
+
+        Incidents on a node whose absence already has an alert are skipped, except for failed writes to the replicated
+        file system.
+        """
+        found = []
+        absent = {
+            nodeid for trouble in self._open.values() for problem_kind, nodeid in trouble.keys if problem_kind == ABSENT
+        }
+        for what in (*rescues(events, now), *transient_incidents(events, now)):
+            (nodeid,) = what.nodes
+            absence, before = self._past.get((ABSENT, nodeid)), self._past.get((what.cause, nodeid))
+            is_part = nodeid in absent or (
+                absence is not None and what.evidence[0].time < absence.over_at + CLOCK_SKEW_S
+            )
+            is_new = before is None or (now >= before.over_at + before.steady_s and _time(what) > before.event_at)
+            if is_new and (not is_part or what.cause == "file_rescued"):
+                found.append(_Problem(what, frozenset({(what.cause, nodeid)})))
+        return found
+
+    # New problems
+
+    def _schedule(self, found: Iterable[_Problem], now: float) -> None:
+        alerted = self._alerted_keys()
+        for each in found:
+            for key in each.keys - alerted:
+                delay_s = LEFT_S if each.what.cause == "left" and key != QUORUM else SETTLE_S
+                self._due[key] = min(self._due.get(key, now + delay_s), now + delay_s)
+
+    def _alerted_keys(self) -> set[Key]:
+        return {key for trouble in self._open.values() for key in trouble.keys}
+
+    def _new(self, found: Iterable[_Problem], now: float) -> list[_Problem]:
+        """Return the unreported problems to combine into one alert, or an empty list if none has lasted long enough.
+
+        Problems whose alert would be due within SETTLE_S are included, so that related problems share an alert. A clean
+        shutdown has a longer delay (LEFT_S).
+        """
+        alerted = self._alerted_keys()
+        new = [_Problem(each.what, each.keys - alerted) for each in found if not each.keys <= alerted]
+        if not any(self._due[key] <= now for each in new for key in each.keys):
+            return []
+        return [each for each in new if any(self._due[key] <= now + SETTLE_S for key in each.keys)]
+
+    def _fire(self, found: Iterable[_Problem], now: float) -> list[_AlertAndSender]:
+        new = self._new(found, now)
+        if not new:
+            return []
+        first, keys = new[0].what, {key for each in new for key in each.keys}
+        since = _time(first) if first.evidence and QUORUM not in keys else now
+        ident = f"{'quorum-' if QUORUM in keys else ''}{_ident(first)}"
+        known = self._open.get(ident)
+        keys |= set() if known is None else known.keys
+        self._open[ident] = OpenProblem(ident, since, keys, first.cause, first.sentence, first.nodes)
+        return [(Alert(ident, "firing", since, tuple(each.what for each in new)), None)]
+
+    def _report_incidents(self, found: Iterable[_Problem], now: float) -> list[_AlertAndSender]:
+        new = self._new(found, now)
+        for each in new:
+            for key in each.keys:
+                steady_s = self._past[key].steady_s if key in self._past else HOLD_DOWN_S
+                self._past[key] = EndedProblem(now, min(2 * steady_s, HOLD_DOWN_MAX_S), _time(each.what))
+        if not new:
+            return []
+        first = new[0].what
+        return [(Alert(_ident(first), "passed", first.evidence[0].time, tuple(each.what for each in new)), None)]
+
+    # Resolved problems
+
+    def _resolve(self, present: Collection[Key], events: Sequence[HistoryEvent], now: float) -> list[_AlertAndSender]:
+        found: list[_AlertAndSender] = []
+        for trouble in tuple(self._open.values()):
+            if not trouble.keys.isdisjoint(present):
+                trouble.gone_at = None
+                continue
+            trouble.gone_at = trouble.gone_at or now
+            steady_s = self._hold_down_s(trouble)
+            if now >= trouble.gone_at + steady_s:
+                del self._open[trouble.ident]
+                self._past |= {
+                    key: EndedProblem(trouble.gone_at, min(2 * steady_s, HOLD_DOWN_MAX_S)) for key in trouble.keys
+                }
+                alert = Alert(trouble.ident, "resolved", trouble.since, (self._resolution(trouble, events),))
+                found.append((alert, trouble.teller))
+        return found
+
+    def _hold_down_s(self, trouble: OpenProblem) -> float:
+        return max(self._past[key].steady_s if key in self._past else HOLD_DOWN_S for key in trouble.keys)
+
+    def _resolution(self, trouble: OpenProblem, events: Sequence[HistoryEvent]) -> Explanation:
+        """Build the explanation for a resolved alert, using the causes reported by nodes that have returned."""
+        gone = {nodeid for problem_kind, nodeid in trouble.keys if problem_kind == ABSENT}
+        # Include this node, because if it was isolated, it is the one that returned.
+        back = [
+            found
+            for found in returns(events, trouble.since - CLOCK_SKEW_S)
+            if gone and {self._me, *gone}.issuperset(found.nodes)
+        ]
+        parts = ["there is quorum again"] * (QUORUM in trouble.keys) + [found.sentence for found in back]
+        if not parts:
+            return Explanation(trouble.cause, f"no longer the case: {trouble.sentence}", "", "", trouble.nodes)
+        remedy = next((found.remedy for found in back if found.remedy), "")
+        evidence = tuple(event for found in back for event in found.evidence)
+        return Explanation("back" if back else trouble.cause, "; ".join(parts), remedy, "", trouble.nodes, evidence)
+
+    # Choosing the sender
+
+    def set_monitors(self, nodes: Iterable[NodeId], now: float) -> tuple[Alert, ...]:
+        """Record which nodes in this partition run an alert monitor, and return the alerts that this node must resend.
+
+        These are the recent alerts whose sender has disappeared. `nodes` includes this node. It is empty while the set
+        of monitors is unknown.
+        """
+        joins, self._monitors = not self._monitors, tuple(sorted(set(nodes)))
+        if not self._monitors:
+            return ()
+        self._forget(now)
+        others = [nodeid for nodeid in self._monitors if nodeid != self._me]
+        to_resend = []
+        for index, (at, alert, teller) in enumerate(self._latest):
+            if teller in self._monitors:
+                continue
+            # Assume that the other monitors sent the alert before this node joined.
+            known = joins and others and at < now - SETTLE_S
+            teller = others[0] if known else self._monitors[0]
+            self._latest[index] = at, alert, teller
+            if teller == self._me:
+                to_resend.append(alert)
+        senders = {alert.ident: teller for _, alert, teller in self._latest}
+        for trouble in self._open.values():
+            if trouble.teller not in self._monitors:
+                trouble.teller = senders.get(trouble.ident, self._monitors[0])
+        return tuple(to_resend)
+
+    def _assign_sender(self, alert: Alert, teller: NodeId | None, now: float) -> bool:
+        """Choose and record the node that sends `alert`, and return whether that is this node.
+
+        The sender is the node `teller` if its monitor is still present, or else the monitor with the lowest node id.
+        """
+        if teller not in self._monitors:
+            teller = self._monitors[0] if self._monitors else None
+        if alert.ident in self._open:
+            self._open[alert.ident].teller = teller
+        self._forget(now)
+        self._latest.append((now, alert, teller))
+        return teller == self._me
+
+    def _forget(self, now: float) -> None:
+        """Drop alerts older than TAKEOVER_S from the list kept for resending.
+
+        Alerts without a known sender are kept, because they may never have been sent.
+        """
+        kept = [each for each in self._latest if each[2] is None or each[0] > now - TAKEOVER_S]
+        self._latest = kept[-LATEST_MAX:]
+
+    # Persistence across restarts
+
+    def state(self) -> dict[str, Any]:
+        """Return the open and recently ended problems as JSON data, which `restore` loads after a restart."""
+        past = [[*key, *asdict(past).values()] for key, past in self._past.items()]
+        return {"open": [{**asdict(each), "keys": sorted(each.keys)} for each in self._open.values()], "past": past}
+
+    def restore(self, state: Mapping[str, Any]) -> None:
+        """Load the open and recently ended problems from JSON data that the `state` method returned.
+
+        Raise ValueError, TypeError or KeyError if the data is invalid.
+        """
+        troubles = [
+            OpenProblem(**{**each, "keys": {(str(problem_kind), int(nodeid)) for problem_kind, nodeid in each["keys"]}})
+            for each in state["open"]
+        ]
+        self._past = {
+            (str(problem_kind), int(nodeid)): EndedProblem(*map(float, times))
+            for problem_kind, nodeid, *times in state["past"]
+        }
+        self._open = {trouble.ident: trouble for trouble in troubles}
+
+
+def _time(what: Explanation) -> float:
+    """Return the time of the latest history event that supports the explanation `what`."""
+    return what.evidence[-1].time
+
+
+def _ident(what: Explanation) -> str:
+    """Return an alert id that is the same on every node that sees the problem."""
+    about = ".".join(map(str, what.nodes[:IDENT_NODES_MAX])) or "all"
+    event = f"-{what.evidence[-1].node}.{what.evidence[-1].number}" if what.evidence else ""
+    return f"{what.cause}-{about}{event}"

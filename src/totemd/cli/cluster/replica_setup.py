@@ -1,0 +1,112 @@
+"""Setup of this node's replica of the shared files, which the totemd-files service maintains."""
+
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from totemd.cli.command_line import DEFAULT_FILE
+from totemd.cli.files_daemon import STATE
+from totemd.cli.service_units import (
+    FILES_UNIT,
+    OWN_UNIT,
+    daemon_unit,
+    has_systemd,
+    is_enabled,
+    is_installed,
+    is_masked,
+    systemctl,
+)
+from totemd.client import Files, open_files
+from totemd.client.errors import TotemdClientError
+from totemd.errors import printable
+from totemd.files.core.entry import PRIVATE
+
+START: Final = "totemd-files serve"
+"""The command that starts the replica when there is no systemd service for it."""
+
+REPLY_TIMEOUT_S: Final = 2.0
+"""How long to wait for a reply from totemd-files. It is short because the cluster commands work without the reply."""
+
+NAMED_MAX: Final = 20
+
+
+def start_hint(config: str | Path) -> str:
+    """Return the command with which the user must start a replica of the shared files, or "" if systemd starts it."""
+    # A configuration at another path belongs to a daemon that the service does not know about.
+    is_served = str(config) == DEFAULT_FILE and has_systemd() and is_installed(FILES_UNIT)
+    return "" if is_served else START
+
+
+def begin(config: str | Path, state: Path = Path(STATE)) -> str:
+    """Set up the replica on a new node, moving away any database from a previous cluster.
+
+    Return an error message, or an empty string. An error does not keep this host from being a node.
+    """
+    if start_hint(config):
+        return ""
+    systemctl("stop", FILES_UNIT)
+    try:
+        put_aside(state)
+    except OSError as error:
+        return f"cannot move a previous cluster's shared files aside: {state}: {error.strerror}"
+    return switch_on(config, state)
+
+
+def switch_on(config: str | Path, state: Path = Path(STATE)) -> str:
+    """Enable totemd-files.service, so that it starts with the daemon. Return an error message, or an empty string.
+
+    If the state directory exists but the service is disabled, the administrator has turned it off, and it stays off.
+    """
+    if start_hint(config):
+        return ""
+    if not state.exists() and not is_masked(FILES_UNIT):
+        done = systemctl("enable", FILES_UNIT)
+        if done.returncode:
+            return (
+                f"this node has no replica of the shared files: systemctl enable {FILES_UNIT} failed: "
+                f"{done.stderr.strip()}"
+            )
+        # If this fails, the service creates the directory. systemd sets its owner in either case.
+        with suppress(OSError):
+            state.mkdir(mode=0o700)
+    if daemon_unit() != OWN_UNIT and is_enabled(FILES_UNIT):
+        # Starting corosync.service does not pull in the files service.
+        systemctl("start", "--no-block", FILES_UNIT)
+    return ""
+
+
+def put_aside(state: Path) -> None:
+    """Move the SQLite database of the shared files, with its auxiliary files, into a new subdirectory of `state`."""
+    found = sorted(state.glob("files.sqlite*"))
+    if found:
+        aside = state / time.strftime("separated-%Y%m%d-%H%M%S")
+        aside.mkdir(mode=0o700)
+        for path in found:
+            path.rename(aside / path.name)
+
+
+def connect_store() -> Files:
+    """Connect to this node's totemd-files process with a short timeout. Raise TotemdClientError on failure."""
+    return open_files(name="totemctl", timeout_s=REPLY_TIMEOUT_S)
+
+
+def secrets() -> list[str]:
+    """Return the paths of the files under /private, or an empty list if the local store cannot list them."""
+    try:
+        with connect_store() as store:
+            return [entry.path for entry in store.list(f"/{PRIVATE}", whole=True) if entry.kind == "file"]
+    except (TotemdClientError, TypeError, ValueError):
+        # The node has already been removed, so no error here may fail the command.
+        return []
+
+
+def about_secrets(found: list[str]) -> str:
+    """Return advice to replace the secrets that a removed node may have seen, or "" if there are none."""
+    if not found:
+        return ""
+    more = len(found) - NAMED_MAX
+    listed = "".join(f"\n  {printable(path)}" for path in found[:NAMED_MAX]) + (
+        f"\n  and {more} more" if more > 0 else ""
+    )
+    return f"\nThe node may have seen these secrets in the shared files: replace them.{listed}"

@@ -1,0 +1,162 @@
+"""`totemctl files backup` and `totemctl files import`, which work on all files at once."""
+
+import bz2
+import grp
+import gzip
+import io
+import lzma
+import os
+import pwd
+import stat
+import sys
+import tarfile
+from argparse import Namespace
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import lru_cache
+from pathlib import Path
+from typing import IO, Any, Final
+
+from totemd.cli.command import CommandError, counted, print_result
+from totemd.cli.files.command import connected
+from totemd.cli.files.progress import Progress
+from totemd.cli.files.sources import open_source
+from totemd.cli.files.staging import is_staged
+from totemd.cli.files.tree_upload import report_refused, upload_tree
+from totemd.cli.files.trees import replacing
+from totemd.cli.files.uploading import Uploader
+from totemd.client import FileEntry, Files
+from totemd.client.errors import Refused
+from totemd.files.core.entry import DIRECTORY, PRIVATE
+
+COMPRESSIONS: Final[Mapping[str, Callable[..., Any]]] = {
+    ".gz": gzip.open,
+    ".tgz": gzip.open,
+    ".bz2": bz2.open,
+    ".xz": lzma.open,
+}
+"""The function that opens a compressed archive, by file name suffix."""
+
+NOBODY: Final = 65534
+
+_TYPES: Final = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "link": tarfile.SYMTYPE}
+
+
+def backup(arguments: Namespace) -> int:
+    """Run `totemctl files backup`."""
+    with connected(arguments) as files:
+        entries = Progress(arguments).count("saved", _all_entries(files), files.status()["entries"])
+        if arguments.file == "-":
+            if sys.stdout.isatty():
+                raise CommandError("refusing to write an archive to a terminal: name a file, or use a pipe")
+            count, skipped = _write_archive(entries, os.dup(sys.stdout.fileno()), "")
+        else:
+            target = Path(arguments.file)
+            # Only the owner may read the archive, because it contains the secrets.
+            with replacing(target, 0o600) as descriptor:
+                count, skipped = _write_archive(entries, descriptor, target.suffix)
+    if skipped:
+        print(f"totemctl: skipped {counted(skipped, 'file')}: permission denied", file=sys.stderr)
+    if arguments.file != "-":
+        text = f"Wrote {counted(count, 'entry', 'entries')} to {arguments.file}."
+        print_result(arguments, text, file=arguments.file, entries=count, left_out=skipped)
+    return 0
+
+
+def _write_archive(entries: Iterable[FileEntry], descriptor: int, suffix: str) -> tuple[int, int]:
+    """Write the archive. Return the number of entries written and the number of unreadable files skipped."""
+    with os.fdopen(descriptor, "wb") as out:
+        if suffix in COMPRESSIONS:
+            with COMPRESSIONS[suffix](out, "wb") as packed:
+                counts = _write_members(entries, packed)
+        else:
+            counts = _write_members(entries, out)
+        out.flush()
+        if stat.S_ISREG(os.fstat(out.fileno()).st_mode):
+            os.fsync(out.fileno())
+    return counts
+
+
+def _write_members(entries: Iterable[FileEntry], out: IO[bytes]) -> tuple[int, int]:
+    count = skipped = 0
+    with tarfile.open(fileobj=out, mode="w|", format=tarfile.PAX_FORMAT) as archive:
+        for entry in entries:
+            if is_staged(entry.path):
+                continue
+            if entry.kind == "file" and entry.data is None:
+                skipped += 1
+                continue
+            archive.addfile(_member(entry), io.BytesIO(entry.data or b""))
+            count += entry.path != "/"
+    return count, skipped
+
+
+def _all_entries(files: Files) -> Iterator[FileEntry]:
+    """Yield all entries of the shared files with their contents, for a backup.
+
+    Root gets a consistent snapshot. For other users the files are fetched one by one, and those that the user may not
+    read are yielded without data.
+    """
+    try:
+        yield from files.copy()
+        return
+    except Refused as error:
+        if error.code != "access":
+            raise
+    for entry in (files.stat("/"), *files.list(whole=True)):
+        try:
+            yield files.get(entry.path) if entry.kind == "file" else entry
+        except Refused as error:
+            if error.code != "access":
+                raise
+            yield entry
+
+
+def _member(entry: FileEntry) -> tarfile.TarInfo:
+    member = tarfile.TarInfo(entry.path.lstrip("/") or ".")
+    member.type = _TYPES[entry.kind]
+    seconds, nanoseconds = divmod(entry.mtime_ns, 10**9)
+    member.mode, member.mtime = entry.mode, seconds
+    # A float would lose the nanoseconds.
+    member.pax_headers = {"mtime": f"{seconds}.{nanoseconds:09}"}
+    member.uname, member.gname = entry.owner, entry.group
+    member.uid, member.gid = _numeric_ids(entry.owner, entry.group)
+    member.size = len(entry.data or b"")
+    member.linkname = entry.to or ""
+    return member
+
+
+@lru_cache
+def _numeric_ids(owner: str, group: str) -> tuple[int, int]:
+    return _number(lambda: pwd.getpwnam(owner).pw_uid), _number(lambda: grp.getgrnam(group).gr_gid)
+
+
+def _number(look_up: Callable[[], int]) -> int:
+    try:
+        return look_up()
+    except KeyError:
+        return NOBODY
+
+
+def import_(arguments: Namespace) -> int:
+    """Run `totemctl files import`."""
+    source = Path("/dev/stdin" if arguments.source == "-" else arguments.source)
+    progress = Progress(arguments)
+    with open_source(source) as items, connected(arguments) as files:
+        private = [item for item in items if item.names[:1] == (PRIVATE,)]
+        is_encrypted = files.status()["sealed"]
+        has_secrets = any(item.kind != DIRECTORY or len(item.names) > 1 for item in private)
+        if has_secrets and not is_encrypted and not arguments.without_private:
+            raise CommandError(
+                f"{source} has secrets in {PRIVATE}/, but this cluster is unencrypted: set totem.secauth, or "
+                "crypto_cipher on knet. To skip the secrets, use --without-private"
+            )
+        if arguments.without_private or not is_encrypted:
+            items = [item for item in items if item.names[:1] != (PRIVATE,)]
+        count = sum(1 for item in items if item.names)
+        progress.note(f"importing {count} entries")
+        uploader = Uploader(files, progress)
+        is_atomic = upload_tree(uploader, items, "/", replaces=arguments.replace)
+    text = f"Imported {count} entries from {source}."
+    refused = report_refused(arguments, uploader, "/")
+    print_result(arguments, text, source=str(source), entries=count, atomic=is_atomic, metadata_refused=refused)
+    return 0

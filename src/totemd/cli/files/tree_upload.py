@@ -1,0 +1,249 @@
+"""Upload of a whole tree into the shared files.
+
+Where possible the tree is assembled in a staging directory and renamed into place in one change, so that other clients
+see all of it or nothing. It is written in place if the limits leave no room for that. An interrupted command can be
+repeated: it finds its old staging directory and starts over.
+"""
+
+import sys
+from argparse import Namespace
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+
+from totemd.cli.command import CommandError
+from totemd.cli.files import staging
+from totemd.cli.files.checks import Usage, check_items, listed
+from totemd.cli.files.command import kind_of
+from totemd.cli.files.paths import below, parent
+from totemd.cli.files.sources import Item
+from totemd.cli.files.uploading import KINDS, PRIVATE_PATH, Group, Step, Uploader, batches
+from totemd.client import FileEntry, Files
+from totemd.client.errors import TotemdClientError
+from totemd.errors import printable
+from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, PATH_BYTES_MAX
+from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX
+
+
+def path_of(directory: str, names: Sequence[str]) -> str:
+    """Return the path of the item with the relative path `names` below `directory`."""
+    return below(directory, "/".join(names)) if names else directory
+
+
+def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> list[str]:
+    """Warn about the entries whose mode, time or owner could not be set, and return their paths."""
+    paths = sorted(path_of(directory, names) for names in uploader.refused)
+    if paths and not arguments.json:
+        reason = printable("; ".join(dict.fromkeys(uploader.refused.values())))
+        print(f"totemctl: cannot set the mode, time or owner of {listed(paths)}: {reason}", file=sys.stderr)
+    return paths
+
+
+def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
+    """Write items in place into the existing directory `path`, keeping its mode, owner and other entries."""
+    files = uploader.files
+    status = files.status()
+    check_items(items, path, status)
+    wanted = {path_of(path, item.names): item for item in items}
+    present = _by_path([files.stat(path), *files.list(path, whole=True)])
+    # Keep the directory's mode and owner, because they also protect entries that are not in the source.
+    wanted.pop(path, None)
+    non_empty = {parent(one) for one in present if one != "/"}
+    in_the_way = sorted(one for one in non_empty & wanted.keys() if wanted[one].kind != DIRECTORY)
+    if in_the_way:
+        raise CommandError(f"nothing was changed because directories are in the way: remove {listed(in_the_way)}")
+    (Usage.of(wanted.values()) - Usage.of(present[one] for one in wanted if one in present)).check(status)
+    uploader.write(wanted, present)
+
+
+def upload_tree(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
+    """Upload `items` into the existing shared directory `path`, and return whether they all appeared in one change.
+
+    Raise CommandError if a name already exists, unless `replaces` is true. Pass None if the command has no --replace
+    option, so that the error does not suggest it.
+    """
+    status = uploader.files.status()
+    check_items(items, path, status)
+    upload = _TreeUpload(uploader, {path_of(path, item.names): item for item in items}, path)
+    upload.check_names(replaces)
+    return upload.run(status)
+
+
+class _TreeUpload:
+    """The upload of one tree to its destination.
+
+    "Containers" are the permanent directories that receive the top-level entries of the uploaded tree. The
+    containers are the destination and /private, because nothing can be renamed into /private from outside.
+    """
+
+    def __init__(self, uploader: Uploader, wanted: dict[str, Item], path: str) -> None:
+        self._uploader = uploader
+        self._files = files = uploader.files
+        self._wanted = wanted
+        self._containers = [path]
+        if path == "/" and PRIVATE_PATH in wanted and wanted[PRIVATE_PATH].kind == DIRECTORY:
+            self._containers.append(PRIVATE_PATH)
+        self._top_level = [one for one in wanted if parent(one) in self._containers and one not in self._containers]
+        existing = [one for one in self._containers if one == path or kind_of(files, one)]
+        self._listing = _by_path(entry for one in existing for entry in files.list(one))
+        self._conflicts = sorted(self._listing.keys() & set(self._top_level))
+        self._present = _by_path(map(files.stat, existing)) | self._trees(self._conflicts)
+        self._prefix = staging.prefix_for(self._top_level)
+        staged = [one for one in self._listing if staging.is_staged(one)]
+        self._leftovers = [one for one in staged if _name(one).startswith(self._prefix)]
+        for other in sorted(set(staged) - set(self._leftovers)):
+            uploader.progress.note(f"{other} belongs to another import; remove it if that import was interrupted")
+        self._replaces = False
+
+    def _trees(self, tops: Iterable[str]) -> dict[str, FileEntry]:
+        found = {}
+        for top in tops:
+            found[top] = self._listing[top]
+            if found[top].kind == "directory":
+                found |= _by_path(self._files.list(top, whole=True))
+        return found
+
+    def check_names(self, replaces: bool | None) -> None:
+        """Raise CommandError if a top-level name of the upload already exists at the destination.
+
+        Existing names are accepted if `replaces` is true, or if an interrupted run of the same command wrote them.
+        """
+        self._replaces = bool(replaces)
+        if self._conflicts and not replaces and not (self._leftovers and self._matches_source()):
+            hint = "" if replaces is None else " (use --replace to overwrite)"
+            raise CommandError(
+                f"nothing was changed because these paths already exist: {listed(self._conflicts)}{hint}"
+            )
+        if not replaces and _has_other_entries(self._listing, self._wanted):
+            self._wanted.pop("/", None)
+
+    def _matches_source(self) -> bool:
+        taken = self._present.keys() - set(self._containers)
+        # In the source's order, because a compressed archive is slow to read in any other.
+        pairs = ((self._present[path], item) for path, item in self._wanted.items() if path in taken)
+        return taken <= self._wanted.keys() and all(self._is_same(*pair) for pair in pairs)
+
+    def _is_same(self, entry: FileEntry, item: Item) -> bool:
+        if (item.kind, item.size) != (KINDS[entry.kind], entry.size):
+            return False
+        content = self._files.get(entry.path).data if item.kind == FILE else (entry.to or "").encode()
+        return item.kind == DIRECTORY or item.read() == content
+
+    def run(self, status: Mapping[str, object]) -> bool:
+        """Upload the tree, through a staging directory if possible. Return whether it appeared in one atomic change."""
+        replaced = Usage.of(entry for path, entry in self._present.items() if path not in self._containers)
+        new = (item for path, item in self._wanted.items() if path not in self._containers or path not in self._present)
+        growth = Usage.of(new) - replaced - Usage.of(self._trees(self._leftovers).values())
+        growth.check(status)
+        staging_paths = {
+            one: below(one, staging.new_name(self._prefix)) for one in sorted(set(map(parent, self._top_level)))
+        }
+        staged = self._staged(staging_paths)
+        if not (growth + replaced + Usage(len(staging_paths))).fits(status):
+            obstacle = "the size limits leave no room for a staging copy"
+        elif any(len(one.encode()) > PATH_BYTES_MAX or one.count("/") > DEPTH_MAX for one in staged):
+            obstacle = "the paths are too long for a staging directory"
+        elif PRIVATE_PATH in self._top_level or (len(staged) > RECURSIVE_ENTRIES_MAX and not self._uploader.is_root):
+            obstacle = "the tree cannot be renamed into place"
+        else:
+            return self._stage(staging_paths, staged)
+        self._warn_not_atomic(obstacle)
+        # An empty staging directory shows a repeated command that the entries are its own.
+        has_room = (growth + Usage(1)).fits(status) and not self._replaces and self._containers[0] == "/"
+        self._write_in_place([below("/", staging.new_name(self._prefix))] if has_room else [])
+        return False
+
+    def _staged(self, staging_paths: Mapping[str, str]) -> dict[str, Item]:
+        """Return the entries to upload, keyed by their temporary paths inside the staging directories."""
+        staged = {}
+        for path, item in self._wanted.items():
+            if path not in self._containers:
+                container = next(one for one in reversed(self._containers) if path.startswith(below(one, "")))
+                staged[below(staging_paths[container], path.removeprefix(below(container, "")))] = item
+        return staged
+
+    def _stage(self, staging_paths: Mapping[str, str], staged: Mapping[str, Item]) -> bool:
+        renames = []
+        for top in self._top_level:
+            steps: list[Step] = [_remove(top)] if top in self._present else []
+            steps.append(
+                {"do": "rename", "path": below(staging_paths[parent(top)], _name(top)), "to": top, "replaces": False}
+            )
+            renames.append(Group(steps))
+        changes = list(batches([*renames, self._last_steps(staging_paths.values())]))
+        if len(changes) > 1:
+            self._warn_not_atomic(f"{len(self._top_level)} top-level entries are too many for one change")
+        is_partly_there = bool(self._conflicts) and not self._replaces
+        try:
+            self._begin(staging_paths.values())
+            self._uploader.write(staged, {})
+            is_partly_there = is_partly_there or len(changes) > 1
+            for change in changes:
+                self._uploader.commit(change)
+        except BaseException:
+            if not is_partly_there:
+                _clear(self._files, staging_paths.values())
+            raise
+        return len(changes) == 1
+
+    def _write_in_place(self, markers: Sequence[str]) -> None:
+        self._begin(markers)
+        directories = {path for path, item in self._wanted.items() if item.kind == DIRECTORY}
+        surplus = [path for path in self._present if path not in self._wanted and path not in self._containers]
+        remove = [path for path in surplus if parent(path) in directories]
+        self._uploader.write(self._wanted, self._present, remove=remove)
+        self._uploader.commit([self._last_steps(markers)])
+
+    def _warn_not_atomic(self, reason: str) -> None:
+        self._uploader.progress.note(f"{reason}, so other clients will see the entries arrive in parts")
+
+    def _begin(self, staging_paths: Collection[str]) -> None:
+        """Create the staging directories, and remove those left by an interrupted run of the same upload."""
+        steps = [_remove(one) for one in self._leftovers]
+        if any(parent(one) == PRIVATE_PATH for one in staging_paths) and PRIVATE_PATH not in self._listing:
+            steps.append({"do": "directory", "path": PRIVATE_PATH, "may_exist": True})
+        steps += [{"do": "directory", "path": one, "mode": 0o700} for one in staging_paths]
+        self._uploader.commit([Group(steps)])
+
+    def _last_steps(self, staging_paths: Iterable[str]) -> Group:
+        """Return the steps that end an upload: remove the staging directories and set the destination's metadata."""
+        steps: list[Step] = [{"do": "remove", "path": one} for one in staging_paths]
+        optional: list[tuple[Item, Step]] = []
+        for path in reversed(self._containers):
+            if path in self._wanted:
+                if path not in self._present:
+                    steps.append({"do": "directory", "path": path, "may_exist": True})
+                metadata = self._uploader.metadata(path, self._wanted[path], is_new=False)
+                steps += metadata.steps
+                optional += metadata.optional
+        return Group(steps, optional)
+
+
+def _has_other_entries(present: Iterable[str], wanted: Collection[str]) -> bool:
+    """Return whether the shared root directory has entries besides the uploaded ones, /private and staging directories.
+
+    If so, the upload must not change the root's mode and owner, because the readers of those entries depend on them.
+    """
+    return any(
+        parent(path) == "/" and path not in wanted and path not in ("/", PRIVATE_PATH) and not staging.is_staged(path)
+        for path in present
+    )
+
+
+def _by_path(entries: Iterable[FileEntry]) -> dict[str, FileEntry]:
+    return {entry.path: entry for entry in entries}
+
+
+def _name(path: str) -> str:
+    return path.rpartition("/")[2]
+
+
+def _remove(path: str) -> Step:
+    return {"do": "remove", "path": path, "whole": True}
+
+
+def _clear(files: Files, staging_paths: Iterable[str]) -> None:
+    # Ctrl-C may have left half a request on the connection.
+    files.close()
+    for path in staging_paths:
+        with suppress(TotemdClientError):
+            files.remove(path, whole=True)

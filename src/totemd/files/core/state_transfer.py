@@ -1,0 +1,163 @@
+"""State transfer: how a replica that was offline catches up while the others continue to write.
+
+When replication resumes after a membership change, an up-to-date replica takes a snapshot. From that it sends the
+requested buckets (hash partitions of the file tree), each message after the previous one has been delivered. The
+receiver buffers all operations since the snapshot and applies them after the transfer. If the transfer is interrupted,
+the next one reuses the buckets already received.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Final, TypeAlias
+
+from totemd.errors import BadPacket
+from totemd.files.core.effects import OperationRecord
+from totemd.files.core.entry import FILE, Entry
+from totemd.files.core.messages import BucketRequest, Digests, Message, TransferChunk, TransferEnd
+from totemd.files.core.operations import Operation
+from totemd.files.core.state import State, Stored, digest_of_items, whole_digest
+from totemd.files.core.tree import BUCKETS, digest_of
+from totemd.record import record
+
+PIECE_BYTES: Final = 128 * 1024
+"""Content size, in bytes, after which a state transfer message takes no further bucket (hash partition of the tree)."""
+
+BUFFERED_BYTES_MAX: Final = 64 * 1024 * 1024
+"""Limit on the operations that a replica buffers while it catches up."""
+
+Buckets: TypeAlias = Mapping[int, tuple[int, tuple[Entry, ...]]]
+"""The buckets (hash partitions of the file tree) received in a state transfer: digest and entries, by bucket number."""
+
+
+class Source:
+    """The sending side of a state transfer."""
+
+    def __init__(self, state: State, round_: bytes, send: Callable[[Message], None]) -> None:
+        self._tree = state.tree
+        self._round = round_
+        self._send = send
+        self._final_message = TransferEnd(round_, state.version, state.digest(), state.items())
+        self._wanted: set[int] = set()
+        self._in_flight = False
+        """Whether the last state transfer message is still in flight."""
+        state.tree.freeze()
+        send(Digests(round_, b"".join(digest.to_bytes(8, "big") for digest in state.tree.digests)))
+
+    def needed(self, buckets: bytes) -> None:
+        """Queue the parts of the file tree that an outdated replica has requested, as a bitmap of hash buckets."""
+        bits = int.from_bytes(buckets, "big")
+        self._wanted.update(bucket for bucket in range(BUCKETS) if bits >> bucket & 1)
+        if not self._in_flight:
+            self._send_next()
+
+    def came_back(self) -> None:
+        """Send the next state transfer message, if any, now that the previous one has been delivered."""
+        self._in_flight = False
+        if self._wanted:
+            self._send_next()
+
+    def _send_next(self) -> None:
+        pieces: list[tuple[int, tuple[Entry, ...]]] = []
+        size = 0
+        for bucket in sorted(self._wanted):
+            if size >= PIECE_BYTES:
+                break
+            self._wanted.remove(bucket)
+            entries = tuple(self._tree.frozen(bucket))
+            size += sum(len(entry.data) + 100 for entry in entries) + 10
+            pieces.append((bucket, entries))
+        if pieces:
+            self._in_flight = True
+            self._send(TransferChunk(self._round, tuple(pieces)))
+        if not self._wanted:
+            self._send(self._final_message)
+
+
+@record
+class DeliveredOperation:
+    """A delivered operation, which is buffered if the replica is catching up."""
+
+    cause: OperationRecord
+    operation: Operation
+
+
+@record
+class TransferResult:
+    """The result of a state transfer: the changes, the files only this replica had, and the buffered operations."""
+
+    changes: Stored
+    alone: tuple[tuple[str, Entry], ...]
+    kept: tuple[DeliveredOperation, ...]
+
+
+class Receiver:
+    """The receiving side of a state transfer. `buckets` are the parts of the tree kept from an interrupted transfer."""
+
+    def __init__(self, state: State, round_: bytes, send: Callable[[Message], None], buckets: Buckets) -> None:
+        self._state = state
+        self._round = round_
+        self._send = send
+        self._digests: list[int] = []
+        """The sending replica's digest of each hash bucket of the file tree; empty until they arrive."""
+        self._missing: set[int] = set()
+        self.buckets: Final = dict(buckets)
+        self._buffered: list[DeliveredOperation] = []
+        self._buffered_bytes = 0
+
+    def keep(self, kept: DeliveredOperation) -> bool:
+        """Buffer an operation until the transfer ends. Return False if the buffer is over its limit."""
+        self._buffered.append(kept)
+        self._buffered_bytes += len(kept.cause.operation) + 100
+        return self._buffered_bytes <= BUFFERED_BYTES_MAX
+
+    def compare(self, digests: bytes) -> None:
+        """Request the hash buckets of the file tree whose local digests differ from the sending replica's."""
+        own = self._state.tree.digests
+        self._digests = [int.from_bytes(digests[offset : offset + 8], "big") for offset in range(0, 8 * BUCKETS, 8)]
+        differ = {bucket for bucket, digest in enumerate(self._digests) if own[bucket] != digest}
+        for bucket, (digest, _) in list(self.buckets.items()):
+            if bucket not in differ or digest != self._digests[bucket]:
+                del self.buckets[bucket]
+        self._missing = differ - self.buckets.keys()
+        bits = sum(1 << bucket for bucket in self._missing)
+        self._send(BucketRequest(self._round, bits.to_bytes(BUCKETS // 8, "big")))
+
+    def take(self, piece: TransferChunk) -> None:
+        """Keep the missing parts of the tree from a state transfer message. Raise BadPacket if one does not match its
+        digest."""
+        for bucket, entries in piece.buckets:
+            if bucket in self._missing:
+                digest = digest_of(entries)
+                if digest != self._digests[bucket]:
+                    raise BadPacket("files digest", f"the entries received for bucket {bucket} do not match its digest")
+                self._missing.remove(bucket)
+                self.buckets[bucket] = digest, entries
+
+    def finish(self, whole: TransferEnd) -> TransferResult | None:
+        """Install the received state atomically. Return None if parts are still missing.
+
+        Raise BadPacket, and change nothing, if the state is inconsistent or does not match its digest.
+        """
+        if not self._digests or self._missing:
+            return None
+        tree_digest = 0
+        for digest in self._digests:
+            tree_digest ^= digest
+        if whole_digest(whole.version, digest_of_items(whole.items), tree_digest) != whole.digest:
+            raise BadPacket("files digest", f"the state received for version {whole.version} does not match its digest")
+        state, tree = self._state, self._state.tree
+        before = state.version
+        own = [
+            (tree.path_of(entry), entry)
+            for bucket in self.buckets
+            for entry in tree.buckets[bucket].values()
+            if entry.kind == FILE
+        ]
+        changes = state.load(whole.version, whole.items, {bucket: new for bucket, (_, new) in self.buckets.items()})
+        common = state.common_with(before)
+        alone = tuple((path, entry) for path, entry in own if entry.version > common and _is_lost(state, entry))
+        return TransferResult(changes, alone, tuple(self._buffered))
+
+
+def _is_lost(state: State, entry: Entry) -> bool:
+    now = state.tree.get(entry.ident)
+    return now is None or now.data != entry.data

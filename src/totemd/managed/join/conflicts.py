@@ -1,0 +1,100 @@
+"""All checks for conflicts between a joining node and the existing configuration."""
+
+from ipaddress import ip_address
+
+from totemd.config.addresses import is_loopback, same_address
+from totemd.config.model import Configuration, NodeEntry, RemovedNode
+from totemd.ids import NodeId
+from totemd.managed.editing.nodelist import Links
+from totemd.record import record
+
+
+@record
+class Candidate:
+    """A node that asks to be added to the nodelist. If `nodeid` is None, it accepts any node id."""
+
+    name: str
+    address: str
+    uuid: bytes
+    public_key: bytes
+    nodeid: NodeId | None = None
+    links: Links = ()
+    """The node's addresses on the links other than link 0."""
+
+
+def free_nodeid(configuration: Configuration) -> NodeId:
+    """Return the lowest unused node id. Ids of removed nodes, and numbers that are a node's name, count as used."""
+    taken = {node.nodeid for node in configuration.nodes} | {
+        removed_node.nodeid for removed_node in configuration.removed
+    }
+    names = {node.name for node in configuration.nodes}
+    nodeid = 1
+    while nodeid in taken or str(nodeid) in names:
+        nodeid += 1
+    return nodeid
+
+
+def objections(configuration: Configuration, candidate: Candidate) -> list[str]:
+    """Return all reasons why `candidate` cannot be added, each with a remedy. Empty if it can be added."""
+    found = [*_name_conflicts(configuration, candidate), *_address_conflicts(configuration, candidate)]
+    uuid = candidate.uuid.hex()
+    for removed_node in configuration.removed:
+        if removed_node.uuid == uuid:
+            found.append(
+                f"this node was removed as {_label(removed_node)} and can return only as a new node: join again with "
+                "--replace, which moves its old files aside"
+            )
+        if removed_node.nodeid == candidate.nodeid:
+            found.append(f"node id {removed_node.nodeid} belonged to a removed node and cannot be reused")
+    for node in configuration.nodes:
+        label = _label(node)
+        if node.uuid == uuid:
+            found.append(
+                f"{label} has this node's uuid: was its disk copied? Join with a new identity (join --replace)"
+            )
+        elif node.public_key == candidate.public_key:
+            found.append(f"{label} has this node's public key: join with a new identity (join --replace)")
+        if node.nodeid == candidate.nodeid:
+            found.append(f"node id {node.nodeid} is already used by {label}; choose another, or omit it")
+    return found
+
+
+def _name_conflicts(configuration: Configuration, candidate: Candidate) -> list[str]:
+    wanted = candidate.name.lower()
+    return [
+        f'the name "{candidate.name}" is already used by node {node.nodeid} ({node.address}); '
+        "choose another with --node-name, or remove that node first"
+        for node in configuration.nodes
+        # Commands and daemons accept a name or an id for a node, so a name must match neither.
+        if wanted in ((node.name or "").lower(), str(node.nodeid))
+    ]
+
+
+def _address_conflicts(configuration: Configuration, candidate: Candidate) -> list[str]:
+    found = []
+    for node in configuration.nodes:
+        if same_address(node.address, candidate.address):
+            found.append(
+                f"the address {candidate.address} is already used by {_label(node)}; give this host's address with "
+                "--address"
+            )
+        found += [
+            f"the address {address} on link {number} is already used by {_label(node)}; give this host's address with "
+            "--link"
+            for number, address in candidate.links
+            if same_address(dict(node.links).get(number, ""), address)
+        ]
+    first = configuration.nodes[0].address
+    if ip_address(first).version != ip_address(candidate.address).version:
+        family = f"IPv{ip_address(first).version}"
+        found.append(f"the nodes have {family} addresses; give an address of that family with --address")
+    elif is_loopback(first) != is_loopback(candidate.address):
+        found.append(
+            f"{candidate.address} and the nodes' {first} cannot reach each other: one of them is a loopback address; "
+            "choose another with --address"
+        )
+    return found
+
+
+def _label(node: NodeEntry | RemovedNode) -> str:
+    return f"node {node.nodeid} ({node.name})" if node.name else f"node {node.nodeid}"

@@ -1,0 +1,224 @@
+"""The tickets that a member has issued and the attempts to use them, stored in STATE_DIR/tickets.
+
+A ticket is used up when its holder's join is committed. Only that node may present it again, to recover what it may
+have lost in a crash. After an aborted join the ticket is unused again. A revoked ticket is also stored as expired, so
+that an older totemd that reads the file rejects it too.
+"""
+
+import json
+from dataclasses import replace
+from typing import Any, Final
+
+from totemd.ids import NodeId
+from totemd.managed.change import clipped
+from totemd.managed.identity import UUID_SIZE
+from totemd.managed.join.ticket import ticket_ident
+from totemd.record import record
+
+TICKETS_FILE: Final = "tickets"
+TICKETS_MAX: Final = 64
+"""Maximum number of valid tickets: enough to invite every node of a large cluster."""
+
+KEPT_S: Final = 86400
+"""How long an expired ticket is remembered, so that its holder gets a precise error."""
+
+ABORTED_MAX: Final = 5
+"""The number of aborted joins after which a ticket is refused, because each adds two configuration history entries."""
+
+
+USES_MAX: Final = 3
+WHO_MAX: Final = 112
+WHAT_MAX: Final = 80
+"""Maximum bytes of the result text stored for a join attempt. With the two limits above, it bounds the tickets file."""
+
+ALL: Final = "all"
+"""The wildcard that may be given instead of a ticket id."""
+
+
+@record
+class TicketUse:
+    """One attempt to use a ticket.
+
+    `when` is Unix time, `who` is the peer's claimed name and address, and `what` is the result. `nodeid` is the
+    assigned id, or 0 if the attempt was rejected.
+    """
+
+    when: int
+    who: str
+    what: str
+    nodeid: NodeId = 0
+
+
+@record
+class IssuedTicket:
+    """The member's record of one ticket.
+
+    - `digest`: the hash of its secret.
+    - `node_name`: the only node that may use it, or None for any holder.
+    - `used_by`: the uuid of the node that used it.
+    - `votes`: the maximum votes for the joining node.
+    - `aborted`: the number of joins with it that had to be undone.
+    """
+
+    digest: bytes
+    expires: int
+    node_name: str | None = None
+    used_by: bytes | None = None
+    votes: int = 1
+    aborted: int = 0
+    revoked: bool = False
+    uses: tuple[TicketUse, ...] = ()
+
+    @property
+    def ident(self) -> str:
+        """The ticket's short id, which is shown to users."""
+        return ticket_ident(self.digest)
+
+    def state(self, now: int) -> str:
+        """Return the join ticket's state: open (usable), used, void (too many aborted joins), revoked or expired."""
+        if self.revoked:
+            return "revoked"
+        if self.used_by is not None:
+            return "used"
+        if self.expires <= now:
+            return "expired"
+        return "void" if self.aborted >= ABORTED_MAX else "open"
+
+
+class TooManyTickets(Exception):
+    """There are already TICKETS_MAX valid tickets."""
+
+
+class Tickets:
+    """All tickets issued by one member."""
+
+    def __init__(self) -> None:
+        self._tickets: dict[bytes, IssuedTicket] = {}
+        self.busy: set[bytes] = set()
+        """The public keys and ticket digests of joins that are in progress or being undone."""
+
+    def add(self, ticket: IssuedTicket, now: int) -> None:
+        """Add a new ticket. Raises TooManyTickets."""
+        self.forget_old(now)
+        if sum(1 for known in self._tickets.values() if self.is_open(known, now)) >= TICKETS_MAX:
+            raise TooManyTickets
+        while len(self._tickets) >= 2 * TICKETS_MAX:
+            closed = min(
+                (known for known in self._tickets.values() if not self.is_open(known, now)),
+                key=lambda known: known.expires,
+            )
+            del self._tickets[closed.digest]
+        self._tickets[ticket.digest] = ticket
+
+    def find(self, digest: bytes) -> IssuedTicket | None:
+        """Return the ticket with this secret digest, or None."""
+        return self._tickets.get(digest)
+
+    def use(self, digest: bytes, uuid: bytes) -> None:
+        """Mark a ticket as used by the node `uuid`."""
+        known = self._tickets.get(digest)
+        if known is not None:
+            self._tickets[digest] = replace(known, used_by=uuid)
+
+    def release(self, uuid: bytes, *, aborted: bool = False) -> None:
+        """Make the ticket of node `uuid` usable again, after its join failed or was `aborted`."""
+        for ticket in list(self._tickets.values()):
+            if ticket.used_by == uuid:
+                self._tickets[ticket.digest] = replace(ticket, used_by=None, aborted=ticket.aborted + aborted)
+
+    def note(self, digest: bytes, use: TicketUse) -> None:
+        """Record an attempt to use a ticket.
+
+        An earlier record with the same peer and result is replaced. If USES_MAX attempts are recorded already, the
+        oldest rejected one is dropped, or else the oldest of all.
+        """
+        known = self._tickets.get(digest)
+        if known is None:
+            return
+        use = replace(use, who=clipped(use.who, WHO_MAX), what=clipped(use.what, WHAT_MAX))
+        uses = [kept for kept in known.uses if (kept.who, kept.what) != (use.who, use.what)]
+        if len(uses) >= USES_MAX:
+            uses.remove(next((kept for kept in uses if not kept.nodeid), uses[0]))
+        self._tickets[digest] = replace(known, uses=(*uses, use))
+
+    def revoke(self, ident: str, now: int) -> list[IssuedTicket]:
+        """Revoke the ticket with the short id `ident`, or every usable ticket if `ident` is ALL.
+        Return the revoked tickets."""
+        found = [
+            ticket
+            for ticket in self._tickets.values()
+            if ticket.ident == ident or (ident == ALL and ticket.state(now) == "open")
+        ]
+        revoked = [replace(ticket, revoked=True, expires=min(ticket.expires, now)) for ticket in found]
+        self._tickets |= {ticket.digest: ticket for ticket in revoked}
+        return revoked
+
+    def all(self) -> list[IssuedTicket]:
+        """Return all remembered tickets, oldest first."""
+        return list(self._tickets.values())
+
+    def open_until(self, now: int) -> int:
+        """Return the latest expiry time among the unexpired tickets, or 0 if there are none."""
+        return max((ticket.expires for ticket in self._tickets.values() if ticket.expires > now), default=0)
+
+    @staticmethod
+    def is_open(ticket: IssuedTicket, now: int) -> bool:
+        """Return whether a ticket is unused and unexpired."""
+        return ticket.used_by is None and ticket.expires > now
+
+    def forget_old(self, now: int) -> None:
+        """Drop the tickets that expired more than KEPT_S ago."""
+        self._tickets = {digest: kept for digest, kept in self._tickets.items() if kept.expires + KEPT_S > now}
+
+    def to_bytes(self) -> bytes:
+        """Return the content of the tickets file."""
+        rows = [
+            {
+                "digest": ticket.digest.hex(),
+                "expires": ticket.expires,
+                "node_name": ticket.node_name,
+                "used_by": None if ticket.used_by is None else ticket.used_by.hex(),
+                "votes": ticket.votes,
+                "aborted": ticket.aborted,
+                "revoked": ticket.revoked,
+                "uses": [[use.when, use.who, use.what, use.nodeid] for use in ticket.uses],
+            }
+            for ticket in self._tickets.values()
+        ]
+        return json.dumps(rows, indent=1, ensure_ascii=False).encode() + b"\n"
+
+    @staticmethod
+    def parse(data: bytes) -> "Tickets":
+        """Parse the content of a tickets file. Raise ValueError if it is invalid."""
+        tickets = Tickets()
+        try:
+            rows = json.loads(data)
+            for row in rows[: 2 * TICKETS_MAX]:
+                ticket = _read(row)
+                tickets._tickets[ticket.digest] = ticket
+        except (TypeError, KeyError, AttributeError, RecursionError) as error:
+            raise ValueError(f"invalid ticket list: {error}") from None
+        return tickets
+
+
+def _read(row: dict[str, Any]) -> IssuedTicket:
+    used_by, name = row["used_by"], row["node_name"]
+    if type(row["expires"]) is not int or type(row["votes"]) is not int or not (name is None or isinstance(name, str)):
+        raise ValueError("a stored ticket has an invalid expiry time, number of votes or node name")
+    aborted = row.get("aborted", 0)
+    if type(aborted) is not int:
+        raise ValueError("a stored ticket has an invalid count of aborted joins")
+    uuid = None if used_by is None else bytes.fromhex(used_by)
+    if uuid is not None and len(uuid) != UUID_SIZE:
+        raise ValueError(f"a stored ticket has an invalid uuid in used_by: {len(uuid)} bytes, expected {UUID_SIZE}")
+    # Older versions write neither field.
+    revoked, uses = row.get("revoked", False) is True, tuple(_read_use(use) for use in row.get("uses", [])[:USES_MAX])
+    digest = bytes.fromhex(row["digest"])
+    return IssuedTicket(digest, row["expires"], name, uuid, row["votes"], aborted, revoked, uses)
+
+
+def _read_use(use: Any) -> TicketUse:
+    match use:
+        case [int() as when, str() as who, str() as what, int() as nodeid]:
+            return TicketUse(when, clipped(who, WHO_MAX), clipped(what, WHAT_MAX), nodeid)
+    raise ValueError("a stored ticket has an invalid record of a join attempt")

@@ -1,0 +1,183 @@
+"""The join protocol without IO: both sides' actions and the joiner's state machine (protocol/, chapter "Joining").
+
+The member's state machine is in `sponsor`.
+
+    joiner                              member (the ticket's issuer)
+    Hello (ticket's secret) ----------> ticket
+    private key <---------------------- Prove
+    Proof ----------------------------> quorum, duplicates
+    probes  <-------------------------- ProbeOrder
+    Report ---------------------------> change "join": listed with no votes
+    key, configuration on disk <------- Reservation
+    Stored ---------------------------> Welcome: start the daemon
+
+Members running early versions send no challenge, so `Prove` and `Proof` are skipped.
+
+The node then enters the ring, and `totemd.managed.completion` gives it its votes. A lost message or a crash
+at any step leaves at most a listed node without votes, which that module removes again. The joiner may retry
+with the same ticket and gets the same answers.
+"""
+
+from typing import Final, TypeAlias
+
+from totemd.errors import BadPacket
+from totemd.ids import NodeId
+from totemd.managed.editing.nodelist import Links
+from totemd.managed.identity import Identity
+from totemd.managed.join.authentication import Prover
+from totemd.managed.join.messages import (
+    NEWEST,
+    VERSION,
+    Hello,
+    Message,
+    Prove,
+    Refused,
+    Report,
+    Reservation,
+    Stored,
+    Welcome,
+)
+from totemd.managed.join.probe import ProbeOrder, Proofs
+from totemd.managed.join.ticket import Ticket
+from totemd.record import record
+
+JOIN_TIMEOUT_S: Final = 300
+"""How long a joining node stays in the nodelist while it is absent from the ring."""
+
+
+@record
+class Send:
+    """An instruction to the caller to send `message` to the other side of the join connection."""
+
+    message: Message
+
+
+@record
+class Close:
+    """An instruction to the caller to close the join connection once all messages have been sent."""
+
+
+@record
+class Propose:
+    """An action for the member that admits a node: propose the configuration change that adds or drops that node.
+
+    The caller gets the new text from `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or
+    `Sponsor.rejected`.
+    """
+
+    kind: str
+
+
+@record
+class Probe:
+    """An instruction to the caller to test connectivity to the members in `order`, then call `Joiner.probed`."""
+
+    order: ProbeOrder
+
+
+@record
+class Store:
+    """An instruction to the caller to write the cluster keys and then the configuration durably to disk.
+
+    The keys are already decrypted. The caller then calls `Joiner.stored`.
+    """
+
+    reservation: Reservation
+
+
+@record
+class Finish:
+    """The last action of a join: start the daemon. If it is not in the ring within `patience_s` seconds, the cluster
+    drops the node from the nodelist.
+    """
+
+    nodeid: NodeId
+    patience_s: int
+
+
+@record
+class Fail:
+    """A notice to the caller that the join has failed. If `again` is true, a retry may succeed shortly."""
+
+    code: str
+    reasons: tuple[str, ...]
+    again: bool = False
+
+
+SponsorAction: TypeAlias = Send | Propose | Close
+JoinerAction: TypeAlias = Send | Probe | Store | Finish | Fail
+
+
+class Joiner:
+    """The joining node's state machine for one connection to a member.
+
+    Each method returns actions, which the caller must perform in order.
+    """
+
+    def __init__(
+        self, ticket: Ticket, identity: Identity, *, name: str, address: str, votes: int, nodeid: NodeId | None
+    ) -> None:
+        self._hello = Hello(
+            VERSION,
+            ticket.secret,
+            ticket.cluster,
+            name,
+            identity.uuid,
+            identity.public_key,
+            address,
+            votes,
+            nodeid,
+            NEWEST,
+        )
+        self._prover = Prover(identity, ticket.fingerprint)
+        self._waiting_for: tuple[type, ...] = (Prove, ProbeOrder, Reservation)
+        self._reservation: Reservation | None = None
+
+    def connected(self) -> list[JoinerAction]:
+        """Start the join by sending `Hello`. The connection must be up, and the peer's certificate
+        must match the ticket."""
+        return [Send(self._hello)]
+
+    def receive(self, message: Message) -> list[JoinerAction]:
+        """Handle a message from the member that admits this node, and return the actions to perform."""
+        if isinstance(message, Refused):
+            return [Fail(message.code, message.reasons, again=message.code == "busy")]
+        if not isinstance(message, self._waiting_for):
+            return [Fail("protocol", (f"the member sent an unexpected {type(message).__name__} message",))]
+        self._waiting_for = ()
+        try:
+            return self._handle_expected(message)
+        except BadPacket as error:
+            return [Fail("protocol", (f"the member sent data that this node cannot decrypt: {error}",))]
+
+    def _handle_expected(self, message: Message) -> list[JoinerAction]:
+        """Return the actions for a message expected from the member. Raise BadPacket if its content cannot be
+        decrypted."""
+        if isinstance(message, Prove):
+            proof = self._prover.answer(message)
+            self._waiting_for = (ProbeOrder, Reservation)
+            return [Send(proof)]
+        if isinstance(message, ProbeOrder):
+            return [Probe(message)]
+        if isinstance(message, Reservation):
+            keys = self._prover.open_keys(message.keys)
+            self._reservation = Reservation(message.nodeid, message.record, keys, message.patience_s)
+            return [Store(self._reservation)]
+        assert self._reservation is not None
+        return [Finish(self._reservation.nodeid, self._reservation.patience_s)]
+
+    def probed(self, problems: tuple[str, ...], proofs: Proofs = (), links: Links = ()) -> list[JoinerAction]:
+        """Send the results of the connectivity test to the member.
+
+        `proofs` are the values from the members' replies, and `links` are this host's addresses on the links other than
+        link 0. If there are `problems`, the join ends, and the member is told so that it can log them.
+        """
+        if problems:
+            return [Send(Report(problems)), Fail("unreachable", problems)]
+        self._waiting_for = (Reservation,)
+        return [Send(Report((), proofs, links))]
+
+    def stored(self) -> list[JoinerAction]:
+        """Report that the keys and the configuration are on disk."""
+        self._waiting_for = (Welcome,)
+        return [Send(Stored())]

@@ -1,0 +1,274 @@
+"""Probes that test connectivity between a joining node and every member, in both directions, on the ring's addresses.
+
+    "TPRB" | kind | asked | link | probe id (16) | node id (4) | joiner's address (16) | MAC (16) | proof (16) | zeros
+
+The joiner and the members use the ring's own sockets, and a probe is as large as the ring's largest datagram.
+ASK_UNICAST is sent to one member and ASK_MULTICAST to the multicast address; both are answered by unicast. ASK_ECHO
+is sent to one member, which answers to the multicast address.
+
+The MAC key is derived from the cluster key and the probe id. Members can therefore answer without knowing about the
+join, and they answer no one else. Each reply contains a proof that only members can compute, which the joiner must
+present to its sponsor (protocol/, chapter "Joining").
+"""
+
+import hmac
+import struct
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from ipaddress import IPv6Address, ip_address
+from typing import Final, TypeAlias
+
+from totemd.ids import NodeId
+from totemd.record import record
+
+MAGIC: Final = b"TPRB"
+ASK_UNICAST: Final = 1
+ASK_MULTICAST: Final = 2
+ASK_ECHO: Final = 3
+ANSWER: Final = 4
+
+PROBE_ID_SIZE: Final = 16
+MAC_SIZE: Final = 16
+ANSWER_PROOF_SIZE: Final = 16
+_HEAD: Final = struct.Struct(">4sBBH16sI16s")
+PROBE_SIZE_MIN: Final = _HEAD.size + MAC_SIZE
+PROBE_SIZE_MAX: Final = 65507
+
+ANSWERS_PER_S: Final = 500
+"""Maximum probes that a member checks per second, including forged ones. Each costs two HMACs."""
+
+PERIOD_S: Final = 0.1
+PROBE_TIMEOUT_S: Final = 3.0
+"""How long a joining node waits for replies to its connectivity probes, which it repeats every PERIOD_S."""
+
+MEMBERS_MAX: Final = 384
+
+ProbePath: TypeAlias = tuple[NodeId, int]
+"""A network path that a joining node tests: a member's node id and the kind of probe (unicast, multicast or echo)."""
+
+Proofs: TypeAlias = tuple[tuple[NodeId, int, bytes], ...]
+"""Evidence that a joining node received the members' probe replies: (member, probe kind, HMAC from the reply)."""
+
+
+@record
+class Probe:
+    """A datagram that tests connectivity between a joining node and a member.
+
+    `nodeid` is the member that is probed or replies (0 for all). `address` is the joining node's.
+    """
+
+    kind: int
+    asked: int
+    probe_id: bytes
+    nodeid: NodeId
+    address: str
+    link: int = 0
+    """The number of the link under test, which also carries the reply."""
+
+    def to_bytes(self, key: bytes, size: int, proof: bytes = b"") -> bytes:
+        """Serialize the probe, padded to `size` bytes. A reply's proof of receipt is truncated if it does not fit."""
+        packed = _packed(self.address)
+        head = _HEAD.pack(MAGIC, self.kind, self.asked, self.link, self.probe_id, self.nodeid, packed)
+        return (head + _mac(key, head) + proof[: max(0, size - PROBE_SIZE_MIN)]).ljust(size, b"\0")
+
+
+@record
+class Target:
+    """A member to be probed."""
+
+    nodeid: NodeId
+    name: str
+    address: str
+
+
+@record
+class ProbeOrder:
+    """The instructions that tell a joining node how to test its connectivity to the members on one link.
+
+    The member that admits the node sends them. `mcast_address` is None without multicast (udpu).
+    """
+
+    probe_id: bytes
+    key: bytes
+    port: int
+    mcast_address: str | None
+    ttl: int
+    size_bytes: int
+    members: tuple[Target, ...]
+    link: int = 0
+    further: "tuple[ProbeOrder, ...]" = ()
+    """The probing instructions for each link other than link 0."""
+
+    @property
+    def kinds(self) -> tuple[int, ...]:
+        """The probe kinds to send to each member."""
+        return (ASK_UNICAST,) if self.mcast_address is None else (ASK_UNICAST, ASK_MULTICAST, ASK_ECHO)
+
+
+def probe_key(secret: bytes, cluster_id: bytes, probe_id: bytes) -> bytes:
+    """Derive the key that authenticates the probes with `probe_id` from the cluster's `secret`."""
+    return hmac.digest(secret, b"totemd probe 1" + cluster_id + probe_id, "sha256")
+
+
+def answer_proof(secret: bytes, cluster_id: bytes, probe_id: bytes, way: ProbePath, address: str) -> bytes:
+    """Return the value that a member puts into its probe reply to the joining node at `address`.
+
+    The value can be known only by having the cluster's `secret` or by receiving the reply, so it proves that the reply
+    arrived.
+    """
+    nodeid, asked = way
+    about = cluster_id + probe_id + nodeid.to_bytes(4, "big") + bytes((asked,)) + _packed(address)
+    return hmac.digest(secret, b"totemd probe answer 1" + about, "sha256")[:ANSWER_PROOF_SIZE]
+
+
+def parse_probe(data: bytes, key_of: Callable[[bytes], Iterable[bytes]]) -> tuple[Probe, bytes] | None:
+    """Return the probe in a datagram and the key that authenticates it, or None if it is not a valid probe.
+
+    `key_of` returns the candidate keys for a probe id.
+    """
+    if not PROBE_SIZE_MIN <= len(data) <= PROBE_SIZE_MAX or data[:4] != MAGIC:
+        return None
+    _, kind, asked, link, probe_id, nodeid, packed = _HEAD.unpack_from(data)
+    if not ASK_UNICAST <= kind <= ANSWER or (kind == ANSWER) != (ASK_UNICAST <= asked <= ASK_ECHO):
+        return None
+    head, mac = data[: _HEAD.size], data[_HEAD.size : PROBE_SIZE_MIN]
+    for key in key_of(probe_id):
+        if hmac.compare_digest(mac, _mac(key, head)):
+            return Probe(kind, asked, probe_id, nodeid, _unpacked(packed), link), key
+    return None
+
+
+class Responder:
+    """The part of a member that answers the connectivity probes of joining nodes."""
+
+    def __init__(self, nodeid: NodeId, cluster_id: bytes, secrets: Callable[[], Iterable[bytes]]) -> None:
+        """Create the probe responder of member `nodeid`. `secrets` returns the currently valid cluster keys."""
+        self._nodeid = nodeid
+        self._cluster_id = cluster_id
+        self._secrets = secrets
+        self._allowed = float(ANSWERS_PER_S)
+        self._refilled_at = 0.0
+
+    def answer(self, data: bytes, now: float) -> tuple[str | None, bytes, int] | None:
+        """Return the reply to a probe as (address, datagram, link), or None if there is none to send.
+
+        An address of None means the multicast group.
+        """
+        self._allowed = min(float(ANSWERS_PER_S), self._allowed + (now - self._refilled_at) * ANSWERS_PER_S)
+        self._refilled_at = now
+        if self._allowed < 1:
+            return None
+        self._allowed -= 1
+        secrets: dict[bytes, bytes] = {}
+
+        def keys(probe_id: bytes) -> Iterator[bytes]:
+            for secret in self._secrets():
+                key = probe_key(secret, self._cluster_id, probe_id)
+                secrets[key] = secret
+                yield key
+
+        found = parse_probe(data, keys)
+        if found is None:
+            return None
+        probe, key = found
+        if probe.kind == ANSWER or probe.nodeid not in (0, self._nodeid):
+            return None
+        way = (self._nodeid, probe.kind)
+        proof = answer_proof(secrets[key], self._cluster_id, probe.probe_id, way, probe.address)
+        answer = Probe(ANSWER, probe.kind, probe.probe_id, self._nodeid, probe.address, probe.link)
+        return (None if probe.kind == ASK_ECHO else probe.address), answer.to_bytes(key, len(data), proof), probe.link
+
+
+class Prober:
+    """A joining node's test of its connectivity to all members on one link.
+
+    Send the datagrams from `due` repeatedly until `complete` is true or time is up, then call `problems` for the
+    result.
+    """
+
+    def __init__(self, order: ProbeOrder, own_address: str) -> None:
+        self._order = order
+        self._own = own_address
+        self._missing = {(target.nodeid, kind) for target in order.members for kind in order.kinds}
+        self._proofs: dict[ProbePath, bytes] = {}
+
+    @property
+    def complete(self) -> bool:
+        """Whether every member has answered every kind of probe."""
+        return not self._missing
+
+    def due(self) -> list[tuple[str | None, bytes]]:
+        """Return the (address, datagram) pairs to send now. An address of None means the multicast group."""
+        sends: list[tuple[str | None, bytes]] = []
+        for target in self._order.members:
+            for kind in (ASK_UNICAST, ASK_ECHO):
+                if (target.nodeid, kind) in self._missing:
+                    sends.append((target.address, self._ask(kind, target.nodeid)))
+        if any(kind == ASK_MULTICAST for _, kind in self._missing):
+            sends.append((None, self._ask(ASK_MULTICAST, 0)))
+        return sends
+
+    def receive(self, data: bytes) -> None:
+        """Record a member's probe reply, received on one of the ring's sockets. Ignore any other datagram."""
+        found = parse_probe(data, lambda probe_id: [self._order.key] if probe_id == self._order.probe_id else [])
+        if found is None or found[0].kind != ANSWER or found[0].address != self._own:
+            return
+        way = (found[0].nodeid, found[0].asked)
+        if way in self._missing:
+            self._missing.discard(way)
+            # Members running early versions send zeros instead of a proof.
+            proof = data[PROBE_SIZE_MIN : PROBE_SIZE_MIN + ANSWER_PROOF_SIZE]
+            self._proofs[way] = proof.ljust(ANSWER_PROOF_SIZE, b"\0")
+
+    def proofs(self) -> Proofs:
+        """Return the values from the members' replies, which prove to the admitting member that the
+        probes were answered."""
+        return tuple((nodeid, asked, proof) for (nodeid, asked), proof in sorted(self._proofs.items()))
+
+    def problems(self) -> list[str]:
+        """Return one sentence for each member that did not answer all probes, with a hint on what to check."""
+        return [text for target in self._order.members if (text := self._problem(target))]
+
+    def _problem(self, target: Target) -> str:
+        port, group = self._order.port, self._order.mcast_address
+        lacks = {kind for nodeid, kind in self._missing if nodeid == target.nodeid}
+        where = f"{target.name} ({target.address})"
+        if not lacks:
+            return ""
+        if ASK_UNICAST in lacks and (lacks == {ASK_UNICAST} or len(lacks) == 3):
+            return (
+                f"{where} and {self._own} cannot reach each other by UDP: allow ports {port - 1} and {port} on both, "
+                f"and check that datagrams of {self._order.size_bytes} bytes pass"
+            )
+        if lacks == {ASK_MULTICAST}:
+            return f"multicasts from {self._own} to {group} port {port} do not reach {where}: {IGMP_ADVICE}"
+        if lacks == {ASK_ECHO}:
+            return f"multicasts from {where} to {group} port {port} do not reach {self._own}: {IGMP_ADVICE}"
+        if ASK_UNICAST not in lacks:
+            return f"multicasts to {group} port {port} pass neither way between {where} and {self._own}: {IGMP_ADVICE}"
+        return f"datagrams between {where} and {self._own} are being lost: check the network between them"
+
+    def _ask(self, kind: int, nodeid: NodeId) -> bytes:
+        order = self._order
+        return Probe(kind, 0, order.probe_id, nodeid, self._own, order.link).to_bytes(order.key, order.size_bytes)
+
+
+IGMP_ADVICE: Final = "the switch needs an IGMP querier, or IGMP snooping off; or use transport udpu"
+
+
+def targets(nodes: Sequence[tuple[NodeId, str | None, str]]) -> tuple[Target, ...]:
+    """Convert (node id, name, address) tuples to the `Target` records of the members to probe."""
+    return tuple(Target(nodeid, name or str(nodeid), address) for nodeid, name, address in nodes)
+
+
+def _mac(key: bytes, head: bytes) -> bytes:
+    return hmac.digest(key, head, "sha256")[:MAC_SIZE]
+
+
+def _packed(address: str) -> bytes:
+    parsed = ip_address(address)
+    return parsed.packed if parsed.version == 6 else b"\0" * 10 + b"\xff\xff" + parsed.packed
+
+
+def _unpacked(packed: bytes) -> str:
+    address = IPv6Address(packed)
+    return str(address.ipv4_mapped or address)

@@ -1,0 +1,408 @@
+"""The state machine of the sponsor: the member that issued a join ticket and admits the node that presents it.
+
+This module does no IO (protocol/, chapter "Joining").
+"""
+
+from collections.abc import Callable
+from enum import Enum
+from typing import Protocol
+
+from totemd.config.model import Configuration, NodeEntry
+from totemd.errors import BadPacket, OperatorError
+from totemd.ids import NodeId
+from totemd.managed.editing.nodelist import Links, ListedNode, add_node, check_node_name, drop_node
+from totemd.managed.join.authentication import IdentityVerifier
+from totemd.managed.join.conflicts import Candidate, free_nodeid, objections
+from totemd.managed.join.issued_tickets import ABORTED_MAX, IssuedTicket, Tickets, TicketUse
+from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Close, Propose, Send, SponsorAction
+from totemd.managed.join.messages import (
+    KNOWS_LINKS,
+    PROVES_IDENTITY,
+    VERSION,
+    Hello,
+    Message,
+    Proof,
+    Refused,
+    Report,
+    Reservation,
+    Stored,
+    Welcome,
+)
+from totemd.managed.join.probe import ProbeOrder, Proofs
+from totemd.managed.join.ticket import secret_digest, ticket_ident
+from totemd.managed.node_status import joining_votes
+
+
+class ClusterView(Protocol):
+    """Read access to the cluster's configuration, quorum and keys, for the member that admits a joining node."""
+
+    @property
+    def configuration(self) -> Configuration:
+        """The committed configuration."""
+
+    @property
+    def text(self) -> str:
+        """The text of the committed configuration."""
+
+    @property
+    def quorate(self) -> bool: ...
+
+    def record(self) -> bytes:
+        """Return the last committed configuration change, encoded for the joining node to store."""
+
+    def key_ring(self) -> bytes:
+        """Return the content of the joiner's key file."""
+
+    def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
+        """Return instructions for the joining node at `address` to test its connectivity to the online members.
+
+        Also return the values from the members' replies on the first link, which the node must present as proof of
+        success.
+        """
+
+    def proofs(self, order: ProbeOrder, address: str) -> Proofs:
+        """Return the HMACs that members put into their replies to a joining node's connectivity probes on one link.
+
+        The node at `address` must present them to prove that it received the replies.
+        """
+
+
+class _SponsorState(Enum):
+    HELLO = "waits for the hello"
+    PROOF = "waits for the proof that the joiner is who it says"
+    REPORT = "waits for the report"
+    RESERVING = "waits for the change"
+    STORED = "waits for the joiner's disk"
+    DONE = "has nothing more to do"
+
+
+class Sponsor:
+    """A member's state machine for admitting a joining node over one connection.
+
+    Each input method returns actions, which the caller must perform in order.
+    """
+
+    def __init__(
+        self,
+        cluster: ClusterView,
+        tickets: Tickets,
+        unix_now: Callable[[], int],
+        *,
+        fingerprint: bytes,
+        random_bytes: Callable[[int], bytes],
+    ) -> None:
+        """Prepare to admit one node. `fingerprint` identifies the certificate that this member presents to it."""
+        self._cluster = cluster
+        self._tickets = tickets
+        self._unix_now = unix_now
+        self._fingerprint = fingerprint
+        self._random_bytes = random_bytes
+        self._state = _SponsorState.HELLO
+        self._unverified_hello: Hello | None = None
+        """The joining node's first message, with its claimed identity, whether or not it was accepted."""
+        self._challenge: tuple[Hello, IdentityVerifier] | None = None
+        """The joining node's first message and the challenge sent to verify its identity; None before that."""
+        self._hello: Hello | None = None
+        """The joining node's first message, with its name, address and key; None until its identity is proven."""
+        self._nodeid: NodeId = 0
+        self._expected_proofs: Proofs = ()
+        """The values from the members' probe replies that the joining node must present to prove its connectivity."""
+        self._extra_link_orders: tuple[ProbeOrder, ...] = ()
+        """The instructions for the joining node's connectivity test on the links other than link 0."""
+        self._links: Links = ()
+        """The joining node's addresses on the links other than link 0."""
+        self._claimed = False
+        """Whether this join has reserved its ticket, pending the configuration change that adds the node."""
+
+    @property
+    def authenticated(self) -> bool:
+        """Whether the peer has presented a valid ticket and proven its identity."""
+        return self._hello is not None
+
+    @property
+    def nodeid(self) -> NodeId:
+        """The joiner's node id, or 0 before one is assigned."""
+        return self._nodeid
+
+    @property
+    def ticket(self) -> str:
+        """The id of the join ticket that the node presented, to be recorded in the configuration history."""
+        return "" if self._hello is None else ticket_ident(secret_digest(self._hello.secret))
+
+    @property
+    def who(self) -> str:
+        """The joiner's name and address, for the log."""
+        return "" if self._hello is None else f"{self._hello.name} ({self._hello.address})"
+
+    def receive(self, message: Message) -> list[SponsorAction]:
+        """Handle a message from the joiner."""
+        if self._state is _SponsorState.HELLO and isinstance(message, Hello):
+            return self._handle_hello(message)
+        if self._state is _SponsorState.PROOF and isinstance(message, Proof):
+            return self._handle_proof(message)
+        if self._state is _SponsorState.REPORT and isinstance(message, Report):
+            return self._handle_report(message)
+        if self._state is _SponsorState.STORED and isinstance(message, Stored):
+            self._state = _SponsorState.DONE
+            return [Send(Welcome()), Close()]
+        return self._refuse("protocol", f"unexpected {type(message).__name__} message")
+
+    def compose(self) -> str:
+        """Return the configuration text to propose: the current one with the joining node added.
+
+        If the join was abandoned, the node is dropped from the text instead. Raise OperatorError if the change no
+        longer applies.
+        """
+        if self._state is _SponsorState.DONE:
+            return drop_node(self._cluster.text, self._nodeid)
+        assert self._hello is not None
+        hello, configuration = self._hello, self._cluster.configuration
+        found = objections(configuration, _candidate(hello, self._links))
+        if found:
+            raise OperatorError("; ".join(found))
+        if [number for number, _ in configuration.local.links] != [0, *(number for number, _ in self._links)]:
+            raise OperatorError("a link was added or removed during the join; join again with the same ticket")
+        self._nodeid = hello.nodeid or free_nodeid(configuration)
+        node = ListedNode(
+            self._nodeid, hello.name, hello.address, hello.uuid, hello.public_key, 0, hello.votes, self._links
+        )
+        return add_node(self._cluster.text, node)
+
+    @property
+    def what(self) -> str:
+        """The description of the change for the history."""
+        assert self._hello is not None
+        verb = "did not complete its join" if self._state is _SponsorState.DONE else "joins"
+        return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
+
+    def committed(self) -> list[SponsorAction]:
+        """Continue after the proposed configuration change has been committed.
+
+        If it added the joining node, send that node the configuration and keys. If it aborted the join, release the
+        ticket.
+        """
+        assert self._hello is not None
+        self._claimed = False
+        if self._state is _SponsorState.DONE:
+            self._record_use("did not complete its join, and was dropped from the nodelist")
+            self._tickets.release(self._hello.uuid, aborted=True)
+            self.forget()
+            return []
+        return self._reserve()
+
+    def rejected(self, reasons: tuple[str, ...]) -> list[SponsorAction]:
+        """Refuse the join and release its ticket, because the cluster rejected the proposed configuration change."""
+        if self._claimed and self._hello is not None:
+            self._tickets.release(self._hello.uuid)
+            self._claimed = False
+        if self._state is _SponsorState.DONE:
+            self.forget()
+            return []
+        return self._refuse("rejected", *reasons)
+
+    def disconnected(self) -> list[SponsorAction]:
+        """Clean up after the connection to the joining node is lost.
+
+        If the node is already in the nodelist but has not confirmed storing the configuration, propose to drop it
+        again.
+        """
+        gave_up = self._state is _SponsorState.STORED and self._pending() is not None
+        self._state = _SponsorState.DONE
+        if gave_up:
+            return [Propose("abort-join")]
+        self.forget()
+        return []
+
+    def forget(self) -> None:
+        """Stop treating this join as in progress, so that its ticket and public key may be used in another attempt."""
+        if self._hello is not None:
+            self._tickets.busy -= _claims(self._hello)
+
+    def undecided(self, reason: str) -> list[SponsorAction]:
+        """Tell the joining node to retry, because the outcome of the proposed configuration change is not known yet.
+
+        The change may still be committed, so the node keeps its ticket and identity.
+        """
+        self._claimed = False
+        if self._state is _SponsorState.DONE:
+            self.forget()
+            return []
+        return self._refuse("busy", reason)
+
+    def _claim_ticket(self) -> list[SponsorAction]:
+        """Mark the join ticket as used, then propose adding the node to the configuration.
+
+        This order admits only one node if several present the same ticket.
+        """
+        assert self._hello is not None
+        found = self._ticket_for(self._hello)
+        if isinstance(found, Refused):
+            return self._refuse(found.code, *found.reasons)
+        self._tickets.use(found.digest, self._hello.uuid)
+        self._claimed = True
+        self._state = _SponsorState.RESERVING
+        return [Propose("join")]
+
+    def _ticket_for(self, hello: Hello) -> IssuedTicket | Refused:
+        """Return the presented ticket if it admits this joiner now, or else the rejection."""
+        ticket = self._tickets.find(secret_digest(hello.secret))
+        if ticket is None:
+            return Refused("ticket", ("this ticket is not known here; ask for a new one (totemctl cluster invite)",))
+        if ticket.revoked:
+            return Refused("revoked", ("this ticket was revoked; ask for a new one (totemctl cluster invite)",))
+        if ticket.expires <= self._unix_now():
+            return Refused("expired", ("this ticket has expired; ask for a new one (totemctl cluster invite)",))
+        if ticket.used_by is not None and ticket.used_by != hello.uuid:
+            return Refused("used", ("this ticket has been used; ask for a new one (totemctl cluster invite)",))
+        if ticket.aborted >= ABORTED_MAX and ticket.used_by is None:
+            text = f"{ticket.aborted} joins with this ticket were aborted; ask for a new one (totemctl cluster invite)"
+            return Refused("void", (text,))
+        return ticket
+
+    def _handle_hello(self, hello: Hello) -> list[SponsorAction]:
+        self._unverified_hello = hello
+        ticket = self._ticket_for(hello)
+        if isinstance(ticket, Refused):
+            return self._refuse(ticket.code, *ticket.reasons)
+        if hello.version != VERSION:
+            return self._refuse("version", f"this member uses join protocol version {VERSION}, not {hello.version}")
+        if ticket.node_name is not None and ticket.node_name.lower() != hello.name.lower():
+            return self._refuse("name", f'this ticket is for the node "{ticket.node_name}", not for "{hello.name}"')
+        if hello.votes > ticket.votes:
+            text = f"this ticket allows at most {ticket.votes} vote{'' if ticket.votes == 1 else 's'}"
+            return self._refuse("votes", f"{text}, not {hello.votes}; get another with invite --votes {hello.votes}")
+        name = self._cluster.configuration.cluster_name
+        if hello.cluster != name:
+            return self._refuse("cluster", f'the ticket is for another cluster: this is the cluster "{name}"')
+        networks = len(self._cluster.configuration.local.links)
+        if networks > 1 and PROVES_IDENTITY <= hello.newest < KNOWS_LINKS:
+            text = (
+                f"this cluster has {networks} links, but this host's version of totemd can only join clusters with "
+                "one; install the member's version here, then join with the same ticket"
+            )
+            return self._refuse("version", text)
+        if hello.newest < PROVES_IDENTITY:
+            text = (
+                "this host has an earlier version of totemd than the member that issued the ticket, and cannot prove "
+                "its identity; install the member's version here, then join with the same ticket"
+            )
+            return self._refuse("version", text)
+        examiner = IdentityVerifier(self._fingerprint, hello.uuid, hello.public_key, self._random_bytes)
+        try:
+            question = examiner.question()
+        except BadPacket as error:
+            return self._refuse("protocol", str(error))
+        # The claimed identity may come from a world-readable file, so reserve and reveal nothing until it is proven.
+        self._challenge = hello, examiner
+        self._state = _SponsorState.PROOF
+        return [Send(question)]
+
+    def _handle_proof(self, proof: Proof) -> list[SponsorAction]:
+        assert self._challenge is not None
+        hello, examiner = self._challenge
+        if not examiner.is_proven(proof):
+            return self._refuse("identity", "this host does not have the private key of the node that it claims to be")
+        if _claims(hello) & self._tickets.busy:
+            return self._refuse("busy", "an earlier attempt with this ticket or by this node is still in progress")
+        self._tickets.busy |= _claims(hello)
+        self._hello = hello
+        return self._admit(hello)
+
+    def _admit(self, hello: Hello) -> list[SponsorAction]:
+        """Continue the join of a node that has proven its identity, or refuse it.
+
+        A node that an earlier attempt already added to the nodelist gets the configuration and keys. A new node is told
+        to test its connectivity to the members.
+        """
+        ticket = self._ticket_for(hello)
+        if isinstance(ticket, Refused):
+            return self._refuse(ticket.code, *ticket.reasons)
+        if not self._cluster.quorate:
+            return self._refuse("no_quorum", "the cluster has no quorum, so nothing can be changed; try again later")
+        try:
+            check_node_name(hello.name)
+        except OperatorError as error:
+            return self._refuse("name", str(error))
+        if self._pending() is not None:
+            # This is a retry after one side lost the end of the exchange. A node with its votes needs no retry.
+            self._tickets.use(ticket.digest, hello.uuid)
+            return self._reserve()
+        found = objections(self._cluster.configuration, _candidate(hello))
+        if found:
+            return self._refuse("duplicate", *found)
+        self._state = _SponsorState.REPORT
+        order, self._expected_proofs = self._cluster.probe_order(hello.address)
+        self._extra_link_orders = order.further
+        return [Send(order)]
+
+    def _handle_report(self, report: Report) -> list[SponsorAction]:
+        """Check the joining node's connectivity report, and propose adding the node if all is well.
+
+        A report of success is accepted only with the values from the members' probe replies.
+        """
+        if report.problems:
+            return self._refuse("unreachable", *report.problems)
+        if [number for number, _ in report.links] != [order.link for order in self._extra_link_orders]:
+            return self._refuse("protocol", "the joining node did not report an address on each of the cluster's links")
+        assert self._hello is not None
+        found = objections(self._cluster.configuration, _candidate(self._hello, report.links))
+        if found:
+            return self._refuse("duplicate", *found)
+        self._links = report.links
+        wanted = set(self._expected_proofs)
+        for order, (_, address) in zip(self._extra_link_orders, report.links, strict=True):
+            wanted.update(self._cluster.proofs(order, address))
+        missing = sorted({nodeid for nodeid, _, _ in wanted - set(report.proofs)})
+        if missing:
+            nodes = f"node{'s' * (len(missing) > 1)} {', '.join(map(str, missing))}"
+            return self._refuse("unreachable", f"the joining node reported no probe results for {nodes}")
+        return self._claim_ticket()
+
+    def _listed(self) -> NodeEntry | None:
+        """Return the nodelist entry that matches the joiner's uuid, public key and address, if any."""
+        hello = self._hello
+        assert hello is not None
+        for node in self._cluster.configuration.nodes:
+            if node.uuid == hello.uuid.hex() and node.public_key == hello.public_key and node.address == hello.address:
+                return node
+        return None
+
+    def _pending(self) -> NodeEntry | None:
+        """Return the joining node's nodelist entry if it is listed but has not been given its votes yet; else None."""
+        node = None if self._hello is None else self._listed()
+        return node if node is not None and joining_votes(self._cluster.configuration, node) is not None else None
+
+    def _reserve(self) -> list[SponsorAction]:
+        node = self._listed()
+        if node is None:
+            return self._refuse("busy", "another configuration change has dropped the joining node; try again")
+        assert self._challenge is not None
+        _, examiner = self._challenge
+        keys = examiner.box_keys(self._cluster.key_ring())
+        self._nodeid = node.nodeid
+        self._record_use(f"was added as node {node.nodeid}", node.nodeid)
+        self._state = _SponsorState.STORED
+        return [Send(Reservation(node.nodeid, self._cluster.record(), keys, JOIN_TIMEOUT_S))]
+
+    def _refuse(self, code: str, *reasons: str) -> list[SponsorAction]:
+        if code != "busy":
+            self._record_use(f"was refused ({code})")
+        self._state = _SponsorState.DONE
+        return [Send(Refused(code, reasons)), Close()]
+
+    def _record_use(self, what: str, nodeid: NodeId = 0) -> None:
+        """Record this join attempt and its result `what` in the ticket's list of uses."""
+        if self._unverified_hello is not None:
+            who = f"{self._unverified_hello.name} ({self._unverified_hello.address})"
+            self._tickets.note(
+                secret_digest(self._unverified_hello.secret), TicketUse(self._unix_now(), who, what, nodeid)
+            )
+
+
+def _candidate(hello: Hello, links: Links = ()) -> Candidate:
+    return Candidate(hello.name, hello.address, hello.uuid, hello.public_key, hello.nodeid, links)
+
+
+def _claims(hello: Hello) -> set[bytes]:
+    """Return the public key and the ticket digest from `hello`. Only one join at a time may use either."""
+    return {hello.public_key, secret_digest(hello.secret)}

@@ -1,0 +1,40 @@
+"""Rate-limited logging of handshake results."""
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from totemd.errors import printable
+from totemd.seal.limiter import Limiter
+from totemd.seal.peers import Peer, Session
+from totemd.seal.verdict import Verdict
+
+LOG_REPEAT_S: Final = 60.0
+"""Minimum interval between log lines about the same rejection."""
+
+
+class HandshakeLog:
+    """The handshake's logger. `log` takes a level and a line."""
+
+    def __init__(self, log: Callable[[str, str], None]) -> None:
+        self._log = log
+        self._lines = Limiter(1, 100)
+
+    def admitted(self, session: Session, now: float) -> None:
+        """Log that this node has authenticated and admitted a peer daemon."""
+        if self._lines.allow(now):
+            self._log("info", f"{who(session)} is admitted")
+
+    def refused(self, peer: Peer, verdict: Verdict, what: str, now: float, *, here: bool) -> None:
+        """Log a rejection by this node (`here`) or by the peer, unless it was logged recently."""
+        assert verdict.reason is not None
+        last_s = peer.told.get((verdict.reason, here), -inf)
+        if now - last_s >= LOG_REPEAT_S and self._lines.allow(now):
+            peer.told[verdict.reason, here] = now
+            self._log("warning", printable(f"{what} ({verdict.reason}): {verdict.text}; {verdict.remedy}"))
+
+
+def who(session: Session) -> str:
+    """Format a peer daemon's node id and name for the log."""
+    name = printable(session.credentials.name)
+    return f"node {session.nodeid} ({name})" if name else f"node {session.nodeid}"

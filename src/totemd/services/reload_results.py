@@ -1,0 +1,122 @@
+"""Collects the results of a cluster-wide reload: each member reports to the requesting node whether it accepted its
+file (protocol/, chapter "Services", section cfg)."""
+
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from totemd.ids import NodeId
+from totemd.record import record
+from totemd.services.base import Host
+from totemd.wire.cfg import ReloadResult, decode_reload_result, encode_reload_result
+
+RESULT_TIMEOUT_S: Final = 5.0
+"""Timeout for members that reload slowly or do not report a result. Clients wait twice as long."""
+UNSENT_MAX: Final = 100
+_TIMER: Final = "cfg.reload."
+
+
+@record
+class ReloadOutcome:
+    """The results of a reload on all nodes."""
+
+    error: str | None
+    """Why this node rejected its file; None if it accepted it."""
+    refused: tuple[tuple[NodeId, str], ...]
+    """The other nodes that rejected their files, with the reasons."""
+    silent: tuple[NodeId, ...]
+    """The members whose reload result is unknown: they timed out, left, or do not support reporting it."""
+
+
+OutcomeDone: TypeAlias = Callable[[ReloadOutcome], None]
+
+
+class _Request:
+    """One reload that this node has requested."""
+
+    def __init__(self, done: OutcomeDone) -> None:
+        self.done = done
+        self.ended_here = False
+        self.error: str | None = None
+        self.waits_for: set[NodeId] = set()
+        self.silent: set[NodeId] = set()
+        self.refused: dict[NodeId, str] = {}
+
+
+class ReloadResults:
+    """Collects the results of this node's reload requests, and reports its results for other nodes' requests."""
+
+    def __init__(self, host: Host, tells: Callable[[NodeId], bool]) -> None:
+        """Set up the collection of reload results. `tells` returns whether a member supports the message that reports
+        them."""
+        self._host = host
+        self._tells = tells
+        self._members: tuple[NodeId, ...] = ()
+        self._rounds: dict[int, _Request] = {}
+        self._unsent: list[bytes] = []
+
+    def begin(self, cookie: int, done: OutcomeDone) -> None:
+        """Register a reload request from this node. `done` gets the results of all members."""
+        self._rounds[cookie] = _Request(done)
+
+    def ordered(self, cookie: int) -> None:
+        """Start waiting for the members' results of the reload request with the id `cookie`, now that the ring has
+        delivered it."""
+        request = self._rounds.get(cookie)
+        if request is None:
+            return
+        others = {member for member in self._members if member != self._host.nodeid}
+        request.waits_for = {member for member in others if self._tells(member)}
+        request.silent = others - request.waits_for
+        self._host.set_timer(f"{_TIMER}{cookie}", RESULT_TIMEOUT_S, lambda: self._give_up(cookie))
+
+    def ended_here(self, cookie: int, error: str | None) -> None:
+        """Record this node's own result for the reload request with the id `cookie`. `error` is None on success."""
+        request = self._rounds.get(cookie)
+        if request is not None:
+            request.ended_here, request.error = True, error
+            self._finish_if_complete(cookie, request)
+
+    def tell(self, asker: NodeId, cookie: int, error: str | None) -> None:
+        """Report this node's result to `asker`, which requested the reload."""
+        if self._tells(asker) and len(self._unsent) < UNSENT_MAX:
+            self._unsent.append(encode_reload_result(ReloadResult(asker, cookie, error)))
+            self.retry_pending()
+
+    def retry_pending(self) -> bool:
+        """Send the results that could not be queued. Return True if none is left."""
+        while self._unsent and not self._host.sync_in_progress and self._host.multicast(self._unsent[0]):
+            del self._unsent[0]
+        return not self._unsent
+
+    def receive(self, sender: NodeId, message: bytes) -> None:
+        """Handle a member's result. Raise BadPacket if it is invalid."""
+        result = decode_reload_result(message)
+        request = self._rounds.get(result.cookie) if result.asker == self._host.nodeid else None
+        if request is not None and sender in request.waits_for:
+            request.waits_for.remove(sender)
+            if result.error is not None:
+                request.refused[sender] = result.error
+            self._finish_if_complete(result.cookie, request)
+
+    def members_changed(self, members: tuple[NodeId, ...]) -> None:
+        """Stop waiting for reload results from nodes that have left the ring."""
+        self._members = members
+        for cookie, request in list(self._rounds.items()):
+            gone = request.waits_for.difference(members)
+            request.waits_for -= gone
+            request.silent |= gone
+            self._finish_if_complete(cookie, request)
+
+    def _give_up(self, cookie: int) -> None:
+        request = self._rounds.get(cookie)
+        if request is not None:
+            request.silent |= request.waits_for
+            request.waits_for = set()
+            self._finish_if_complete(cookie, request)
+
+    def _finish_if_complete(self, cookie: int, request: _Request) -> None:
+        if request.ended_here and not request.waits_for:
+            del self._rounds[cookie]
+            self._host.cancel_timer(f"{_TIMER}{cookie}")
+            refused = tuple(sorted(request.refused.items()))
+            request.done(ReloadOutcome(request.error, refused, tuple(sorted(request.silent))))

@@ -1,0 +1,60 @@
+"""Checkers for the failure detector, in periods where it is known which hosts have failed and which only stalled."""
+
+from collections.abc import Iterator
+from typing import Final
+
+from totemd.sim.checkers.checker import Finding
+from totemd.sim.checkers.chronicle import IncarnationLog, IndexedHistory
+from totemd.sim.history import Configured, Limits, Synchronized
+from totemd.totem.api import MembershipKind
+
+GONE_S: Final = 2.0
+"""The time within which the survivors must form a ring without a node whose host or daemon is down."""
+
+
+def gone_in_time(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
+    """Check that within GONE_S after a daemon ends, the other members are in a synchronized ring without it."""
+    for watch in chronicle.watches:
+        for gone in chronicle.stories.values():
+            ended = gone.ended
+            if ended is None or not watch.time < ended.time < watch.until - GONE_S:
+                continue
+            for story in chronicle.stories.values():
+                others = _members_at(story, ended.time)
+                lives_on = story.ended is None or story.ended.time > ended.time + GONE_S
+                if story is gone or gone.node not in others or story.node not in others or not lives_on:
+                    continue
+                if gone.node in _members_at(story, ended.time + GONE_S):
+                    text = f"node {story.node} still has node {gone.node} as a member {GONE_S:.0f} s after it failed"
+                    yield text, ended.time + GONE_S
+
+
+def healthy_stay(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
+    """Check that no running node is excluded from a ring."""
+    for watch in chronicle.watches:
+        for story in chronicle.stories.values():
+            for event in story.events:
+                if not isinstance(event, Configured) or not watch.time < event.time < watch.until:
+                    continue
+                for nodeid in event.left:
+                    if any(_was_running(other, event.time) for other in chronicle.by_node.get(nodeid, ())):
+                        yield f"ring {event.ring} excludes node {nodeid}, which is still running", event.time
+
+
+def _was_running(story: IncarnationLog, time: float) -> bool:
+    """Return whether the incarnation was running at `time`, and had been for more than GONE_S."""
+    return story.begin < time - GONE_S and (story.ended is None or story.ended.time > time)
+
+
+def _members_at(story: IncarnationLog, time: float) -> tuple[int, ...]:
+    """Return the members of the last ring that the incarnation had synchronized by `time`."""
+    members: tuple[int, ...] = ()
+    synchronized: tuple[int, ...] = ()
+    for event in story.events:
+        if event.time > time:
+            break
+        if isinstance(event, Configured) and event.kind is MembershipKind.REGULAR:
+            members = event.members
+        elif isinstance(event, Synchronized):
+            synchronized = members
+    return synchronized

@@ -1,0 +1,491 @@
+"""One incarnation of a daemon on a simulated host: the counterpart of `daemon`, in virtual time.
+
+Datagrams wait in bounded socket buffers. A *turn*, one iteration of the event loop, reads them as the real transport
+does. A ring sequence number is durable only once the disk write completes, and the node's later effects wait until
+then.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from math import inf
+from random import Random
+from traceback import extract_tb
+from typing import Final, Protocol
+
+from totemd.errors import ServiceError
+from totemd.ids import NodeId
+from totemd.managed.change import Change
+from totemd.node import Node
+from totemd.node.catching_up import CatchingUp
+from totemd.node.effects import (
+    ConfigureLogs,
+    Exit,
+    NodeEffect,
+    PersistFile,
+    ReadConfiguration,
+    ReopenLogs,
+    SendNow,
+    UseNodelist,
+    WriteConfiguration,
+)
+from totemd.node.held_effects import HeldEffects
+from totemd.node.links.arrival import ReadOrder
+from totemd.node.links.envelope import Datagram, OneLink, Plain
+from totemd.node.links.knet_links import KnetMaker
+from totemd.services.changes.ledger import COMMITTED_FILE
+from totemd.sim.config_files import ConfigFiles
+from totemd.sim.health import HealthLog
+from totemd.sim.history import End, Ended
+from totemd.sim.host import CLOCK_GRAIN_S, Host
+from totemd.sim.process import GROUP, Guest, Process
+from totemd.sim.render import datagram_line, state_line
+from totemd.sim.replicated import CONFIGURATION_EFFECTS, Replicated, stored_on
+from totemd.sim.seals import Seals
+from totemd.sim.simulation import Daemon, Simulation
+from totemd.sim.stores import FileChecker, SimulatedStore
+from totemd.totem.core import State
+from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
+from totemd.totem.membership.stored_number import stored_at_start
+
+BATCH_MAX: Final = 256
+DATA_BUFFER_BYTES: Final = 1024 * 1024
+TOKEN_BUFFER_PACKETS: Final = 1000
+"""The capacities of a simulated daemon's receive buffers, for messages and for tokens. Packets
+beyond them are dropped."""
+
+WILLS_MAX: Final = 4
+
+TURN_MIN_S: Final = 0.00002
+TURN_SPREAD_S: Final = 0.00008
+RELOAD_S: Final = 0.005
+TAKEN_OUT: Final = "was taken out of the cluster"
+KILLED: Final = "the schedule wants it"
+
+_PHASES: Final = {"gather": State.GATHER, "commit": State.COMMIT, "recovery": State.RECOVERY}
+
+
+_PLAIN: Final = Plain()
+
+
+class Transport(Protocol):
+    """The simulated network, as a daemon uses it."""
+
+    def transmit(self, host: Host, target: NodeId, data: bytes, *, unicast: bool) -> None:
+        """Send a packet from `host` to node `target`."""
+
+    def node_at(self, where: str) -> NodeId | None:
+        """Return the node with this address, or None."""
+
+    def probe_host(self, asker: "Incarnation", target: NodeId, *, wants_daemon: bool) -> None:
+        """Probe whether the host of node `target` is up, and pass any reply to `asker`."""
+
+    def drops_leave(self, host: Host, target: NodeId) -> bool:
+        """Return whether the next packet from `host` to `target` is a leave message that must be dropped."""
+
+
+@dataclass(frozen=True)
+class Environment:
+    """The parts of the simulated cluster that a daemon uses or reports to."""
+
+    transport: Transport
+    files: ConfigFiles
+    health: HealthLog
+    seals: Seals | None
+    witness: FileChecker | None
+    new_process: Callable[["Incarnation"], Process]
+    ring_seq_margin: int
+
+
+class Incarnation(Daemon):
+    """One incarnation of a simulated daemon, from its start to its end: its event loop, sockets and disk writes."""
+
+    def __init__(
+        self, sim: Simulation, env: Environment, host: Host, number: int, knet: KnetMaker | None = None
+    ) -> None:
+        super().__init__(sim, host, number)
+        self.env = env
+        self.wills: deque[tuple[bytes, bool]] = deque([(b"", False)], maxlen=WILLS_MAX)
+        """The last wills (datagrams to be sent if the daemon crashes), newest last, each with
+        whether it is sent repeatedly."""
+        self._tokens: deque[tuple[bytes, str]] = deque()
+        self._inbox: deque[tuple[bytes, str]] = deque()
+        self._inbox_bytes = 0
+        self._reading = ReadOrder()
+        self._turn_at = inf
+        stored_seq = stored_at_start(host.ring_seq or 0, env.ring_seq_margin)
+        self._held = HeldEffects(self._perform, self._write_ring_seq, stored_seq)
+        self._ring_seq_in_flight: int | None = None
+        self._files_in_flight: dict[str, PersistFile] = {}
+        self.process = env.new_process(self)
+        self.guests: list[Guest] = []
+        stored: dict[str, bytes] = {}
+        configuration = env.files.configuration(self.nodeid)
+        if sim.schedule.managed:
+            stored = stored_on(host, env.files.text(self.nodeid))
+            configuration = env.files.load(Change.decode(stored[COMMITTED_FILE]).text, self.nodeid)
+        self.replicated = Replicated(self, env.files) if stored else None
+        self.node = Node(
+            configuration,
+            stored_ring_seq=host.ring_seq or 0,
+            load_file=host.files.get,
+            incarnation=str(number),
+            own_uid=0,
+            random=Random(f"{sim.schedule.seed} life {number}").random,
+            emit=self._emit,
+            now=host.clock(sim.now),
+            seal=env.seals.maker(self) if env.seals is not None else None,
+            knet=knet,
+            stored_changes=stored,
+            ring_seq_margin=env.ring_seq_margin,
+            boot="1" if sim.schedule.history else None,
+        )
+        host.ring_seq = stored_seq
+        if stored and self.node.sealing is not None:
+            CatchingUp(self.node, None, Random(f"{sim.schedule.seed} catching up {number}").randbytes)
+        self.process.connect()
+        self.store = SimulatedStore(self, env.witness) if env.witness is not None else None
+
+    def start(self) -> None:
+        """Start the node, its client in the process group and, if there is one, its shared file store."""
+        if self.replicated is not None:
+            self.replicated.notice()
+        self.call(lambda: self.node.start(self.host.clock(self.sim.now)))
+        self.process.join()
+        if self.store is not None:
+            self.store.start()
+
+    def restart_store(self, is_old: bool) -> None:
+        """Start a new shared file store process after the previous one was killed. With `is_old` it
+        acts as an old version."""
+        if self.alive and self.store is not None and self.env.witness is not None:
+            self.store = SimulatedStore(self, self.env.witness, self.store.restarts + 1, is_old=is_old)
+            self.store.start()
+
+    def invite(self, pid: int, seconds: float) -> None:
+        """Let another client join the group, and kill it after `seconds`."""
+        guest = Guest()
+        self.call(lambda: self.node.cpg.join(guest, GROUP, pid))
+        self.guests.append(guest)
+        self.sim.at(self.sim.now + seconds, self._kill, guest)
+
+    def _kill(self, guest: Guest) -> None:
+        if self.host.busy_until > self.sim.now:
+            self.sim.at(self.host.free_at(self.sim.now), self._kill, guest)
+            return
+        self.guests.remove(guest)
+        self.call(lambda: self.node.cpg.disconnect(guest))
+
+    @property
+    def has_forced_votes(self) -> bool:
+        """Whether an operator's temporary override of the expected votes is in effect on this node."""
+        votequorum = self.node.votequorum
+        return votequorum is not None and votequorum.forced.now is not None
+
+    @property
+    def awaits_quorum(self) -> bool:
+        """Whether the ring has enough votes but no quorum yet, as while a restarted member withholds its vote."""
+        votequorum = self.node.votequorum
+        if votequorum is None or votequorum.quorate or self.sim.schedule.quorum:
+            return False
+        info = votequorum.get_info()
+        return info.total_votes >= info.quorum
+
+    @property
+    def writes(self) -> bool:
+        """Whether a ring sequence number is being written to disk. A write begun on a slow disk may
+        outlast that fault."""
+        return self._ring_seq_in_flight is not None
+
+    @property
+    def held_effects(self) -> int:
+        """The number of the node's outputs (packets and other effects) that are held back until a disk write
+        completes."""
+        return len(self._held)
+
+    # Inputs
+
+    def call(self, action: Callable[[], object]) -> None:
+        """Run `action`, a call into the node, and schedule the next event loop iteration."""
+        if not self.alive:
+            return
+        self.node.now = self.host.clock(self.sim.now)
+        try:
+            action()
+        except ServiceError:
+            self._use_token()
+            self._wake()
+            raise
+        except Exception as error:
+            self._report_exception(error)
+        self._use_token()
+        self._wake()
+
+    def _use_token(self) -> None:
+        try:
+            self.node.use_token(self.host.clock(self.sim.now))
+            self.node.ring.core.check()
+        except Exception as error:
+            self._report_exception(error)
+
+    def arrive(self, data: bytes, source: str, *, unicast: bool) -> None:
+        """Receive a datagram into a socket buffer."""
+        if not self.alive or not self.host.link_up:
+            return
+        if unicast and not self.sim.schedule.one_socket:
+            if len(self._tokens) < TOKEN_BUFFER_PACKETS:
+                self._tokens.append((data, source))
+        elif self._inbox_bytes + len(data) <= DATA_BUFFER_BYTES:
+            self._inbox.append((data, source))
+            self._inbox_bytes += len(data)
+        if self.host.busy_until <= self.sim.now:
+            self._turn()
+        else:
+            self._schedule_turn(self.host.busy_until)
+
+    def host_probe_answered(self, nodeid: NodeId, has_daemon: bool) -> None:
+        """Tell this daemon that the host of node `nodeid` has answered a probe, and whether a daemon listens there."""
+        host, sim = self.host, self.sim
+        if self.alive and host.busy_until > sim.now:
+            sim.at(host.free_at(sim.now), self.host_probe_answered, nodeid, has_daemon)
+            return
+        self.call(lambda: self.node.machine_answered(nodeid, host.clock(sim.now), has_daemon=has_daemon))
+
+    def _schedule_turn(self, at: float) -> None:
+        """Schedule an event loop iteration at simulation time `at`, unless an earlier one is scheduled.
+
+        An iteration that comes too early schedules the next one.
+        """
+        if at < self._turn_at:
+            self._turn_at = at
+            self.sim.at(at, self._run_scheduled_turn, at)
+
+    def _run_scheduled_turn(self, at: float) -> None:
+        if at != self._turn_at or not self.alive:
+            return
+        self._turn_at = inf
+        if self.sim.now < self.host.busy_until:
+            self._schedule_turn(self.host.busy_until)
+        elif self._inbox or self._tokens or self.host.moment(self.node.next_deadline()) <= self.sim.now:
+            self._turn()
+        else:
+            self._wake()
+
+    def _turn(self) -> None:
+        """Handle the received datagrams and the timers that are due."""
+        sim, host, node = self.sim, self.host, self.node
+        now = host.clock(sim.now)
+        if sim.trace is not None:
+            waiting = len(self._tokens) + len(self._inbox)
+            sim.trace.line(sim.now, self.nodeid, f"turn, {waiting} waiting, {state_line(node.ring.core)}")
+        sim.steps += 1
+        try:
+            datagrams, exhausted = self._receive()
+            if datagrams:
+                if sim.trace is not None:
+                    for data, source in datagrams:
+                        sim.trace.line(sim.now, self.nodeid, f"from {source}: {datagram_line(data)}")
+                node.receive_datagrams(datagrams, now, exhausted=exhausted)
+            if node.next_deadline() <= now:
+                if sim.trace is not None:
+                    sim.trace.line(sim.now, self.nodeid, "timer")
+                node.handle_timer(now)
+            node.use_token(now)
+            node.ring.core.check()
+        except Exception as error:
+            self._report_exception(error)
+        self.env.health.ran(self.nodeid)
+        took_s = (TURN_MIN_S + TURN_SPREAD_S * host.random.random()) * host.slowness
+        host.busy_until = max(host.busy_until, sim.now + took_s)
+        if host.slowness > 1:
+            self.env.health.busy(self.nodeid, host.busy_until)
+        self._die_if_due()
+        self._wake()
+
+    def _receive(self) -> tuple[list[Datagram], bool]:
+        """Read datagrams from the socket buffers: one token, and the messages unless the token can be handled without
+        them.
+
+        Return the datagrams, and whether the message buffer was read until empty.
+        """
+        datagrams: list[Datagram] = []
+        while self._tokens and not datagrams:
+            self._open(*self._tokens.popleft(), datagrams)
+        if self._reading.is_token_enough(datagrams[0] if datagrams else None, self.node.has_all_up_to):
+            return datagrams, False
+        for _ in range(min(BATCH_MAX, len(self._inbox))):
+            data, source = self._inbox.popleft()
+            self._inbox_bytes -= len(data)
+            self._open(data, source, datagrams)
+        return datagrams, not self._inbox
+
+    @property
+    def _envelope(self) -> OneLink:
+        return self.node.sealing or _PLAIN
+
+    def _open(self, data: bytes, source: str, into: list[Datagram]) -> None:
+        """Unwrap a datagram, and append its ring packet, if any, to `into`."""
+        opened = self._envelope.open(data, source, self.host.clock(self.sim.now))
+        if opened is not None:
+            if self.env.seals is not None:
+                self.env.seals.opened(self, data, opened)
+            into.append(opened)
+
+    def _wake(self) -> None:
+        """Schedule the daemon's next event loop iteration, for waiting datagrams or its next timer."""
+        if not self.alive:
+            return
+        if self.node.stopping:
+            self.env.health.stopping(self.nodeid)
+        now = self.sim.now
+        at = now if self._inbox or self._tokens else self.host.moment(self.node.next_deadline())
+        if at == inf:
+            return
+        busy_until = self.host.busy_until
+        if at <= now and busy_until <= now:
+            # Never run twice in the same instant: a node that is always due would stop virtual time.
+            at = now + CLOCK_GRAIN_S
+        self._schedule_turn(max(at, busy_until))
+
+    # Effects
+
+    def _emit(self, effect: NodeEffect) -> bool:
+        if not self.alive:
+            return False
+        if self.sim.trace is not None:
+            self.sim.trace.effect(self.sim.now, self.nodeid, effect)
+        if isinstance(effect, WriteConfiguration) and self.replicated is not None:
+            self.replicated.notice()
+        if not self._held.holding:
+            self._perform(effect)
+        elif not self._held.add(effect):
+            self.end(End.EXIT, "the disk does not answer")
+        self._die_if_due()
+        return self._held.writing
+
+    def _perform(self, effect: NodeEffect) -> None:
+        sim, host = self.sim, self.host
+        if not self.alive:
+            return
+        if isinstance(effect, Unicast):
+            self.env.transport.transmit(host, effect.nodeid, self._wrapped(effect.data, effect.nodeid), unicast=True)
+        elif isinstance(effect, Broadcast):
+            self._send_to_all(self._wrapped(effect.data, None))
+        elif isinstance(effect, SendNow):
+            if effect.address is None:
+                self._send_to_all(effect.data)
+            elif (target := self.env.transport.node_at(effect.address)) is not None:
+                self.env.transport.transmit(host, target, effect.data, unicast=True)
+        elif isinstance(effect, ProbeHosts):
+            for nodeid in effect.nodes:
+                self.env.transport.probe_host(self, nodeid, wants_daemon=bool(effect.data))
+        elif isinstance(effect, PersistRingSeq):
+            self._held.persist(effect)
+        elif isinstance(effect, PersistFile):
+            self._files_in_flight[effect.name] = effect
+            sim.at(sim.now + host.draw_write_latency_s(), self._file_written, effect.name)
+        elif isinstance(effect, ReadConfiguration):
+            sim.at(sim.now + RELOAD_S, self._configuration_read)
+        elif isinstance(effect, CONFIGURATION_EFFECTS) and self.replicated is not None:
+            self.replicated.perform(effect)
+        elif isinstance(effect, Exit):
+            requested = self.leaving or TAKEN_OUT in effect.reason or KILLED in effect.reason
+            self.end(End.LEAVE if requested else End.EXIT, effect.reason)
+        elif isinstance(effect, LastWill):
+            data = effect.data and self._envelope.wrap_will(effect.data)
+            if data and self.env.seals is not None:
+                self.env.seals.sealed(self, data, effect.data)
+            self.wills.append((data, effect.repeat))
+        else:
+            assert isinstance(effect, Log | ReopenLogs | ConfigureLogs | UseNodelist)
+
+    def _wrapped(self, data: bytes, to: NodeId | None) -> bytes:
+        wrapped = self._envelope.wrap(data, to)
+        if self.env.seals is not None:
+            self.env.seals.sealed(self, wrapped, data)
+        return wrapped
+
+    def _send_to_all(self, data: bytes) -> None:
+        for nodeid in self.sim.hosts:
+            if nodeid != self.nodeid:
+                self.env.transport.transmit(self.host, nodeid, data, unicast=False)
+
+    def _write_ring_seq(self, seq: int) -> None:
+        self._ring_seq_in_flight = seq
+        self.sim.at(self.sim.now + self.host.draw_write_latency_s(), self._persisted, seq)
+
+    def _persisted(self, seq: int) -> None:
+        host = self.host
+        if not self.alive:
+            return
+        if host.busy_until > self.sim.now:
+            self.sim.at(host.free_at(self.sim.now), self._persisted, seq)
+            return
+        self._ring_seq_in_flight = None
+        if host.disk_refuses:
+            host.disk_refuses = False
+            self._held.refuse()
+            self.call(lambda: self.node.persist_failed("no space left on device", host.clock(self.sim.now)))
+            self._resume()
+            return
+        host.ring_seq = seq
+        self._held.written(seq)
+        self._resume()
+
+    def _resume(self) -> None:
+        if self._held.resume():
+            self.call(lambda: self.node.effects_performed(self.host.clock(self.sim.now)))
+
+    def _file_written(self, name: str) -> None:
+        # Store the latest content, because a later write replaces an unfinished one.
+        if self.alive and name in self._files_in_flight:
+            file = self._files_in_flight.pop(name)
+            self.host.files[name] = file.data
+            self.call(lambda: self.node.file_stored(name, file.ticket, None, self.host.clock(self.sim.now)))
+
+    def _configuration_read(self) -> None:
+        if self.host.busy_until > self.sim.now:
+            self.sim.at(self.host.free_at(self.sim.now), self._configuration_read)
+            return
+        configuration = self.env.files.configuration(self.nodeid)
+        self.call(lambda: self.node.configuration_read(configuration, self.host.clock(self.sim.now)))
+
+    # Termination
+
+    def _report_exception(self, error: Exception) -> None:
+        """Report an exception from a node as a violation, and end the incarnation."""
+        place = extract_tb(error.__traceback__)[-1]
+        where = f"{place.filename.rpartition('/')[2]}:{place.lineno} in {place.name}"
+        self.sim.violated(
+            "no exception escapes", "MEM-25", f"node {self.nodeid}: {type(error).__name__}: {error} ({where})"
+        )
+        self.end(End.CRASH, "an exception escaped")
+
+    def _die_if_due(self) -> None:
+        if self.dies_in is None or not self.alive:
+            return
+        phase, effects = self.dies_in
+        state = self.node.ring.state
+        within = state is State.OPERATIONAL and self.node.synchronizing if phase == "sync" else state is _PHASES[phase]
+        if within and effects <= 0:
+            self.host.in_flight_survives = self.host.random.random() < 0.5
+            self.end(End.CRASH, f"in phase {phase}")
+        elif within:
+            self.dies_in = phase, effects - 1
+
+    def end(self, how: End, reason: str) -> None:
+        """End this daemon, record how and why, and complete or drop its unfinished disk writes."""
+        if self.alive:
+            self.note(Ended(self.sim.now, self.nodeid, self.number, how, reason))
+            self.alive = False
+            self.env.health.ended(self.nodeid)
+            if self.env.seals is not None:
+                self.env.seals.life_is_over(self)
+            if self.host.in_flight_survives:
+                if self._ring_seq_in_flight is not None:
+                    self.host.ring_seq = self._ring_seq_in_flight
+                self.host.files.update({name: file.data for name, file in self._files_in_flight.items()})
+            if self.replicated is not None:
+                self.replicated.crashed(survives=self.host.in_flight_survives)
+            if self.store is not None:
+                self.store.ended(survives=self.host.in_flight_survives)

@@ -1,0 +1,132 @@
+"""The message fast path: new messages that arrive in sequence on an operational ring.
+
+Nearly all messages qualify, and they arrive in batches. So this code reads headers from raw bytes, and does the common
+work, above all delivery, once per batch. The remaining arithmetic is the same as in `Ring.receive` (protocol/, chapter
+"Ordering"), which handles all other cases.
+"""
+
+from collections.abc import Callable, Sequence
+
+from totemd.ids import NodeId
+from totemd.limits import MCAST_HEADER_SIZE, SEQUENCE_WINDOW
+from totemd.totem.core import Core, State
+from totemd.totem.lending.direct import note_message
+from totemd.totem.ordering.delivery import deliver
+from totemd.wire.packets import (
+    GUARANTEE_AGREED,
+    ORDINARY,
+    PLAIN_MCAST_HEAD,
+    Mcast,
+    unpack_mcast_numbers,
+    unpack_plain_mcast,
+)
+
+
+def take_in_order(
+    core: Core,
+    datagrams: Sequence[tuple[bytes, NodeId | str]],
+    begin: int,
+    node_of: Callable[[NodeId | str], NodeId | None],
+) -> int:
+    """Consume consecutive fast-path messages from `datagrams`, starting at `begin`, and return their number.
+
+    Each must come from its sender's own address, according to `node_of`. The first datagram that does not qualify has
+    no effect.
+    """
+    membership, ordering = core.membership, core.ordering
+    if membership.state is not State.OPERATIONAL:
+        return 0
+    ring, window, lending, memb = membership.ring, ordering.window, core.lending, membership.memb
+    rep, ring_seq = ring.rep, ring.seq
+    is_rep = rep == core.me
+    items = window.items
+    seq = ordering.aru
+    end = min(len(datagrams), begin + window.released + SEQUENCE_WINDOW - 1 - seq)
+    if ordering.high != seq:
+        return 0
+    at = begin
+    known: NodeId | str | None = None
+    owner: NodeId | None = None
+    while at < end:
+        data, source = datagrams[at]
+        if not data.startswith(PLAIN_MCAST_HEAD) or len(data) < MCAST_HEADER_SIZE:
+            break
+        if source is not known:
+            known, owner = source, node_of(source)
+        sender, originator, number, this_seqno, its_rep, its_ring_seq, guarantee = unpack_plain_mcast(data)
+        if (
+            number != seq + 1
+            or its_ring_seq != ring_seq
+            or its_rep != rep
+            or guarantee != GUARANTEE_AGREED
+            or sender != originator
+            or sender == core.me
+            or sender not in memb
+            or owner != sender
+        ):
+            break
+        seq = number
+        items[seq] = Mcast(sender, ORDINARY, sender, seq, this_seqno, ring, guarantee, data)
+        if is_rep:
+            lending.note_sender(sender)
+        if lending.loan_out or lending.holding:
+            note_message(core, sender, seq)
+        else:
+            lending.note_holder(sender)
+        at += 1
+    taken = at - begin
+    if taken:
+        core.stats.mcast_rx += taken
+        ordering.aru = ordering.high = seq
+        deliver(core)
+    return taken
+
+
+def fast_path_capacity(core: Core) -> int:
+    """Return how many more in-sequence messages the fast path can deliver without any other protocol processing.
+
+    The result is valid until any other input arrives.
+    """
+    ordering = core.ordering
+    lending, aru = core.lending, ordering.aru
+    if (
+        core.membership.state is not State.OPERATIONAL
+        or not ordering.high_delivered == ordering.high == aru
+        or core.loopback
+        or core.lending.wanted
+        or lending.loan_out
+        or lending.holding
+    ):
+        return 0
+    return ordering.window.released + SEQUENCE_WINDOW - 1 - aru
+
+
+def take_next(core: Core, sender: NodeId, data: bytes, now: float) -> bool:
+    """Store one received message on the fast path and count it as delivered. The caller performs the delivery.
+
+    The caller has checked everything except the sequence numbers: it is a fast-path message of this ring from `sender`.
+    Return False without changing anything if it is not the next message, or an earlier one is still undelivered.
+    """
+    membership, ordering = core.membership, core.ordering
+    window, lending, seq = ordering.window, core.lending, ordering.aru + 1
+    number, this_seqno = unpack_mcast_numbers(data)
+    if (
+        number != seq
+        or ordering.high_delivered + 1 != seq
+        or ordering.high + 1 != seq
+        or membership.state is not State.OPERATIONAL
+        or seq >= window.released + SEQUENCE_WINDOW
+        or core.loopback
+    ):
+        return False
+    core.now = now
+    window.items[seq] = Mcast(sender, ORDINARY, sender, seq, this_seqno, membership.ring, GUARANTEE_AGREED, data)
+    if membership.ring.rep == core.me:
+        lending.note_sender(sender)
+    if lending.loan_out or lending.holding:
+        note_message(core, sender, seq)
+    else:
+        lending.note_holder(sender)
+    core.stats.mcast_rx += 1
+    ordering.aru = ordering.high = ordering.high_delivered = seq
+    return True

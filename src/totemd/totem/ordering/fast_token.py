@@ -1,0 +1,140 @@
+"""The token fast path: the token has no retransmit requests, and this node is missing no message.
+
+Nearly all visits qualify, and each delays every message of the ring. So this code works on raw bytes, creates no
+records, and skips the steps of `token.handle_token` that would do nothing. The remaining arithmetic is the same as in
+that function (protocol/, chapter "Ordering"), which handles all other cases.
+"""
+
+from totemd.ids import NodeId
+from totemd.limits import SEQUENCE_WINDOW
+from totemd.totem.core import Core, State
+from totemd.totem.lending.resting import note_visit, pass_on
+from totemd.totem.ordering.delivery import deliver, note_received_by_all
+from totemd.totem.ordering.flow import window_packets
+from totemd.totem.ordering.sending import send_queued
+from totemd.totem.ordering.sequence import MASK, precedes_or_equals
+from totemd.totem.ordering.token import RING_SEQ_END, note_idleness, note_rotation, share
+from totemd.wire.packets import PLAIN_TOKEN_HEAD, PLAIN_TOKEN_SIZE, pack_plain_token, unpack_plain_token
+
+
+def handle_token_fast(core: Core, data: bytes, sender: NodeId) -> bool:
+    """Handle a datagram from member `sender` if it is a fast-path token. Otherwise change nothing and return False."""
+    membership, ordering = core.membership, core.ordering
+    if len(data) != PLAIN_TOKEN_SIZE or data[:4] != PLAIN_TOKEN_HEAD or membership.state is not State.OPERATIONAL:
+        return False
+    claimed, target, seq, token_seq, aru, aru_addr, rep, ring_seq, backlog, fcc, retrans_flg, requests = (
+        unpack_plain_token(data)
+    )
+    ring = membership.ring
+    window = ordering.window
+    if (
+        requests
+        or seq != ordering.aru
+        or claimed != sender
+        or claimed == core.me
+        or rep != ring.rep
+        or ring_seq != ring.seq
+        or ordering.unserved
+        or ordering.discard_tokens
+        or not membership.settled
+        or aru > seq
+        or seq < ordering.passed_seq
+        or seq > RING_SEQ_END - SEQUENCE_WINDOW
+        or seq > window.released + SEQUENCE_WINDOW
+        or fcc > window_packets(core.parameters, wide=core.lending.in_ring)
+        or precedes_or_equals(token_seq, ordering.my_token_seq)
+    ):
+        return False
+    upper = core.upper
+    core.stats.orf_token_rx += 1
+    note_idleness(core, seq)
+    retrans_flg = note_rotation(core, retrans_flg, aru, seq)
+    if not aru == ordering.last_aru == ordering.safe_up_to == window.released:
+        note_received_by_all(core, aru)
+    if awaited := upper.waits_for_token():
+        upper.token_received()
+    ordering.calm_visits = ordering.calm_visits + 1 if ordering.seq_unchanged else 0
+    previous_last_aru, ordering.last_aru = ordering.last_aru, aru
+    ordering.cbl = len(ordering.current_queue())
+    sent = _send(core, seq, backlog, fcc) if ordering.cbl else 0
+    seq += sent
+    fcc = (fcc + sent - ordering.trc) & MASK
+    backlog = (backlog + ordering.cbl - ordering.pbl) & MASK
+    ordering.trc, ordering.pbl = sent, ordering.cbl
+    if aru_addr in (core.me, 0) or aru_addr not in membership.new_memb:
+        aru, aru_addr = seq, 0
+    ordering.aru_count = ordering.aru_count + 1 if aru == previous_last_aru and aru_addr != 0 else 0
+    ordering.my_token_seq = token_seq
+    target = note_visit(core, target)
+    token = pack_plain_token(
+        core.me, target, seq, (token_seq + 1) & MASK, aru, aru_addr, rep, ring_seq, backlog, fcc, retrans_flg
+    )
+    pass_on(core, token, seq, aru)
+    if ordering.high_delivered != seq:
+        deliver(core)
+        awaited = True
+    if awaited:
+        upper.token_sent()
+    return True
+
+
+class NextToken:
+    """A description of the next expected token, with which a node that has nothing to send can forward it on the fast
+    path."""
+
+    __slots__ = ("fcc_max", "like", "me", "sender", "target")
+
+    def __init__(self, me: NodeId, sender: NodeId, target: NodeId, like: bytes, fcc_max: int) -> None:
+        self.me = me
+        self.sender = sender
+        self.target = target
+        """`sender` is this node's predecessor in the ring, and `target` its successor."""
+        self.like = like
+        """A sample of the expected token datagram, apart from its counters. Its token_seq is that of the previous
+        token."""
+        self.fcc_max = fcc_max
+
+
+def next_token(core: Core) -> NextToken | None:
+    """Return a template that lets the caller forward the next token itself, or None if it may need full handling.
+
+    The template is valid until any other input arrives. The forwarded token differs only in its sender, the incremented
+    token_seq, and aru set to seq. The caller later passes the received token to `handle_token_fast`, which emits the
+    same packet. A token whose aru_addr shows that a member is missing messages always needs full handling.
+    """
+    membership, ordering = core.membership, core.ordering
+    ring, members = membership.ring, membership.new_memb
+    if (
+        membership.state is not State.OPERATIONAL
+        or ring.rep == core.me
+        or core.loopback
+        or membership.storing
+        or ordering.unserved
+        or ordering.discard_tokens
+        or not membership.settled
+        or ordering.passed_seq > ordering.aru
+        or ordering.aru > RING_SEQ_END - 2 * SEQUENCE_WINDOW
+        or ordering.trc
+        or ordering.pbl
+        or ordering.current_queue()
+        or core.upper.waits_for_token()
+    ):
+        return None
+    sender = members[members.index(core.me) - 1]
+    like = pack_plain_token(sender, 0, 0, ordering.my_token_seq, 0, 0, ring.rep, ring.seq, 0, 0, 0)
+    return NextToken(
+        core.me, sender, membership.successor(members), like, window_packets(core.parameters, wide=core.lending.in_ring)
+    )
+
+
+def _send(core: Core, seq: int, backlog: int, fcc: int) -> int:
+    """Multicast as many queued packets as flow control allows, and return their number."""
+    ordering = core.ordering
+    allowed = share(core, backlog, fcc)
+    reserve = allowed + window_packets(core.parameters, wide=core.lending.in_ring)
+    if ordering.window.released + SEQUENCE_WINDOW - reserve < seq:
+        # corosync fails an assertion if a token is more than one window ahead of the messages that it has.
+        return 0
+    _, sent = send_queued(core, ordering.window, seq, allowed, operational=True)
+    ordering.aru = ordering.window.contiguous_from(ordering.aru)
+    return sent

@@ -1,0 +1,58 @@
+"""Links that are cut between some nodes only: one node stays out and says why, the others work, and it comes back."""
+
+import time
+
+import pytest
+
+from totemd.node.reporting.link_report import DEAF, UNHEARD
+from totemd_lab.clients import connect
+from totemd_lab.configuration import RingSettings
+from totemd_lab.network.faults import drop_everything_from, heal
+from totemd_lab.nodes import Node
+from totemd_lab.ring import LabMaker
+
+pytestmark = pytest.mark.root
+
+SETTINGS = RingSettings(token_ms=600, token_coefficient_ms=0)
+WAIT_S = 10.0
+STAYS_S = 4.0
+"""Long enough for several of the rings that would be made and lost again."""
+
+
+def warnings(node: Node) -> set[tuple[str, tuple[int, ...]]]:
+    with connect(node) as client:
+        return {(warning.kind, tuple(warning.nodes)) for warning in client.status().warnings}
+
+
+@pytest.mark.parametrize(
+    ("nodes", "deaf", "said", "unknown"),
+    [
+        (3, {1: 3, 3: 1}, {(DEAF, (3, 1)), (UNHEARD, (3, 1))}, {1: (DEAF, (3, 1)), 3: (UNHEARD, (3, 1))}),
+        (5, {3: 2}, {(DEAF, (3, 2))}, {}),
+    ],
+    ids=["neither hears the other", "one way"],
+)
+def test_one_node_stays_out_while_a_link_is_cut(
+    make_lab: LabMaker, nodes: int, deaf: dict[int, int], said: set[tuple], unknown: dict[int, tuple]
+) -> None:
+    lab = make_lab("T" * nodes, SETTINGS)
+    lab.start()
+    everybody = lab.wait_formed().members
+    others = [node for node in lab.nodes if node.nodeid != 3]
+    for nodeid, unheard in deaf.items():
+        drop_everything_from(lab.node(nodeid), [lab.node(unheard).member.address])
+    ring = lab.wait_formed(others)
+    assert ring.quorate, lab.describe()
+    time.sleep(STAYS_S)
+    assert [node.view() for node in others] == [ring] * len(others), lab.describe()
+    # The ends of a link that is cut both ways know only what they do not hear themselves.
+    expected = [{one for one in said if one != unknown.get(node.nodeid)} for node in lab.nodes]
+    assert [warnings(node) for node in lab.nodes] == expected
+    left_out = lab.node(3).view()
+    assert left_out is not None
+    assert (left_out.members, left_out.quorate) == ((3,), False)
+    assert "node 3 does not hear node" in lab.node(3).log_text()
+    for nodeid in deaf:
+        heal(lab.node(nodeid))
+    assert lab.wait_formed(timeout_s=WAIT_S).members == everybody
+    assert [warnings(node) for node in lab.nodes] == [set()] * nodes

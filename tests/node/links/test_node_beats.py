@@ -1,0 +1,85 @@
+"""Members know how well they hear each other, and who is to blame where packets get lost."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from totemd.node.links.reachability import SAMPLES_MIN, _Peer
+from totemd.node.reporting.loss_report import EVIDENCE_LOSS, WARNING_LOSS, loss_warnings
+from totemd.wire.packets import FEATURE_BEATS
+from worlds.node_world import World, lose
+
+
+def ring_of(count):
+    world = World(count)
+    for nodeid in range(1, count + 1):
+        world.start(nodeid)
+    assert world.run(5, lambda: all(len(life.node.ring.members) == count for life in world.lives.values()))
+    return world
+
+
+def losses_told(node):
+    return [warning["nodes"][0] for warning in node.status()["warnings"] if warning["kind"] == "loss"]
+
+
+def test_all_nodes_name_the_one_that_loses_packets():
+    world = ring_of(4)
+    world.run(30)
+    assert not any(losses_told(life.node) for life in world.lives.values())
+    lose(world, 3, 0.3)
+    world.run(60)
+    assert [losses_told(life.node) for life in world.lives.values()] == [[3]] * 4
+    hearing = {node["nodeid"]: node["hearing"] for node in world.lives[1].node.nodes()}
+    assert hearing[1] is None
+    assert hearing[2]["lost_from_percent"] == hearing[2]["lost_to_percent"] == 0
+    assert hearing[3]["lost_from_percent"] > 10 < hearing[3]["lost_to_percent"]
+    assert 0.2 < hearing[2]["latency_ms"] < 2
+
+
+def test_no_heartbeats_are_sent_with_an_older_node_in_the_ring():
+    world = World(3)
+    for nodeid in (1, 2, 3):
+        world.start(nodeid)
+    world.lives[2].node.ring.core.membership.announced &= ~FEATURE_BEATS
+    world.run(10)
+    first = world.lives[1].node
+    assert first.ring.members == (1, 2, 3)
+    assert [node["hearing"] for node in first.nodes()] == [None] * 3
+    world.crash(2)
+    world.run(20)
+    assert first.ring.members == (1, 3)
+    assert first.nodes()[2]["hearing"]["heard_ago_s"] < 5
+
+
+@given(st.integers(3, 9), st.data())
+def test_a_node_that_loses_packets_on_all_paths_is_named(count, data):
+    nodes = range(1, count + 1)
+    bad = data.draw(st.sampled_from(nodes))
+    ways = [(one, other) for one in nodes for other in nodes if one != other]
+    share = st.floats(WARNING_LOSS, 1)
+    losses = {
+        way: data.draw(share) if bad in way else data.draw(st.floats(0, EVIDENCE_LOSS, exclude_max=True))
+        for way in ways
+    }
+    (warning,) = loss_warnings(losses)
+    assert warning.nodes == (bad, *(nodeid for nodeid in nodes if nodeid != bad))
+
+
+@given(st.dictionaries(st.tuples(st.integers(1, 9), st.integers(10, 19)), st.floats(0, 1)))
+def test_each_lossy_path_is_covered_by_a_warning(losses):
+    """By a warning that has both its ends."""
+    told = [set(warning.nodes) for warning in loss_warnings(losses)]
+    for way, share in losses.items():
+        assert (share >= WARNING_LOSS) <= any(set(way) <= nodes for nodes in told)
+
+
+def test_skipped_sequence_numbers_count_as_lost():
+    peer = _Peer()
+    for number in (50, 51, 53, 52, 53, *range(56, 56 + SAMPLES_MIN)):
+        peer.heard(number, 1.0)
+    # 52 came late: it counts as lost. So do 54 and 55.
+    assert peer.losses.count == 1 + 2 + 3 + SAMPLES_MIN - 1
+    assert round(peer.loss * peer.losses.count) == 3
+    before = peer.losses.count
+    # A new life.
+    assert peer.heard(1, 2.0)
+    assert peer.losses.count == before
