@@ -372,3 +372,25 @@ def test_the_log_needs_no_quorum(lonely, files, told, capsys):
     assert capsys.readouterr().out.endswith("n1 warning: a fan stands still\n")
     files.set_value("load", b"3")
     assert files.values() == {1: {"load": b"3"}}
+
+
+@pytest.mark.parametrize("source", ["{}/file", "{}/link", "/{}"])
+def test_recursive_get_leaves_local_files_with_the_shared_path_alone(told, files, tmp_path, source):
+    told("mkdir", "-p", tmp_path)
+    files.put(f"{tmp_path}/file", b"shared")
+    told("ln", "file", tmp_path / "link")
+    for name in ("file", "link"):
+        (tmp_path / name).write_text(name)
+    told("get", "-r", source.format(tmp_path), tmp_path / "out")
+    assert [(tmp_path / name).read_text() for name in ("file", "link")] == ["file", "link"]
+    assert sorted(os.listdir(tmp_path / "out")) == (["file", "link"] if source == "/{}" else [source[3:]])
+
+
+def test_recursive_get_does_not_follow_local_links(told, files, tmp_path):
+    fill(files)
+    (tmp_path / "outside").mkdir()
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out/web").symlink_to("../outside")
+    told("get", "-r", "/", tmp_path / "out")
+    assert os.listdir(tmp_path / "outside") == []
+    assert (tmp_path / "out/web/empty").exists()

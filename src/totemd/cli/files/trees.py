@@ -6,7 +6,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from totemd.cli.command import CommandError
+from totemd.cli.files.paths import parent
 from totemd.client import FileEntry, Files
+from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE, split
 
 
@@ -47,15 +50,26 @@ def write_file(target: Path, data: bytes, mode: int) -> None:
 
 
 def write_tree(files: Files, path: str, target: Path) -> int:
-    """Copy the shared directory `path` into the local directory `target`, and return the number of files."""
+    """Copy the contents of the shared directory `path`, or the file or link `path`, into the directory `target`.
+
+    Return the number of files. Local links below `target` are replaced, never followed.
+    """
+    top = files.stat(path)
     entries = files.list(path, whole=True)
-    prefix = path.rstrip("/") + "/"
-    target.mkdir(exist_ok=True, mode=local_mode(files.stat(path)) | stat.S_IRWXU)
+    is_directory = top.kind == "directory"
+    target.mkdir(exist_ok=True, mode=local_mode(top) | stat.S_IRWXU if is_directory else 0o777)
+    directories = {top.path if is_directory else parent(top.path): target}
     count = 0
     for entry in entries:
-        destination = target / entry.path.removeprefix(prefix)
+        if parent(entry.path) not in directories:
+            # A link can become a directory between two pages of the listing.
+            raise CommandError(f"{printable(parent(entry.path))} changed during the copy: try again")
+        destination = directories[parent(entry.path)] / split(entry.path)[-1]
+        if destination.is_symlink():
+            destination.unlink()
         if entry.kind == "directory":
             destination.mkdir(exist_ok=True, mode=local_mode(entry) | stat.S_IRWXU)
+            directories[entry.path] = destination
         elif entry.kind == "link":
             destination.unlink(missing_ok=True)
             destination.symlink_to(entry.to or "")
