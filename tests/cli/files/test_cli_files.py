@@ -17,11 +17,12 @@ from totemd.cli.ctl import main
 from totemd.cli.files import restoring, uploading
 from totemd.cli.files.sources import open_source
 from totemd.cli.files.times import moment, moment_from
-from totemd.client import open_files
+from totemd.client import Files, open_files
 from totemd.client.errors import Refused
 from totemd.client.files import SOCKET_VARIABLE
 from totemd.files.core.rights import Caller
 from totemd.files.store import server
+from totemd_lab.ring import wait_until
 
 
 @pytest.fixture
@@ -394,3 +395,30 @@ def test_recursive_get_does_not_follow_local_links(told, files, tmp_path):
     told("get", "-r", "/", tmp_path / "out")
     assert os.listdir(tmp_path / "outside") == []
     assert (tmp_path / "out/web/empty").exists()
+
+
+def test_backup_without_quorum_warns(told, lonely, files, tmp_path, capsys):
+    fill(files)
+    assert told("backup", tmp_path / "a.tar")["current"]
+    lonely.set_quorate(False)
+    assert wait_until(lambda: files.status()["reason"] == "no_quorum", 5)
+    assert main(["--json", "files", "backup", str(tmp_path / "a.tar")]) == 0
+    out, err = capsys.readouterr()
+    assert not json.loads(out)["current"]
+    assert "may lack recent writes: the cluster has no quorum" in err
+
+
+@pytest.mark.parametrize("state", ["empty", "no_store", "other_store", "damaged"])
+def test_a_bad_replica_does_not_replace_an_archive(told, lonely, files, tmp_path, capsys, monkeypatch, state):
+    archive, status = tmp_path / "a.tar.gz", Files.status
+    files.put("/a", b"a")
+    told("backup", archive)
+    good = archive.read_bytes()
+    if state in ("empty", "no_store"):
+        files.remove("/a")
+    if state in ("no_store", "other_store"):
+        lonely.store.replica.reason = state
+    monkeypatch.setattr(Files, "status", lambda self: {**status(self), "damaged": state == "damaged"})
+    assert failed(capsys, "backup", archive)[0] == 1
+    assert archive.read_bytes() == good
+    assert main(["files", "backup", str(tmp_path / "new.tar")]) == (state == "no_store")

@@ -107,6 +107,7 @@ def tops(tree):
 def test_an_import_replaces_any_tree_even_a_full_one_after_an_interruption(running, tree, before, is_full, changes):
     socket, files, archive = running
     reset(files, tree)
+    archive.unlink(missing_ok=True)
     assert totemctl(socket, "backup", archive)[1]["entries"] == len(tree) - 1
     set_tree(files, before)
     wanted = {path: one for path, one in before.items() if not any(is_in(path, top) for top in tops(tree))} | tree
@@ -123,6 +124,7 @@ def test_an_import_replaces_any_tree_even_a_full_one_after_an_interruption(runni
 def test_an_interrupted_import_is_finished_by_the_same_command(running, tree, is_tight, interruptions):
     socket, files, archive = running
     reset(files, tree)
+    archive.unlink(missing_ok=True)
     totemctl(socket, "backup", archive)
     set_tree(files, EMPTY)
     if is_tight:

@@ -67,6 +67,9 @@ def _add_archive_commands(commands: Commands) -> None:
 A backup made by root includes the secrets, so protect it accordingly. Other users get the files that they can read.
 The archive is compressed if FILE ends in .gz, .bz2 or .xz. Restore it with `totemctl files import`.
 
+Without quorum, the command saves this node's replica and warns that recent writes may be missing. An empty or damaged
+replica never replaces an archive that has entries.
+
 {EXIT}
 
 example:

@@ -10,6 +10,7 @@ import pwd
 import stat
 import sys
 import tarfile
+import zlib
 from argparse import Namespace
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
@@ -25,7 +26,7 @@ from totemd.cli.files.staging import is_staged
 from totemd.cli.files.trees import replacing
 from totemd.cli.files.uploading import Uploader
 from totemd.client import FileEntry, Files
-from totemd.client.errors import Refused
+from totemd.client.errors import Refused, Undecided
 from totemd.files.core.entry import DIRECTORY, PRIVATE
 
 COMPRESSIONS: Final[Mapping[str, Callable[..., Any]]] = {
@@ -38,13 +39,18 @@ COMPRESSIONS: Final[Mapping[str, Callable[..., Any]]] = {
 
 NOBODY: Final = 65534
 
+_DAMAGED: Final = "this node's replica is damaged"
+
 _TYPES: Final = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "link": tarfile.SYMTYPE}
 
 
 def backup(arguments: Namespace) -> int:
     """Run `totemctl files backup`."""
     with connected(arguments) as files:
-        entries = Progress(arguments).count("saved", _all_entries(files), files.status()["entries"])
+        outdated = _why_not_current(files)
+        status = files.status()
+        _check_replica(files, status, outdated, arguments.file)
+        entries = Progress(arguments).count("saved", _all_entries(files), status["entries"])
         if arguments.file == "-":
             if sys.stdout.isatty():
                 raise CommandError("refusing to write an archive to a terminal: name a file, or use a pipe")
@@ -54,12 +60,63 @@ def backup(arguments: Namespace) -> int:
             # Only the owner may read the archive, because it contains the secrets.
             with replacing(target, 0o600) as descriptor:
                 count, skipped = _write_archive(entries, descriptor, target.suffix)
+    is_damaged = bool(status.get("damaged"))
+    warning = _DAMAGED if is_damaged else outdated
+    if warning:
+        print(f"totemctl: warning: the backup may lack recent writes: {warning}", file=sys.stderr)
     if skipped:
         print(f"totemctl: skipped {counted(skipped, 'file')}: permission denied", file=sys.stderr)
     if arguments.file != "-":
         text = f"Wrote {counted(count, 'entry', 'entries')} to {arguments.file}."
-        say(arguments, text, file=arguments.file, entries=count, left_out=skipped)
+        say(
+            arguments,
+            text,
+            file=arguments.file,
+            entries=count,
+            left_out=skipped,
+            current=not warning,
+            damaged=is_damaged,
+        )
     return 0
+
+
+def _why_not_current(files: Files) -> str:
+    """Wait until the replica has every acknowledged write. Return why that cannot be confirmed, or "" on success."""
+    # The status alone may predate a network partition.
+    try:
+        files.barrier()
+    except Undecided:
+        return "the other replicas did not answer in time"
+    except Refused as error:
+        return error.message or error.code
+    return ""
+
+
+def _check_replica(files: Files, status: Mapping[str, Any], outdated: str, file: str) -> None:
+    """Raise CommandError if a backup of this replica would be worthless, or could destroy a better one in `file`."""
+    is_empty = status["entries"] <= 2 and all(entry.path == f"/{PRIVATE}" for entry in files.list(whole=True))
+    if is_empty and outdated:
+        raise CommandError(f"no backup was written, because this node's replica is empty and not current: {outdated}")
+    if status.get("damaged"):
+        problem = _DAMAGED
+    elif status["reason"] == "other_store":
+        problem = "this node's replica belongs to another cluster"
+    elif is_empty:
+        problem = "the shared files are empty"
+    else:
+        return
+    if file != "-" and _is_archive_with_entries(Path(file)):
+        raise CommandError(f"refusing to replace the archive {file}, because {problem}: name a new file")
+
+
+def _is_archive_with_entries(path: Path) -> bool:
+    if not path.is_file():
+        return False
+    try:
+        with tarfile.open(path) as archive:
+            return any(member.name not in (".", PRIVATE) for member in archive)
+    except (tarfile.TarError, EOFError, lzma.LZMAError, zlib.error):
+        return False
 
 
 def _write_archive(entries: Iterable[FileEntry], descriptor: int, suffix: str) -> tuple[int, int]:

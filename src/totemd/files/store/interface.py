@@ -130,7 +130,7 @@ class Interface(LockRequests, HistoryRequests):
             "reason": reason,
             "text": REASONS.get(reason, ""),
             "behind": replica is not None and replica.behind,
-            "damaged": replica is not None and replica.is_damaged,
+            "damaged": store.disk.lost_up_to > 0 if replica is None else replica.is_damaged,
             "version": state.version,
             "committed": 0 if replica is None else replica.committed,
             "copies": sorted(replicas, key=lambda copy: (copy["nodeid"], copy["name"])),
