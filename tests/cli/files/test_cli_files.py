@@ -422,3 +422,15 @@ def test_a_bad_replica_does_not_replace_an_archive(told, lonely, files, tmp_path
     assert failed(capsys, "backup", archive)[0] == 1
     assert archive.read_bytes() == good
     assert main(["files", "backup", str(tmp_path / "new.tar")]) == (state == "no_store")
+
+
+@pytest.mark.parametrize(("words", "status"), [(["backup"], 0), (["get", "-r", "/"], 1)])
+def test_unreadable_directories_are_named(told, files, tmp_path, monkeypatch, capsys, words, status):
+    fill(files)
+    told("mkdir", "/empty")
+    monkeypatch.setattr(server, "numbers_of", lambda _: (1000, 1000))
+    monkeypatch.setattr(server, "caller_with", lambda *_: Caller("alice", ("alice",)))
+    assert main(["--json", "files", *words, str(tmp_path / "out")]) == status
+    out, err = capsys.readouterr()
+    assert json.loads(out)["unreadable"] == ["/private", "/web"]
+    assert "skipped the contents of /web: permission denied" in err

@@ -13,7 +13,7 @@ from totemd.cli.files.command import connected
 from totemd.cli.files.paths import MOUNTPOINT
 from totemd.cli.files.staging import is_staged
 from totemd.cli.files.times import moment
-from totemd.cli.files.trees import local_mode, write_file, write_tree
+from totemd.cli.files.trees import local_mode, report_unreadable, write_file, write_tree
 from totemd.cli.render import jsonable
 from totemd.client import FileEntry, Files, OldVersion, VerifiedCopy
 from totemd.client.errors import Refused
@@ -102,10 +102,11 @@ def get(arguments: Namespace) -> int:
         if arguments.recursive:
             if target is None:
                 raise CommandError("with -r, FILE must name the destination directory")
-            count = write_tree(files, arguments.path, target)
+            count, unreadable = write_tree(files, arguments.path, target)
+            report_unreadable(unreadable)
             if arguments.json:
-                print_json({"path": arguments.path, "directory": str(target), "files": count})
-            return 0
+                print_json({"path": arguments.path, "directory": str(target), "files": count, "unreadable": unreadable})
+            return 1 if unreadable else 0
         entry = _entry(files, arguments.path, arguments.version)
     data = entry.data or b""
     if arguments.json:

@@ -2,13 +2,15 @@
 
 import os
 import stat
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 from totemd.cli.command import CommandError
 from totemd.cli.files.paths import parent
 from totemd.client import FileEntry, Files
+from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE, split
 
@@ -49,10 +51,33 @@ def write_file(target: Path, data: bytes, mode: int) -> None:
         file.write(data)
 
 
-def write_tree(files: Files, path: str, target: Path) -> int:
+def unreadable_directories(files: Files, entries: Sequence[FileEntry]) -> list[str]:
+    """Return the directories whose contents the recursive listing `entries` omits for lack of permission."""
+    non_empty = {parent(entry.path) for entry in entries}
+    unreadable = []
+    for entry in entries:
+        if entry.kind == "directory" and entry.path not in non_empty:
+            try:
+                files.list(entry.path)
+            except Refused as error:
+                if error.code == "access":
+                    unreadable.append(entry.path)
+                elif error.code != "not_found":
+                    raise
+    return unreadable
+
+
+def report_unreadable(directories: Sequence[str]) -> None:
+    """Name on standard error each shared directory whose contents were not copied."""
+    for path in directories:
+        print(f"totemctl: skipped the contents of {printable(path)}: permission denied", file=sys.stderr)
+
+
+def write_tree(files: Files, path: str, target: Path) -> tuple[int, list[str]]:
     """Copy the contents of the shared directory `path`, or the file or link `path`, into the directory `target`.
 
-    Return the number of files. Local links below `target` are replaced, never followed.
+    Return the number of files, and the directories that the user may not read. Local links below `target` are replaced,
+    never followed.
     """
     top = files.stat(path)
     entries = files.list(path, whole=True)
@@ -76,4 +101,4 @@ def write_tree(files: Files, path: str, target: Path) -> int:
         else:
             write_file(destination, files.get(entry.path).data or b"", local_mode(entry))
             count += 1
-    return count
+    return count, unreadable_directories(files, entries)

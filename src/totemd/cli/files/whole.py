@@ -23,7 +23,7 @@ from totemd.cli.files.command import connected
 from totemd.cli.files.progress import Progress
 from totemd.cli.files.sources import open_source
 from totemd.cli.files.staging import is_staged
-from totemd.cli.files.trees import replacing
+from totemd.cli.files.trees import replacing, report_unreadable, unreadable_directories
 from totemd.cli.files.uploading import Uploader
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused, Undecided
@@ -46,11 +46,12 @@ _TYPES: Final = {"file": tarfile.REGTYPE, "directory": tarfile.DIRTYPE, "link": 
 
 def backup(arguments: Namespace) -> int:
     """Run `totemctl files backup`."""
+    unreadable: list[str] = []
     with connected(arguments) as files:
         outdated = _why_not_current(files)
         status = files.status()
         _check_replica(files, status, outdated, arguments.file)
-        entries = Progress(arguments).count("saved", _all_entries(files), status["entries"])
+        entries = Progress(arguments).count("saved", _all_entries(files, unreadable), status["entries"])
         if arguments.file == "-":
             if sys.stdout.isatty():
                 raise CommandError("refusing to write an archive to a terminal: name a file, or use a pipe")
@@ -64,6 +65,7 @@ def backup(arguments: Namespace) -> int:
     warning = _DAMAGED if is_damaged else outdated
     if warning:
         print(f"totemctl: warning: the backup may lack recent writes: {warning}", file=sys.stderr)
+    report_unreadable(unreadable)
     if skipped:
         print(f"totemctl: skipped {counted(skipped, 'file')}: permission denied", file=sys.stderr)
     if arguments.file != "-":
@@ -74,6 +76,7 @@ def backup(arguments: Namespace) -> int:
             file=arguments.file,
             entries=count,
             left_out=skipped,
+            unreadable=unreadable,
             current=not warning,
             damaged=is_damaged,
         )
@@ -147,11 +150,11 @@ def _write_members(entries: Iterable[FileEntry], out: IO[bytes]) -> tuple[int, i
     return count, skipped
 
 
-def _all_entries(files: Files) -> Iterator[FileEntry]:
+def _all_entries(files: Files, unreadable: list[str]) -> Iterator[FileEntry]:
     """Yield all entries of the shared files with their contents, for a backup.
 
     Root gets a consistent snapshot. For other users the files are fetched one by one, and those that the user may not
-    read are yielded without data.
+    read are yielded without data. Directories that the user may not read are appended to `unreadable`.
     """
     try:
         yield from files.copy()
@@ -159,7 +162,9 @@ def _all_entries(files: Files) -> Iterator[FileEntry]:
     except Refused as error:
         if error.code != "access":
             raise
-    for entry in (files.stat("/"), *files.list(whole=True)):
+    entries = files.list(whole=True)
+    unreadable.extend(unreadable_directories(files, entries))
+    for entry in (files.stat("/"), *entries):
         try:
             yield files.get(entry.path) if entry.kind == "file" else entry
         except Refused as error:
