@@ -7,6 +7,7 @@ import sqlite3
 import tarfile
 import time
 from argparse import Namespace
+from contextlib import closing
 
 import pytest
 
@@ -434,3 +435,14 @@ def test_unreadable_directories_are_named(told, files, tmp_path, monkeypatch, ca
     out, err = capsys.readouterr()
     assert json.loads(out)["unreadable"] == ["/private", "/web"]
     assert "skipped the contents of /web: permission denied" in err
+
+
+def test_a_link_to_a_pmxcfs_database_is_read_with_its_wal(tmp_path):
+    (tmp_path / "link.db").symlink_to("config.db")
+    with closing(sqlite3.connect(tmp_path / "config.db")) as database:
+        database.executescript(
+            "CREATE TABLE tree (inode, parent, type, mtime, name, data); PRAGMA journal_mode = WAL;"
+            "INSERT INTO tree VALUES (2, 0, 8, 1, 'new', 'x');"
+        )
+        with open_source(tmp_path / "link.db") as items:
+            assert [item.names for item in items] == [("new",)]

@@ -283,7 +283,9 @@ def _read_pmxcfs(path: Path) -> Iterator[Item]:
 
 
 def _open_database(path: Path) -> sqlite3.Connection:
-    address = path.absolute().as_uri()
+    # The WAL file is beside the database itself, not beside a link to it.
+    path = path.resolve()
+    address = path.as_uri()
     # Recent writes may still be in the WAL file. Without one, the database can be opened as immutable.
     has_no_wal = not path.with_name(path.name + "-wal").exists()
     return sqlite3.connect(f"{address}?mode=ro{'&immutable=1' if has_no_wal else ''}", uri=True)
