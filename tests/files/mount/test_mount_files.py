@@ -655,3 +655,14 @@ def test_a_move_into_or_out_of_private_asks_for_a_copy(tmp_path):
             with pytest.raises(OSError, match="private") as raised:
                 program.mount.rename(*program.place(old), *program.place(new), 0)
             assert raised.value.errno == errno.EXDEV
+
+
+def test_an_uninitialized_store_is_not_taken_for_a_removed_file(lonely, files, monkeypatch):
+    program = Program(lonely)
+    number = program.begin(os.O_WRONLY | os.O_TRUNC)
+    program.pwrite(number, b"new", 0)
+    with monkeypatch.context() as patch:
+        patch.setattr(lonely.store.replica, "reason", "no_store")
+        assert refused(lambda: program.mount.fsync(number)) == errno.EROFS
+    program.close(number)
+    assert files.get("/f").data == b"new"

@@ -317,7 +317,7 @@ class Replica:
         """
         self.now = now
         if self.reason not in ("", "comparing"):
-            raise FileError("no_quorum" if self.reason != "no_store" else "not_found", REASONS[self.reason])
+            raise FileError("no_quorum", REASONS[self.reason])
         if self._is_replicating and self._lacks_feature(operation):
             raise FileError("not_supported", REASONS["upgrade"])
         if isinstance(operation, Dismiss):
