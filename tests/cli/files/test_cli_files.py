@@ -446,3 +446,8 @@ def test_a_link_to_a_pmxcfs_database_is_read_with_its_wal(tmp_path):
         )
         with open_source(tmp_path / "link.db") as items:
             assert [item.names for item in items] == [("new",)]
+
+
+def test_get_with_json_writes_the_file_too(told, files, tmp_path):
+    files.put("/a", b"text")
+    assert told("get", "/a", tmp_path / "out")["data"] == (tmp_path / "out").read_text() == "text"

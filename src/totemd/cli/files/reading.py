@@ -109,11 +109,11 @@ def get(arguments: Namespace) -> int:
             return 1 if unreadable else 0
         entry = _entry(files, arguments.path, arguments.version)
     data = entry.data or b""
+    if target is not None:
+        write_file(target, data, local_mode(entry))
     if arguments.json:
         print_json(_with_content(entry, data))
-    elif target is not None:
-        write_file(target, data, local_mode(entry))
-    else:
+    elif target is None:
         sys.stdout.flush()
         with os.fdopen(os.dup(sys.stdout.fileno()), "wb") as out:
             out.write(data)
