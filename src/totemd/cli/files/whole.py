@@ -1,6 +1,7 @@
 """`totemctl files backup` and `totemctl files import`, which work on all files at once."""
 
 import bz2
+import errno
 import grp
 import gzip
 import io
@@ -28,6 +29,7 @@ from totemd.cli.files.uploading import Uploader
 from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused, Undecided
 from totemd.files.core.entry import DIRECTORY, PRIVATE
+from totemd.host.state import sync_directory
 
 COMPRESSIONS: Final[Mapping[str, Callable[..., Any]]] = {
     ".gz": gzip.open,
@@ -61,6 +63,7 @@ def backup(arguments: Namespace) -> int:
             # Only the owner may read the archive, because it contains the secrets.
             with replacing(target, 0o600) as descriptor:
                 count, skipped = _write_archive(entries, descriptor, target.suffix)
+            _sync_name(target)
     is_damaged = bool(status.get("damaged"))
     warning = _DAMAGED if is_damaged else outdated
     if warning:
@@ -120,6 +123,16 @@ def _is_archive_with_entries(path: Path) -> bool:
             return any(member.name not in (".", PRIVATE) for member in archive)
     except (tarfile.TarError, EOFError, lzma.LZMAError, zlib.error):
         return False
+
+
+def _sync_name(archive: Path) -> None:
+    """Make the archive's directory entry durable. May raise OSError."""
+    try:
+        sync_directory(archive.parent)
+    except OSError as error:
+        # The directory may be write-only, or on a file system that cannot sync directories, such as /dev/fd.
+        if error.errno not in (errno.EACCES, errno.EINVAL):
+            raise
 
 
 def _write_archive(entries: Iterable[FileEntry], descriptor: int, suffix: str) -> tuple[int, int]:

@@ -21,6 +21,7 @@ import msgpack
 from totemd.files.core.effects import Cause
 from totemd.files.store.disk_worker import Helper
 from totemd.host.portability import MADV_HUGEPAGE, O_DIRECT, write_durably
+from totemd.host.state import sync_directory
 from totemd.packed import packed_up_to_bytes
 from totemd.record import record
 
@@ -100,6 +101,9 @@ class Journal:
         self._paths = [Path(f"{beside}-operations{number}") for number in (1, 2)]
         self._files = [_open_direct(path) for path in self._paths]
         self._sizes = [os.fstat(file).st_size for file in self._files]
+        if not all(self._sizes):
+            # Syncing a new file does not make its name durable.
+            sync_directory(self._paths[0].parent)
         self._last_versions = [-1, -1]
         """For each of the two journal files, the version to which its last batch applies; -1 if it has no batch."""
         self._active = 0

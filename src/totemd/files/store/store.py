@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from hashlib import blake2b
 from math import inf
+from pathlib import Path
 from typing import Final, TypeVar
 
 import trio
@@ -42,6 +43,7 @@ from totemd.files.store.marks_file import MarkItems, MarksFile
 from totemd.files.store.presence import Presence
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.unwritten import Unwritten
+from totemd.host.state import sync_directory
 from totemd.ipc.native.access import FILES, LOCKS
 
 T = TypeVar("T")
@@ -198,21 +200,27 @@ class FileStore:
                 self.log("error", text)
 
     def _save_conflict_copies(self, effect: PutAside) -> None:
-        directory = self.disk.path.parent / "aside" / time.strftime("%Y-%m-%dT%H%M%S")
+        """Save the files that only this replica has. This blocks, because the next effect overwrites them on disk."""
+        state_directory = self.disk.path.parent
+        directory = state_directory / "aside" / time.strftime("%Y-%m-%dT%H%M%S")
+        saved, lost = [], []
         for path, entry in effect.files:
             target = directory / path.lstrip("/")
             try:
-                target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-                target.write_bytes(entry.data)
-                target.chmod(0o600)
+                _write_conflict_copy(target, entry.data, state_directory)
             except OSError as error:
+                lost.append(path)
                 self.log(
                     "error", f"{path} was changed only on this node, and cannot be saved in {target}: {error.strerror}"
                 )
-        names = ", ".join(path for path, _ in effect.files[:10])
-        text = f"files changed only on this node while it was partitioned are saved in {directory}: {names}"
-        self.log("warning", text)
-        self.notes.say("warning", text)
+            else:
+                saved.append(path)
+        for paths, severity, result in ((saved, "warning", "are saved"), (lost, "error", "could not be saved")):
+            if paths:
+                names = ", ".join(paths[:10])
+                text = f"files changed only on this node while it was partitioned {result} in {directory}: {names}"
+                self.log(severity, text)
+                self.notes.say(severity, text)
 
     def _schedule(self) -> None:
         """After any input, start pending disk writes and wake the timer task if the replica's deadline is earlier."""
@@ -401,3 +409,14 @@ class FileStore:
         if batch.version is not None:
             self.replica.stored(batch.version, now)
         self._schedule()
+
+
+def _write_conflict_copy(target: Path, data: bytes, top: Path) -> None:
+    """Write a file, and fsync it and the directories above it up to `top`. May raise OSError."""
+    target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    for above in target.relative_to(top).parents:
+        sync_directory(top / above)
