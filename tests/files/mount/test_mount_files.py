@@ -8,6 +8,7 @@ import shutil
 import threading
 import time
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import HealthCheck, example, given, settings
@@ -25,6 +26,7 @@ from totemd.files.mount.calls import StoreCalls
 from totemd.files.mount.inodes import TOP
 from totemd.files.mount.operations import RENAME_NOREPLACE, Operations
 from totemd.files.mount.snapshots import Budget
+from totemd.files.mount.threads import Threads
 from totemd_lab.ring import wait_until
 
 
@@ -666,3 +668,21 @@ def test_an_uninitialized_store_is_not_taken_for_a_removed_file(lonely, files, m
         assert refused(lambda: program.mount.fsync(number)) == errno.EROFS
     program.close(number)
     assert files.get("/f").data == b"new"
+
+
+@pytest.mark.parametrize("stops_first", [True, False])
+def test_a_stopping_mount_acknowledges_no_write(tmp_path, stops_first):
+    served = []
+
+    def answer(kind, inode, request):
+        served.append(kind)
+        threads._ended.set()
+        return mount_wire.WRITE_OUT.pack(1)
+
+    with (tmp_path / "device").open("wb") as device:
+        threads = Threads(device.fileno(), SimpleNamespace(answer=answer), print)
+        if stops_first:
+            threads._ended.set()
+        threads._serve(mount_wire.REQUEST.pack(mount_wire.WRITE, 7, TOP, 0, 0, 1))
+    assert mount_wire.ANSWER.unpack_from((tmp_path / "device").read_bytes())[1:] == (-errno.ENOTCONN, 7)
+    assert served == ([] if stops_first else [mount_wire.WRITE])

@@ -12,7 +12,7 @@ from typing import Final
 
 from totemd.files.mount.calls import CHANGES_MAX
 from totemd.files.mount.requests import Requests
-from totemd.files.mount.wire import ANSWER, REQUEST, REQUEST_BYTES
+from totemd.files.mount.wire import ANSWER, REQUEST, REQUEST_BYTES, WRITE
 
 THREADS_MAX: Final = CHANGES_MAX + 100
 """Maximum number of threads that serve FUSE requests.
@@ -96,12 +96,20 @@ class Threads:
                     return
                 self._idle += 1
 
+    def _check_running(self) -> None:
+        """Raise OSError if the mount is stopping: a write acknowledged from now on would miss the rescue."""
+        if self._ended.is_set():
+            raise OSError(errno.ENOTCONN, "the mount is stopping")
+
     def _serve(self, request: bytes) -> None:
         kind, number, inode, uid, gid, pid = REQUEST.unpack_from(request)
         _served.who = uid, gid, pid
         refusal = 0
         try:
+            self._check_running()
             answer = self._requests.answer(kind, inode, request)
+            if kind == WRITE:
+                self._check_running()
         except OSError as error:
             answer, refusal = b"", error.errno or errno.EIO
         except Exception:
