@@ -129,3 +129,13 @@ def test_every_change_advances_the_ctime_and_a_restart_keeps_it(tmp_path):
         assert ctimes(crashed) == before
         files.remove("/b")
         assert len(crashed.store.disk.loaded.ctimes._by_ident) == 2
+
+
+def test_older_versions_with_long_paths_are_all_listed(tmp_path):
+    directories = [("/" + "d" * 250) * depth for depth in range(1, 16)]
+    paths = [f"{directories[-1]}/{number:02}" for number in range(50)]
+    with LonelyFiles(tmp_path) as lonely, open_files(lonely.socket) as files:
+        files.change([{"do": "directory", "path": path} for path in directories])
+        for data in (b"old", b"new"):
+            files.change([{"do": "put", "path": path, "data": data} for path in paths])
+        assert [one.path for one in files.old_at("/", 0) if one.kind == "file"] == paths

@@ -45,7 +45,10 @@ class HistoryRequests(Handler):
         """
         path = "/" + "/".join(split(given["path"]))
         found, after = await self._store.disk.ask(Database.old_at, path, given["time_ns"], given["after"], OLD_PATHS)
-        return {"versions": _old_maps(found), "after": after, "more": after != ""}
+        versions = _old_maps(found)
+        if len(versions) < len(found):
+            after = found[len(versions) - 1].path
+        return {"versions": versions, "after": after, "more": after != ""}
 
     async def old_get(self, given: Arguments, ident: int) -> Answer:
         """Return the content of an older version."""
@@ -95,12 +98,12 @@ def _as_map(one: object) -> dict[str, object]:
 
 
 def _old_maps(found: list[OldVersion]) -> list[Answer]:
+    """Return the first versions in `found`, as many as fit in one reply."""
     maps: list[Answer] = []
     size = 0
     for one in found:
         size += 4 * len(one.path) + 200
         if size > PART_BYTES:
-            # With paths this long, a truncated list is sufficient.
             break
         maps.append(_as_map(one) | {"kind": KINDS[one.kind]})
     return maps
