@@ -451,3 +451,11 @@ def test_a_link_to_a_pmxcfs_database_is_read_with_its_wal(tmp_path):
 def test_get_with_json_writes_the_file_too(told, files, tmp_path):
     files.put("/a", b"text")
     assert told("get", "/a", tmp_path / "out")["data"] == (tmp_path / "out").read_text() == "text"
+
+
+def test_recursive_put_applies_the_mode_to_files(told, files, tmp_path):
+    (tmp_path / "in").mkdir(mode=0o700)
+    (tmp_path / "in/a").touch()
+    for mode in (0o600, 0o640):
+        told("put", "-r", "--mode", f"{mode:o}", "/d", tmp_path / "in")
+        assert (files.stat("/d").mode, files.stat("/d/a").mode) == (0o700, mode)

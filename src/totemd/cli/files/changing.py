@@ -12,6 +12,7 @@ from totemd.cli.command_line import WrongUsage
 from totemd.cli.files.command import connected, kind_of
 from totemd.cli.files.paths import below, parent
 from totemd.errors import printable
+from totemd.files.core.entry import FILE
 from totemd.files.core.tree import Limits
 
 
@@ -62,6 +63,8 @@ def _put_directory(arguments: Namespace) -> int:
         raise WrongUsage("--if-version applies only to files: a directory has no version of its own")
     path, top = arguments.path, Path(arguments.file)
     items = list(read_directory(top))
+    if arguments.mode is not None:
+        items = [replace(item, mode=arguments.mode) if item.kind == FILE else item for item in items]
     with connected(arguments) as files:
         uploader = Uploader(files, Progress(arguments))
         kind = kind_of(files, path)

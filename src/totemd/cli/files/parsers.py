@@ -158,7 +158,8 @@ def _add_changes(commands: Commands) -> None:
         "the command exits.",
         f"""\
 With -r, the contents of FILE are copied into the directory PATH, with modes, times and (for root) owners. A new
-directory appears atomically. An existing one is updated in parts and keeps its other entries.
+directory appears atomically. An existing one is updated in parts and keeps its other entries. --mode then applies
+to every file, but not to directories.
 
 {EXIT}
 
