@@ -226,3 +226,9 @@ def test_pruning_computes_the_total_size_once(tmp_path, monkeypatch):
     assert sum("sum(" in statement for statement in asked) == 1
     assert 0 < len(database.old_versions("/b", 10_000)) <= 100_000 * 3 // 4 // 200
     database.close()
+
+
+def test_the_advice_for_a_corrupt_database_covers_a_single_replica(tmp_path):
+    (tmp_path / "corrupt").write_bytes(b"x" * 10000)
+    with pytest.raises(MachineError, match="if there is none, import a backup"):
+        Database(tmp_path / "corrupt")

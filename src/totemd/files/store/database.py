@@ -156,8 +156,8 @@ class Database:
         if isinstance(error, OSError) or "full" in str(error):
             return MachineError(f"{self.path}: {getattr(error, 'strerror', None) or error}")
         return MachineError(
-            f"{self.path}: {error}. The other replicas have all files: move this database away, and the node will get "
-            "a new one"
+            f"{self.path}: {error}. Move this database away, but keep it. The node then copies the files from "
+            "another replica; if there is none, import a backup"
         )
 
     @property
