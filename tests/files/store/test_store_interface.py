@@ -6,6 +6,7 @@ import threading
 from functools import partial
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -29,6 +30,7 @@ from totemd.files.store import interface, lock_requests, outbox, server, store, 
 from totemd.files.store.arguments import STEP_ARGUMENTS, step_from
 from totemd.files.store.interface import REQUESTS
 from totemd.ipc.native.arguments import BadRequest
+from totemd.node.reporting.status import _protection
 
 CHAPTER = (Path(__file__).parents[3] / "protocol" / "20-files.md").read_text()
 
@@ -661,3 +663,13 @@ def test_connection_errors_name_totemd_files(tmp_path):
     with pytest.raises(TotemdClientError, match=r"no totemd-files at .*: there is no such socket\. Start totemd-files"):
         open_files(tmp_path / "none")
     assert issubclass(ProtocolError, TotemdClientError)
+
+
+def test_a_ring_with_a_hash_but_no_cipher_has_no_secrets(tmp_path):
+    knet = SimpleNamespace(hash="sha256", cipher="none")
+    suite = _protection(SimpleNamespace(seal=None, transport=SimpleNamespace(knet=knet)))
+    assert suite == "sha256 alone", "released stores match this text"
+    lonely = LonelyFiles(tmp_path / "hash")
+    lonely.daemon.on("status", {**STATUS, "configuration": sealed_by(suite)})
+    with lonely:
+        assert not lonely.store.sealed

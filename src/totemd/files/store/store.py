@@ -16,6 +16,7 @@ import trio
 from totemd.client import MembersChanged, Membership, QuorumStatus, requests
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.records import CmapChanged, Event
+from totemd.config.model import HASH_ONLY_SUFFIX
 from totemd.errors import BadPacket
 from totemd.files.core.effects import (
     Announce,
@@ -303,7 +304,7 @@ class FileStore:
         nodes = await daemon.ask(requests.nodes())
         suite = None if status.configuration is None else status.configuration.sealed
         # A hash without a cipher authenticates, but does not encrypt.
-        self.sealed = suite is not None and not suite.endswith(" alone")
+        self.sealed = suite is not None and not suite.endswith(HASH_ONLY_SUFFIX)
         self.nodes = {node.nodeid: node.name or f"node {node.nodeid}" for node in nodes}
         self.listed_names = {node.nodeid: node.name for node in nodes if node.name}
         if self.replica is None:
