@@ -71,7 +71,10 @@ example:
         "cli.files.reading:get",
         "print a shared file, or save it to a local file",
         epilog=f"""\
-With --json, the content is in `data` if it is text, else in `base64`.
+With --json, the content is in `data` if it is text, else in `base64`; FILE is written too.
+
+With -r, FILE is a directory, which receives the contents of PATH, or PATH itself if that is a file or a link. Local
+links in it are replaced, not followed. Directories that you may not read are named, and the exit status is then 1.
 
 {EXIT}
 
@@ -154,8 +157,8 @@ def _add_changes(commands: Commands) -> None:
         "put",
         "cli.files.changing:put",
         "write a shared file on all nodes",
-        "Write a shared file from a local file or standard input. The write is atomic, and all nodes have it when\n"
-        "the command exits.",
+        "Write a shared file from a local file or standard input. The write is atomic. When the command succeeds,\n"
+        "all nodes have it, except those that are offline, cut off, stalled or catching up.",
         f"""\
 With -r, the contents of FILE are copied into the directory PATH, with modes, times and (for root) owners. A new
 directory appears atomically. An existing one is updated in parts and keeps its other entries. --mode then applies
