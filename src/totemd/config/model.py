@@ -15,6 +15,12 @@ JOIN_PORT_DEFAULT = 5406
 
 CmapValue: TypeAlias = int | float | str | bytes
 
+HASH_ONLY_SUFFIX: Final = " alone"
+"""Follows the hash's name in the daemon's status if packets are authenticated but not encrypted.
+
+The file store, also of earlier releases, refuses /private if it finds this suffix, so the text must not change.
+"""
+
 
 class CmapType(Enum):
     """Types of cmap values, numbered as in corosync's cmap (client protocol and `cmap` messages)."""

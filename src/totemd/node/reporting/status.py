@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Protocol
 
-from totemd.config.model import Configuration, NodeEntry
+from totemd.config.model import HASH_ONLY_SUFFIX, Configuration, NodeEntry
 from totemd.ids import NodeId
 from totemd.ipc.native.events import cause_map, ring_map
 from totemd.node.nodelist.report import RingWarning
@@ -224,7 +224,7 @@ def _protection(configuration: Configuration) -> str | None:
     knet = configuration.transport.knet
     if knet is None or knet.hash == "none":
         return None
-    return f"{knet.hash} alone" if knet.cipher == "none" else f"{knet.cipher} {knet.hash}"
+    return knet.hash + HASH_ONLY_SUFFIX if knet.cipher == "none" else f"{knet.cipher} {knet.hash}"
 
 
 def _is_joining(configuration: Configuration, entry: NodeEntry) -> bool:
