@@ -28,7 +28,7 @@ HERE = Path(__file__).parent
 sys.path[:0] = [str(HERE.parent / "tests" / "lab")]
 
 from totemd_lab.configuration import RingSettings  # noqa: E402
-from totemd_lab.network import faults
+from totemd_lab.network import faults  # noqa: E402
 from totemd_lab.nodes import TotemdNode  # noqa: E402
 from totemd_lab.page import LOOK  # noqa: E402
 from totemd_lab.places import PYTHON, SLOWNESS, Process, run  # noqa: E402

@@ -1,12 +1,14 @@
 """Former import paths keep working, and the source does not use them."""
 
 import re
+import subprocess
 from importlib import import_module
 from pathlib import Path
 
 import pytest
 
 from totemd._moved import FORMER_PACKAGES, MOVED_MODULES
+from totemd_lab.places import PYTHON
 
 SOURCE = Path(__file__).parents[1] / "src" / "totemd"
 
@@ -43,3 +45,29 @@ def test_the_source_uses_only_current_paths():
     former = {*MOVED_MODULES, *FORMER_PACKAGES}
     for file in SOURCE.rglob("*.py"):
         assert former.isdisjoint(re.findall(r"\btotemd\.([\w.]*\w)", file.read_text())), file
+
+
+CHECK_NAMES = """
+from importlib import import_module
+from totemd._moved import RENAMED
+
+for path, names in sorted(RENAMED.items(), reverse=REVERSE):
+    module = import_module(f"totemd.{path}")
+    for former, current in names.items():
+        owner, _, former = former.rpartition(".")
+        members = vars(getattr(module, owner) if owner else module)
+        assert members[former] is members[current] if current in members else isinstance(members[former], property)
+"""
+
+
+# The system suite runs the second case, with the compiled build.
+@pytest.mark.parametrize("reverse", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_former_names_yield_the_current_objects(reverse):
+    done = subprocess.run([PYTHON, "-c", CHECK_NAMES.replace("REVERSE", str(reverse))], capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_a_former_attribute_reads_and_writes_the_current_one():
+    host = object.__new__(import_module("totemd.sim.host").Host)
+    host.dislikes_until = 3.0
+    assert (host.dislikes_until, host.rejects_config_until) == (3.0, 3.0)

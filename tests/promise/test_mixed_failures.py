@@ -10,7 +10,7 @@ import pytest
 from by_hand import check_logs, ordered, ring_settings, run_by, wait_quorate
 from traffic import traffic
 
-from totemd_lab import faults
+from totemd_lab.network import faults
 from totemd_lab.released import PRESENT, Installed
 from totemd_lab.ring import Lab, wait_until
 

@@ -50,8 +50,8 @@ _Result: TypeAlias = tuple[
 _Token: TypeAlias = tuple[int, int, bytes, str, int, int, str, int]
 _Take: TypeAlias = Callable[
     [
-        int, int, float, float, bytes, int, int, int, str, int, int, int, bytes, tuple[WritePosition, ...], _Token |
-        None,
+        int, int, float, float, bytes, int, int, int, str, int, int, int, bytes, tuple[WritePosition, ...],
+        _Token | None,
     ],
     _Result,
 ]  # fmt: skip

@@ -7,6 +7,7 @@ import sqlite3
 import tarfile
 import time
 from argparse import Namespace
+from contextlib import closing
 
 import pytest
 
@@ -17,11 +18,12 @@ from totemd.cli.ctl import main
 from totemd.cli.files import restoring, uploading
 from totemd.cli.files.sources import open_source
 from totemd.cli.files.times import format_time, parse_time
-from totemd.client import open_files
+from totemd.client import Files, open_files
 from totemd.client.errors import Refused
 from totemd.client.files import SOCKET_VARIABLE
 from totemd.files.core.rights import Caller
 from totemd.files.store import server
+from totemd_lab.ring import wait_until
 
 
 @pytest.fixture
@@ -372,3 +374,88 @@ def test_the_log_needs_no_quorum(lonely, files, told, capsys):
     assert capsys.readouterr().out.endswith("n1 warning: a fan stands still\n")
     files.set_value("load", b"3")
     assert files.values() == {1: {"load": b"3"}}
+
+
+@pytest.mark.parametrize("source", ["{}/file", "{}/link", "/{}"])
+def test_recursive_get_leaves_local_files_with_the_shared_path_alone(told, files, tmp_path, source):
+    told("mkdir", "-p", tmp_path)
+    files.put(f"{tmp_path}/file", b"shared")
+    told("ln", "file", tmp_path / "link")
+    for name in ("file", "link"):
+        (tmp_path / name).write_text(name)
+    told("get", "-r", source.format(tmp_path), tmp_path / "out")
+    assert [(tmp_path / name).read_text() for name in ("file", "link")] == ["file", "link"]
+    assert sorted(os.listdir(tmp_path / "out")) == (["file", "link"] if source == "/{}" else [source[3:]])
+
+
+def test_recursive_get_does_not_follow_local_links(told, files, tmp_path):
+    fill(files)
+    (tmp_path / "outside").mkdir()
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out/web").symlink_to("../outside")
+    told("get", "-r", "/", tmp_path / "out")
+    assert os.listdir(tmp_path / "outside") == []
+    assert (tmp_path / "out/web/empty").exists()
+
+
+def test_backup_without_quorum_warns(told, lonely, files, tmp_path, capsys):
+    fill(files)
+    assert told("backup", tmp_path / "a.tar")["current"]
+    lonely.set_quorate(False)
+    assert wait_until(lambda: files.status()["reason"] == "no_quorum", 5)
+    assert main(["--json", "files", "backup", str(tmp_path / "a.tar")]) == 0
+    out, err = capsys.readouterr()
+    assert not json.loads(out)["current"]
+    assert "may lack recent writes: the cluster has no quorum" in err
+
+
+@pytest.mark.parametrize("state", ["empty", "no_store", "other_store", "damaged"])
+def test_a_bad_replica_does_not_replace_an_archive(told, lonely, files, tmp_path, capsys, monkeypatch, state):
+    archive, status = tmp_path / "a.tar.gz", Files.status
+    files.put("/a", b"a")
+    told("backup", archive)
+    good = archive.read_bytes()
+    if state in ("empty", "no_store"):
+        files.remove("/a")
+    if state in ("no_store", "other_store"):
+        lonely.store.replica.reason = state
+    monkeypatch.setattr(Files, "status", lambda self: {**status(self), "damaged": state == "damaged"})
+    assert failed(capsys, "backup", archive)[0] == 1
+    assert archive.read_bytes() == good
+    assert main(["files", "backup", str(tmp_path / "new.tar")]) == (state == "no_store")
+
+
+@pytest.mark.parametrize(("words", "status"), [(["backup"], 0), (["get", "-r", "/"], 1)])
+def test_unreadable_directories_are_named(told, files, tmp_path, monkeypatch, capsys, words, status):
+    fill(files)
+    told("mkdir", "/empty")
+    monkeypatch.setattr(server, "numbers_of", lambda _: (1000, 1000))
+    monkeypatch.setattr(server, "caller_with", lambda *_: Caller("alice", ("alice",)))
+    assert main(["--json", "files", *words, str(tmp_path / "out")]) == status
+    out, err = capsys.readouterr()
+    assert json.loads(out)["unreadable"] == ["/private", "/web"]
+    assert "skipped the contents of /web: permission denied" in err
+
+
+def test_a_link_to_a_pmxcfs_database_is_read_with_its_wal(tmp_path):
+    (tmp_path / "link.db").symlink_to("config.db")
+    with closing(sqlite3.connect(tmp_path / "config.db")) as database:
+        database.executescript(
+            "CREATE TABLE tree (inode, parent, type, mtime, name, data); PRAGMA journal_mode = WAL;"
+            "INSERT INTO tree VALUES (2, 0, 8, 1, 'new', 'x');"
+        )
+        with open_source(tmp_path / "link.db") as items:
+            assert [item.names for item in items] == [("new",)]
+
+
+def test_get_with_json_writes_the_file_too(told, files, tmp_path):
+    files.put("/a", b"text")
+    assert told("get", "/a", tmp_path / "out")["data"] == (tmp_path / "out").read_text() == "text"
+
+
+def test_recursive_put_applies_the_mode_to_files(told, files, tmp_path):
+    (tmp_path / "in").mkdir(mode=0o700)
+    (tmp_path / "in/a").touch()
+    for mode in (0o600, 0o640):
+        told("put", "-r", "--mode", f"{mode:o}", "/d", tmp_path / "in")
+        assert (files.stat("/d").mode, files.stat("/d/a").mode) == (0o700, mode)

@@ -52,7 +52,8 @@ entries = st.builds(
 messages = st.one_of(
     st.builds(Begin, rounds, st.lists(members, max_size=2).map(tuple)),
     st.builds(
-        Hello, rounds, st.just(1), st.binary(min_size=INCARNATION_BYTES, max_size=INCARNATION_BYTES), copies, st.just("n"),
+        Hello, rounds, st.just(1), st.binary(min_size=INCARNATION_BYTES, max_size=INCARNATION_BYTES),
+        copies, st.just("n"),
         st.booleans(), st.binary(), st.lists(copies, max_size=2).map(tuple), numbers, st.binary(), st.integers(0, 9),
         st.integers(0, 9), st.booleans(), st.booleans(),
     ),
@@ -66,7 +67,9 @@ messages = st.one_of(
     st.builds(TransferEnd, rounds, numbers, st.binary(), st.dictionaries(st.text(), st.binary(), max_size=2)),
     st.builds(CaughtUp, rounds),
     st.just(RoundRequest()),
-    st.builds(LogEntries, st.lists(st.builds(LogEntry, numbers, numbers, numbers, st.just("info"), st.just("x"))).map(tuple)),
+    st.builds(
+        LogEntries, st.lists(st.builds(LogEntry, numbers, numbers, numbers, st.just("info"), st.just("x"))).map(tuple)
+    ),
     st.builds(LogDigest, st.binary()),
     st.builds(Values, st.dictionaries(st.text(), st.none() | st.binary(), max_size=2), st.booleans()),
 )  # fmt: skip

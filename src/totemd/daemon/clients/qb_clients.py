@@ -1,6 +1,6 @@
 """The libqb server for corosync's client libraries: it accepts connections and retries blocked output.
 
-Traffic on established connections goes through the libqb dispatcher (`dispatcher`), which the daemon's loop calls
+Traffic on established connections goes through the libqb dispatcher, which the daemon's loop calls
 directly, without trio's scheduler.
 """
 
@@ -298,10 +298,11 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
         return None
     if SOCKET_FILES_MARKER.exists():
         where = " and ".join(map(str, DIRECTORIES))
-        text = f"corosync's client libraries are also served on socket files in {where}, because {SOCKET_FILES_MARKER}
-        exists" node.log("info", "IPC", f"{text}; in a systemd unit that needs PrivateTmp=no and ReadWritePaths=/run")
-        for problem in sockets.make_files(DIRECTORIES):     node.log("warning", "IPC", f"libqb clients that use socket
-        files cannot connect: {problem}")
+        text = f"corosync's client libraries are also served on socket files in {where}"
+        text += f", because {SOCKET_FILES_MARKER} exists"
+        node.log("info", "IPC", f"{text}; in a systemd unit that needs PrivateTmp=no and ReadWritePaths=/run")
+        for problem in sockets.make_files(DIRECTORIES):
+            node.log("warning", "IPC", f"libqb clients that use socket files cannot connect: {problem}")
     removed = sweep(frozenset(QB_SERVICES))
     if removed:
         node.log("info", "IPC", f"removed the shared memory of {removed} connections to daemons that are gone")

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from hashlib import blake2b
 from math import inf
+from pathlib import Path
 from typing import Final, TypeVar
 
 import trio
@@ -15,6 +16,7 @@ import trio
 from totemd.client import MembersChanged, Membership, QuorumStatus, requests
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.records import CmapChanged, Event
+from totemd.config.model import HASH_ONLY_SUFFIX
 from totemd.errors import BadPacket
 from totemd.files.core.effects import (
     Announce,
@@ -42,6 +44,7 @@ from totemd.files.store.marks_file import MarkItems, MarksFile
 from totemd.files.store.presence import Presence
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.unwritten import Unwritten
+from totemd.host.state import sync_directory
 from totemd.ipc.native.access import FILES, LOCKS
 
 T = TypeVar("T")
@@ -198,21 +201,27 @@ class FileStore:
                 self.log("error", text)
 
     def _save_conflict_copies(self, effect: SaveConflictCopies) -> None:
-        directory = self.disk.path.parent / "aside" / time.strftime("%Y-%m-%dT%H%M%S")
+        """Save the files that only this replica has. This blocks, because the next effect overwrites them on disk."""
+        state_directory = self.disk.path.parent
+        directory = state_directory / "aside" / time.strftime("%Y-%m-%dT%H%M%S")
+        saved, lost = [], []
         for path, entry in effect.files:
             target = directory / path.lstrip("/")
             try:
-                target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-                target.write_bytes(entry.data)
-                target.chmod(0o600)
+                _write_conflict_copy(target, entry.data, state_directory)
             except OSError as error:
+                lost.append(path)
                 self.log(
                     "error", f"{path} was changed only on this node, and cannot be saved in {target}: {error.strerror}"
                 )
-        names = ", ".join(path for path, _ in effect.files[:10])
-        text = f"files changed only on this node while it was partitioned are saved in {directory}: {names}"
-        self.log("warning", text)
-        self.notes.say("warning", text)
+            else:
+                saved.append(path)
+        for paths, severity, result in ((saved, "warning", "are saved"), (lost, "error", "could not be saved")):
+            if paths:
+                names = ", ".join(paths[:10])
+                text = f"files changed only on this node while it was partitioned {result} in {directory}: {names}"
+                self.log(severity, text)
+                self.notes.say(severity, text)
 
     def _schedule(self) -> None:
         """After any input, start pending disk writes and wake the timer task if the replica's deadline is earlier."""
@@ -295,7 +304,7 @@ class FileStore:
         nodes = await daemon.ask(requests.nodes())
         suite = None if status.configuration is None else status.configuration.sealed
         # A hash without a cipher authenticates, but does not encrypt.
-        self.sealed = suite is not None and not suite.endswith(" alone")
+        self.sealed = suite is not None and not suite.endswith(HASH_ONLY_SUFFIX)
         self.nodes = {node.nodeid: node.name or f"node {node.nodeid}" for node in nodes}
         self.listed_names = {node.nodeid: node.name for node in nodes if node.name}
         if self.replica is None:
@@ -401,3 +410,14 @@ class FileStore:
         if batch.version is not None:
             self.replica.stored(batch.version, now)
         self._schedule()
+
+
+def _write_conflict_copy(target: Path, data: bytes, top: Path) -> None:
+    """Write a file, and fsync it and the directories above it up to `top`. May raise OSError."""
+    target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    for above in target.relative_to(top).parents:
+        sync_directory(top / above)

@@ -1,6 +1,6 @@
 """A history indexed by incarnation: the input of all checkers.
 
-One pass over the events gives each incarnation a `IncarnationLog`, divided into `Span`s at its regular
+One pass over the events gives each incarnation an `IncarnationLog`, divided into `Span`s at its regular
 configurations. A span's deliveries form `Piece`s, one for each uninterrupted period of group membership. A process
 that joins or leaves in the middle of a span receives only part of it, and is checked only for that part.
 
