@@ -305,7 +305,7 @@ MUTATIONS = (
     ),
     Mutation(
         "the token's fast path ignores missing messages",
-        totem.ordering.plain,
+        totem.ordering.fast_token,
         "handle_token_fast",
         "or seq != ordering.aru",
         "or seq < ordering.aru",
@@ -313,7 +313,7 @@ MUTATIONS = (
     ),
     Mutation(
         "the message fast path ignores a gap",
-        totem.ordering.plain_messages,
+        totem.ordering.fast_messages,
         "take_in_order",
         "number != seq + 1",
         "number <= seq",
@@ -321,7 +321,7 @@ MUTATIONS = (
     ),
     Mutation(
         "fast path messages are not counted by the token",
-        totem.ordering.plain,
+        totem.ordering.fast_token,
         "handle_token_fast",
         "    seq += sent",
         "    seq += 0",
@@ -415,7 +415,7 @@ MUTATIONS = (
     ),
     Mutation(
         "packets of another ring start no merge",
-        totem.membership.showing,
+        totem.membership.merging,
         "handle_other_ring",
         "if membership.state not in (State.OPERATIONAL, State.GATHER) or sender in membership.barred:",
         "if True:",
@@ -423,7 +423,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a merge detect of another ring is ignored",
-        totem.membership.showing,
+        totem.membership.merging,
         "handle_merge_detect",
         'handle_other_ring(core, sender, packet.ring, "merge detect", installed=True)',
         "pass",
