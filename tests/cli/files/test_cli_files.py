@@ -429,7 +429,7 @@ def test_a_bad_replica_does_not_replace_an_archive(told, lonely, files, tmp_path
 def test_unreadable_directories_are_named(told, files, tmp_path, monkeypatch, capsys, words, status):
     fill(files)
     told("mkdir", "/empty")
-    monkeypatch.setattr(server, "numbers_of", lambda _: (1000, 1000))
+    monkeypatch.setattr(server, "peer_credentials", lambda _: (1000, 1000))
     monkeypatch.setattr(server, "caller_with", lambda *_: Caller("alice", ("alice",)))
     assert main(["--json", "files", *words, str(tmp_path / "out")]) == status
     out, err = capsys.readouterr()
