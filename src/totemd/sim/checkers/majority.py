@@ -84,7 +84,7 @@ def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
             for one in accepted
             if one.node in majority
         ]
-        onset = _black_hole_onset([time for time, is_late in attempts if is_late and time >= formed_at], limits)
+        onset = _black_hole_onset([time for time, is_late in attempts if is_late], formed_at, limits)
         counted = [
             is_late for time, is_late in attempts if begin <= time <= last and not 0 <= time - onset < limits.grace_s
         ]
@@ -94,13 +94,19 @@ def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
             yield f"{text}and {last:.1f} s were refused or took longer than {limits.delivery_s:g} s", end
 
 
-def _black_hole_onset(late: list[float], limits: Limits) -> float:
-    """Return the first send time in `late` whose message was under way when an MTU black hole dropped a packet.
+def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
+    """Return when an MTU black hole first stalled the ring after `since`, given the send times of the late messages.
 
-    A node is not evicted before it stalls the ring, so a black hole's grace period starts with its first stall.
+    A node is not evicted before it stalls the ring, so drops that delay no message do not start the grace period.
     """
-    drops = limits.oversize_drops
-    return next((time for time in sorted(late) if any(0 <= drop - time <= limits.delivery_s for drop in drops)), inf)
+    begin = previous = -inf
+    for drop in (time for time in limits.oversize_drops if time >= since):
+        if drop - previous > limits.delivery_s:
+            begin = drop
+        previous = drop
+        if delayed := [time for time in late if 0 <= drop - time <= limits.delivery_s]:
+            return min(begin, *delayed)
+    return inf
 
 
 def _with_majority(
