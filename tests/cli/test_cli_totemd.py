@@ -125,7 +125,10 @@ def test_questionable_file_is_valid_with_a_warning(check: Check, tmp_path: Path)
         ("", "totem.version: missing"),
         (small_text("127.0.0.1", totem="token: abc"), ":5: totem.token: "),
         (small_text("127.0.0.1", totem="token: 5"), ":5: totem.token: "),
-        (small_text("127.0.0.1", transport="knet", totem="knet_mtu: 9"), ":5: totem.knet_mtu: invalid MTU 9: expected 576 to 65535"),
+        (
+            small_text("127.0.0.1", transport="knet", totem="knet_mtu: 9"),
+            ":5: totem.knet_mtu: invalid MTU 9: expected 576 to 65535",
+        ),
         (small_text("127.0.0.1", totem="crypto_cipher: rot13"), ":5: totem.crypto_cipher: "),
         (small_text("127.0.0.1", totem="secauth: perhaps"), ":5: totem.secauth: "),
         (small_text("127.0.0.1", totem="}"), ":"),

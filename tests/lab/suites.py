@@ -23,11 +23,20 @@ SYSTEM_PATHS: Final = (
     "tests/packaging/",
     "tests/promise/",
     "tests/protocol/test_lease_model.py",
+    "tests/sim/",
 )
-"""Tests that mount, build packages, install earlier releases, need other programs, or run whole clusters."""
+"""Tests that mount, build packages, install earlier releases, need other programs, or run or simulate clusters."""
 
-BASIC_PATHS: Final = ("tests/integration/test_loopback.py",)
-"""Exceptions to SYSTEM_PATHS: real daemons on the loopback interface."""
+BASIC_PATHS: Final = (
+    "tests/integration/test_loopback.py",
+    "tests/sim/test_sim_checkers.py",
+    "tests/sim/test_sim_cli.py",
+    "tests/sim/test_sim_cold_start.py",
+    "tests/sim/test_sim_impairments.py",
+    "tests/sim/test_sim_managed.py",
+    "tests/sim/test_sim_quorum_checkers.py",
+)
+"""Exceptions to SYSTEM_PATHS: real daemons on the loopback interface, and the shorter tests of the simulator."""
 
 
 def suite_of(item: pytest.Item) -> str:
