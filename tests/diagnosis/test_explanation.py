@@ -238,4 +238,4 @@ def test_a_restored_config_file_clears_the_problem(cluster):
     assert first(cluster).cause == "file"
     node.configuration_read(cluster.configuration(2), cluster.now)
     cluster.run(1.0)
-    assert first(cluster).sentence.endswith("node 2 is reloading its configuration")
+    assert first(cluster).sentence.endswith("node 2 has reloaded its configuration")

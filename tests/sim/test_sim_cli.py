@@ -93,7 +93,6 @@ def test_a_violation_is_reported_shrunk_and_replayed(
 ) -> None:
     monkeypatch.setattr("totemd.sim.run.SETTLE_TOKENS", 2)
     monkeypatch.setattr(Network, "calm", lambda network: None)
-    monkeypatch.setattr("totemd.sim.schedules.shrink.RUNS_MAX", 60)
     path = tmp_path / "small.txt"
     arguments = ["simulate", "--seeds", "40", "--nodes", "3", "--faults", "partitions", "--jobs", "1"]
     assert main([*arguments, "--save", str(path)]) == 1

@@ -315,7 +315,7 @@ class SystemSettings:
     qb_ipc_type: str = "native"
     sched_rr: bool = True
     nice: int | None = None
-    """The nice value from `priority`, used if sched_rr is off or not permitted. None leaves it unchanged."""
+    """The nice value from `priority`, used if sched_rr is off. None leaves it unchanged."""
     busy_poll_us: int = 0
     """Time for which the daemon busy-polls for the next input instead of yielding the CPU."""
 

@@ -221,7 +221,7 @@ class Reporter:
         details: dict[str, object] = {"keys": sorted(keys), "version": context.configuration.config_version}
         was_refused, self._file_is_refused = self._file_is_refused, False
         if was_refused and (self._changes is not None or not keys):
-            text = f"node {context.nodeid} is reloading its configuration"
+            text = f"node {context.nodeid} has reloaded its configuration"
             self._note("configuration", EventKind.CONFIGURATION, text, (context.nodeid,), details)
         elif self._changes is None:
             if keys:
