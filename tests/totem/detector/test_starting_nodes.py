@@ -6,7 +6,7 @@ import pytest
 
 from totemd.sim.history import Configured
 from totemd.totem.core import RING_SEQ_MARGIN
-from worlds.detector_world import announce_pause, events
+from worlds.detector_world import announce_pause, cut_off, events
 from worlds.node_world import World
 
 
@@ -59,3 +59,18 @@ def test_a_starting_node_waits_for_a_pause_that_it_did_not_hear_of(count):
     world.run(3)
     announce_pause(world, 3, 20)
     assert not start_2_while_3_stalls(world)
+
+
+@pytest.mark.parametrize("others_ms", [700, 3000])
+@pytest.mark.parametrize("own_ms", [210, 250, 400])
+def test_a_node_with_a_shorter_timeout_than_the_ring_returns(own_ms, others_ms):
+    world = World(3, own_ms, totem=[("token", str(others_ms)), ("token_coefficient", "0")])
+    world.set_totem(1, "token", str(own_ms))
+    for nodeid in world.hosts:
+        world.start(nodeid)
+    assert world.run(60, world.whole)
+    cut_off(world, 1)
+    world.run(6)
+    assert world.lives[1].node.ring.members == (1,)
+    world.network.blocked = frozenset()
+    assert world.run(10, world.whole)

@@ -104,6 +104,7 @@ def receive(core: Core, heartbeat: Heartbeat) -> None:
     if link.heartbeats.note(heartbeat.number, arrived=True):
         link.heartbeat_at, link.reports = now, {}
         link.operational = bool(heartbeat.flags & wire.OPERATIONAL)
+        link.slack_s = detector.timing.outsider_slack_s if sender in detector.quarantine.cases else 0.0
         link.wants_grant = not heartbeat.flags & wire.RENOUNCES
         if heartbeat.flags & wire.SHORTENS and heartbeat.ring == detector.ring:
             detector.lease.shorten(sender, heartbeat.ring.seq, now + detector.timing.lease_s)

@@ -90,6 +90,8 @@ class Link:
         """Whether the peer sent its newest heartbeat from an installed ring, rather than while forming one."""
         self.fresh = False
         """Whether the peer's last join said that it has not been in a ring with others since it started."""
+        self.slack_s = 0.0
+        """Extra time that the peer gets to answer, because it is in another ring and may send heartbeats less often."""
         self.round_trip_s = 0.0
         self.heartbeats = Arrivals(HEARTBEAT_NUMBERS)
         self.probes = Arrivals(PROBE_NUMBERS)
@@ -130,11 +132,11 @@ class Link:
     def is_silent(self, now: float, timing: Timing) -> bool:
         """Return whether the peer has sent no heartbeat or join for `timing.silent_s`, although it is asked for
         heartbeats."""
-        return now - max(self.heard_at, self.asked_since) > timing.silent_s
+        return now - max(self.heard_at, self.asked_since) > timing.silent_s + self.slack_s
 
     def report_on(self, nodeid: NodeId, now: float, timing: Timing) -> PeerReport | None:
         """Return the peer's report on a node, or None if there is no recent one."""
-        return self.reports.get(nodeid) if now - self.heartbeat_at <= timing.silent_s else None
+        return self.reports.get(nodeid) if now - self.heartbeat_at <= timing.silent_s + self.slack_s else None
 
     @property
     def loss(self) -> float:
@@ -160,6 +162,6 @@ class Link:
             return Condition.NO_UNICAST
         if _bursts(heartbeats) + _bursts(small) >= LOSSY_BURSTS and self.loss >= LOSSY_SHARE:
             return Condition.LOSSY
-        if now - max(self.answered_at, self.asked_since) > timing.responsive_s:
+        if now - max(self.answered_at, self.asked_since) > timing.responsive_s + self.slack_s:
             return Condition.DEAF
         return Condition.NO_LARGE if _all_lost(full) and not _all_lost(small) else Condition.GOOD

@@ -38,7 +38,8 @@ class Timing:
         """The duration of a quorum lease. It includes two idle periods of the token (`rest_s`), because a lease carried
         by the token is one such period old on arrival and is renewed one period later."""
         step_s = min(INTERVAL_MAX_S, timeout_s / 8)
-        self.interval_s = step_s * (1 + max(members, listed) // NODES_PER_INTERVAL_STEP)
+        crowding = 1 + max(members, listed) // NODES_PER_INTERVAL_STEP
+        self.interval_s = step_s * crowding
         """The interval between heartbeats."""
         self.urgent_s = min(3 * self.interval_s, timeout_s / 2)
         """The remaining quorum lease time below which a node asks its peers for renewal four times as often."""
@@ -46,6 +47,9 @@ class Timing:
         """Heartbeats start when the ring has made no progress for this long."""
         self.silent_s = max(2.5 * self.interval_s, timeout_s / 3)
         """A peer that is asked for heartbeats and sends none for this long is silent."""
+        self.outsider_slack_s = 2.5 * (INTERVAL_MAX_S - step_s) * crowding
+        """Extra time to answer for a node of another ring, whose failure timeout and so its heartbeat interval may be
+        longer. It is 0 with a failure timeout of 0.8 s or more."""
         self.responsive_s = (self.silent_s + self.lease_s) / 2
         """A peer is responsive if it has answered a packet sent within this time."""
         self.stall_s = timeout_s - self.rest_s
