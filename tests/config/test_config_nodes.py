@@ -36,7 +36,7 @@ BAD_LISTS = [
     ("nodelist.node.0.ring0_addr", "has no address", _node("empty", 1)),
     ("nodelist.node.0.ring0_addr", "has only fd00::6", _node("six", 1)),
     ("nodelist.node.0.ring0_addr", "write ip_version: ipv6", _node("fd00::1", 1)),
-    ("nodelist.node.0.ring1_addr", "has one link", _node("10.0.0.1", 1, more="ring1_addr: 10.1.0.1")),
+    ("nodelist.node.0.ring1_addr", "supports only one link", _node("10.0.0.1", 1, more="ring1_addr: 10.1.0.1")),
     ("nodelist.node.0.quorum_votes", "(0..4294967295)", _node("10.0.0.1", 1, more="quorum_votes: many")),
     ("nodelist.node.1.ring0_addr", "loopback address 127.0.1.1", _node("10.0.0.1", 1) + _node("debian", 2)),
 ]

@@ -1,6 +1,5 @@
-"""Calculations on numeric addresses: a cluster's multicast address, derived node ids, and which address is local.
-
-This module does no lookups. The caller of `load` resolves names.
+"""IP address helpers for the configuration: deriving multicast addresses and node ids, and recognizing local
+addresses. They do no DNS lookups.
 """
 
 from collections.abc import Iterable
@@ -11,7 +10,9 @@ from totemd.config.encoding import octets
 from totemd.ids import NodeId
 
 IpVersion: TypeAlias = Literal["ipv4", "ipv6", "ipv4-6", "ipv6-4"]
-"""The values of `totem.ip_version`: a single family, or both with the first preferred."""
+"""The values of `totem.ip_version`. "ipv4-6" and "ipv6-4" allow both address families, and prefer the one named
+first.
+"""
 
 Address: TypeAlias = IPv4Address | IPv6Address
 
@@ -94,7 +95,9 @@ def nodeid_of(address: str, clear_high_bit: bool) -> NodeId:
 
 
 def may_be_network_of(network: str, address: str) -> bool:
-    """Return whether `network` (numeric) is `address` or could be its network's address under some netmask."""
+    """Return whether the bindnetaddr value `network` matches the IP `address`: it equals that address, or is its
+    network address under some netmask.
+    """
     base, own = numeric(network), numeric(address)
     if base is None or own is None or base.version != own.version:
         return False

@@ -343,7 +343,7 @@ SCHEMA = Schema(
     _TOTEM + _INTERFACE + _NODELIST + _REMOVED + _QUORUM + _LOGGING + _SYSTEM + _REST,
     free_sections=("quorum.device.net", "quorum.device.heuristics"),
 )
-"""All directives that totemd knows."""
+"""The table of all corosync.conf directives that totemd knows, with their types, ranges and defaults."""
 
 IGNORED_SECTIONS = {
     "resources": "totemd does not support resource monitoring or a watchdog",

@@ -15,7 +15,9 @@ from totemd.limits import PROCESSOR_COUNT_MAX, REMOVED_NODES_MAX
 from totemd.record import record
 
 WARNINGS_MAX = 200
-"""Maximum warnings kept for one file. A completely unrelated file would otherwise flood the log."""
+"""Maximum number of warnings kept for one configuration file. A file that is not a corosync.conf at all would
+otherwise flood the log.
+"""
 
 
 @record
@@ -25,7 +27,7 @@ class Value:
     entry: CmapEntry
     line: int
     octets: bytes | None = None
-    """The value's raw bytes, if they are not valid UTF-8. `entry` then holds the value with those bytes escaped."""
+    """The setting's raw bytes if they are not valid UTF-8, otherwise None. The parsed value has such bytes escaped."""
 
 
 class Table:
@@ -43,7 +45,7 @@ class Table:
         return None if value is None else str(value.entry.value)
 
     def octets(self, key: str) -> bytes:
-        """Return the raw bytes of the string `key`, as they are in the file."""
+        """Return the value of the setting `key` as the raw bytes in the file; empty if it is absent."""
         value = self.values.get(key)
         return b"" if value is None else value.octets or octets(str(value.entry.value))
 
@@ -62,16 +64,18 @@ class Table:
         return self.values[key].line if key in self.values else self.line
 
     def error(self, key: str, text: str) -> ConfigError:
-        """Return an error located at `key`, for the caller to raise."""
+        """Build a ConfigError that names the file and line of the setting `key`, for the caller to raise."""
         return ConfigError(text, file=self.file, line=self.line_of(key), key=f"{self.path}.{key}" if key else self.path)
 
     def warning(self, key: str, text: str) -> ConfigWarning:
-        """Return a warning located at `key`."""
+        """Build a warning that names the file and line of the setting `key`."""
         return ConfigWarning(self.file, self.line_of(key), f"{self.path}.{key}" if key else self.path, text)
 
 
 class Document:
-    """A whole configuration file. Repeated singleton sections (two `totem`) are merged, and the last value wins."""
+    """A parsed corosync.conf. If a section such as `totem` appears twice, the two are merged and the last value of
+    each key wins.
+    """
 
     def __init__(self, text: str, file: str, *, running: bool = False) -> None:
         """Parse `text`. Raise ConfigError for bad syntax, out-of-range values and refused directives.
@@ -160,7 +164,7 @@ class Document:
         if self._nodelist_line:
             # corosync would number the nodes from 0 again, so the second list would overwrite the first.
             raise ConfigError(
-                f"a second nodelist (the first begins at line {self._nodelist_line}); put all nodes in one",
+                f"found a second nodelist (the first begins at line {self._nodelist_line}); put all nodes in one",
                 file=self.file,
                 line=section.line,
                 key="nodelist",
@@ -172,7 +176,7 @@ class Document:
         if section.path == "nodelist.node":
             if len(self.nodes) == PROCESSOR_COUNT_MAX:
                 raise self.tables["nodelist"].error(
-                    "", f"more than {PROCESSOR_COUNT_MAX} nodes, which is the limit for a ring"
+                    "", f"the nodelist has more than {PROCESSOR_COUNT_MAX} nodes, which is the limit for a ring"
                 )
             self.nodes.append(Table(self.file, f"nodelist.node.{len(self.nodes)}", section.line))
             return self.nodes[-1]

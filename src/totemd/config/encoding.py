@@ -25,7 +25,7 @@ def decode(data: bytes, file: str) -> str:
     wide = _wide_encoding(data)
     if wide:
         remedy = f"save it as UTF-8, or convert it: iconv -f {wide} -t UTF-8 {file} > new.conf"
-        raise ConfigError(f"this is {wide}, not UTF-8, as some Windows programs save text; {remedy}", file=file)
+        raise ConfigError(f"this is {wide}, not UTF-8, so totemd cannot read the file; {remedy}", file=file)
     # A power failure may leave a trailing block of NULs.
     return data.removeprefix(codecs.BOM_UTF8).rstrip(b"\0").decode("utf-8", "surrogateescape")
 
@@ -47,7 +47,7 @@ def legible(text: str) -> str:
 
 
 def octets(text: str) -> bytes:
-    """Return the bytes that `text` was decoded from."""
+    """Convert text from a configuration file back to its original bytes, including any that were not valid UTF-8."""
     try:
         return text.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:

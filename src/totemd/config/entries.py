@@ -10,7 +10,9 @@ from totemd.errors import ConfigError
 from totemd.limits import CMAP_KEY_MAX, CMAP_KEY_MIN, CMAP_KEYS_MAX
 
 FILE_KEYS_MAX = CMAP_KEYS_MAX // 10
-"""Maximum number of cmap keys from one configuration file. The cmap also has to hold clients' keys."""
+"""Maximum number of cmap keys that one configuration file may define. It leaves room in the cmap for keys that
+clients create.
+"""
 
 _RUNTIME_KEYS = (
     "cancel_token_hold_on_retransmit",
@@ -46,9 +48,9 @@ def read_entries(
     times: Mapping[str, int],
     access: AccessSettings,
 ) -> dict[str, CmapEntry]:
-    """Return all cmap keys with corosync's types. Raise ConfigError if there are too many.
+    """Return the cmap keys of a configuration, typed as in corosync. Raise ConfigError if there are too many.
 
-    `times` is the result of `timing.derive`.
+    `times` holds the effective totem timeouts and constants by name.
     """
     entries = _from_file(document)
     for node in nodes:

@@ -1,4 +1,6 @@
-"""Identities in a managed cluster: the cluster id, node uuids, public keys, and the tombstones of removed nodes."""
+"""Reads the identifiers that `totemctl cluster` writes to corosync.conf: the cluster id, node uuids, public keys,
+and the records of removed nodes.
+"""
 
 import base64
 import binascii
@@ -24,14 +26,18 @@ LOW_ORDER_POINTS: Final = frozenset(
         2**255 - 18,
     )
 )
-"""Public keys for which X25519 yields zero with any private key (RFC 7748, section 6.1; the points in D. J. Bernstein's
-list), with the ignored top bit cleared."""
+"""X25519 public keys that must be rejected, because they yield an all-zero shared secret with any private key.
+
+They are from D. J. Bernstein's list (see RFC 7748, section 6.1), and are stored with the unused top bit cleared.
+"""
 
 _IDENT: Final = re.compile(r"[0-9a-fA-F]{32}")
 
 
 def read_ident(table: Table, key: str) -> str | None:
-    """Return the 16-byte id in `key` as 32 lowercase hex digits, or None if absent. Raise ConfigError if invalid."""
+    """Read a uuid or cluster id from the setting `key`, as 32 lowercase hex digits. Return None if it is absent, and
+    raise ConfigError if it is invalid.
+    """
     text = table.text(key)
     if text is None:
         return None
@@ -57,15 +63,17 @@ def read_public_key(table: Table) -> bytes | None:
 
 
 def read_cluster_id(document: Document) -> bytes | None:
-    """Return the cluster id, which marks a managed cluster, or None. Raise ConfigError if it is invalid."""
+    """Return totem.cluster_id, or None if it is absent. Only clusters managed with `totemctl cluster` have one.
+    Raise ConfigError if it is invalid.
+    """
     ident = read_ident(document.table("totem"), "cluster_id")
     return None if ident is None else bytes.fromhex(ident)
 
 
 def read_removed(document: Document, nodes: Sequence[NodeEntry], override: str | None) -> tuple[RemovedNode, ...]:
-    """Return the permanently removed nodes from the section `removed`, checked against the nodelist.
+    """Return the permanently removed nodes that the section `removed` lists.
 
-    Raise ConfigError if an id or uuid occurs twice, or if `override`, which names this node, matches a removed node.
+    Raise ConfigError if a node id or uuid is used twice, or if the --node option (`override`) names a removed node.
     """
     ids: dict[NodeId, Table] = {}
     uuids: dict[str, tuple[str, Table]] = {}
@@ -73,7 +81,10 @@ def read_removed(document: Document, nodes: Sequence[NodeEntry], override: str |
     for tomb, table in zip(removed, document.removed, strict=True):
         if tomb.nodeid in ids:
             line = ids[tomb.nodeid].line_of("nodeid")
-            raise table.error("nodeid", f"{tomb.nodeid} is also the id of the removed node at line {line}; remove one")
+            raise table.error(
+                "nodeid",
+                f"{tomb.nodeid} is also the id of the removed node at line {line}; remove one of the two entries",
+            )
         ids[tomb.nodeid] = table
         if tomb.uuid is not None:
             uuids[tomb.uuid] = "removed node", table

@@ -8,12 +8,11 @@ from totemd.config.model import KnetSettings, LinkMode, LinkSettings, NodeEntry
 from totemd.config.sealing import DEFAULT_KEYFILE
 
 DEFAULT_PORT: Final = 5405
-"""The default port of link 0. Each further link uses the next port."""
+"""The default UDP port of knet link 0. Link N defaults to this port plus N."""
 
 _PING_MIN_MS: Final = 30
-"""Minimum interval between knet pings, equal to the minimum of the ring's timeouts (`timing.TIMEOUT_MIN_MS`).
-
-With an interval of zero, a node would do nothing but ping.
+"""Minimum interval between knet pings, the same as for Totem timeouts. With an interval of zero, a node would do
+nothing but ping.
 """
 _PONG_COUNT: Final = 2
 _PRECISION: Final = 2048
@@ -122,8 +121,9 @@ def _protection(document: Document, totem: Table) -> tuple[str, str]:
 
 
 def _key(document: Document, cipher: str, hash_name: str) -> tuple[str | None, bytes]:
-    """Return the source of knet's encryption key: (key file path, b""), (None, the inline key), or
-    (None, b"") for no key."""
+    """Return where knet's encryption key comes from, as (key file path, inline totem.key). At most one of the two is
+    set; neither is if no key is used.
+    """
     totem = document.table("totem")
     if hash_name == "none":
         for key in ("keyfile", "key"):

@@ -21,8 +21,9 @@ from totemd.config.uidgid import read_access
 from totemd.limits import NET_MTU_DEFAULT, NET_MTU_DEFAULT_IPV6, NET_MTU_DEFAULT_KNET
 
 NETMTU_MIN = 256
+"""The smallest allowed `totem.netmtu` in bytes, which leaves room for the packet headers and a useful payload."""
 NETMTU_MAX = 65507
-"""The range of `totem.netmtu` in bytes: from two headers plus a useful payload, to the largest UDP payload in IPv4."""
+"""The largest `totem.netmtu` for udp and udpu, in bytes. It is the largest UDP payload in IPv4."""
 
 SILENCE_MIN_S: Final = 0.5
 

@@ -9,8 +9,9 @@ from totemd.config.schema import typed
 from totemd.errors import ConfigError
 
 NICE_BEST = -20
+"""The nice(2) value with the highest scheduling priority."""
 NICE_WORST = 19
-"""The range of nice(2)."""
+"""The nice(2) value with the lowest scheduling priority."""
 
 
 def names_log_file(key: str) -> bool:
@@ -73,7 +74,9 @@ def logging_of(entries: Mapping[str, CmapEntry]) -> LoggingSettings:
 
 
 def _destinations(table: Table, defaults: LogDestinations) -> LogDestinations:
-    """Return a section's log destinations, with defaults from `defaults`."""
+    """Return where a logging section sends its output: stderr, syslog or a file. Unset options are taken from
+    `defaults`.
+    """
     return LogDestinations(
         to_stderr=table.flag("to_stderr", defaults.to_stderr),
         to_syslog=table.flag("to_syslog", defaults.to_syslog),
@@ -112,7 +115,9 @@ def read_system(document: Document) -> SystemSettings:
 
 
 def _nice(document: Document, system: Table) -> int | None:
-    """Return the nice value for `priority`. A number out of range is clamped, as the kernel does for corosync."""
+    """Return the nice value that system.priority sets, or None if unset. A number out of range is clamped, as the
+    kernel does for corosync.
+    """
     text = system.text("priority")
     if text is None:
         return None

@@ -16,9 +16,9 @@ JOIN_PORT_DEFAULT = 5406
 CmapValue: TypeAlias = int | float | str | bytes
 
 HASH_ONLY_SUFFIX: Final = " alone"
-"""Follows the hash's name in the daemon's status if packets are authenticated but not encrypted.
+"""The suffix in a status text such as "sha256 alone", which means that packets are authenticated but not encrypted.
 
-The file store, also of earlier releases, refuses /private if it finds this suffix, so the text must not change.
+It must not change: released versions of totemd-files look for it, and then refuse to use the directory /private.
 """
 
 
@@ -76,7 +76,9 @@ class NodeEntry:
     address: str
     quorum_votes: int = 1
     uuid: str | None = None
-    """The node's uuid in a managed cluster, as 32 lowercase hex digits."""
+    """The uuid that identifies the node's host, as 32 lowercase hex digits; None unless `totemctl cluster` has
+    assigned one.
+    """
     public_key: bytes | None = None
     """The node's 32-byte X25519 public key."""
     votes_later: bool = False
@@ -84,16 +86,18 @@ class NodeEntry:
     time.
     """
     links: tuple[tuple[int, str], ...] = ()
-    """The node's link numbers in ascending order, each with its numeric address on that link."""
+    """The node's (link number, IP address) pairs, sorted by link number."""
     zones: tuple[tuple[int, str], ...] = ()
     """The IPv6 zones of the node's link-local addresses (eth0 in fe80::1%eth0), as (link number, zone) pairs.
 
-    A zone is meaningful only on the node's own host, so `address` and `links` never include one.
+    They are kept apart from the addresses, because a zone is meaningful only on the node's own host.
     """
 
     @property
     def bind_addresses(self) -> dict[int, str]:
-        """The addresses, including zones, to which the node binds its sockets, by link number."""
+        """The IP address to which the node binds its socket on each link, by link number, including any IPv6 zone
+        (%eth0).
+        """
         zones = dict(self.zones)
         return {number: f"{address}%{zones[number]}" if number in zones else address for number, address in self.links}
 
@@ -118,7 +122,9 @@ class SealSettings:
 
 
 class TimeoutSource(Enum):
-    """The setting or default that determined the failure timeout. The enum's values are reported to clients."""
+    """Where the timeout for declaring a node failed comes from: totem.silence, totem.token, or a built-in default.
+    The values are reported to clients.
+    """
 
     SILENCE = "silence"
     TOKEN = "token"
@@ -175,7 +181,7 @@ class LinkMode(Enum):
 
 @record
 class LinkSettings:
-    """The settings of one link, from the `totem.interface` section with its number."""
+    """The settings of one network link, from its `totem.interface` section."""
 
     number: int
     port: int
@@ -198,7 +204,7 @@ class KnetSettings:
     cipher: str = "none"
     hash: str = "none"
     keyfile: str | None = None
-    """The path of the key file; None if no key is used or `key` holds it."""
+    """The path of the key file; None if no key is used or the key is given inline as totem.key."""
     key: bytes = b""
     compression: str = "none"
     compression_threshold: int = 0
@@ -207,11 +213,13 @@ class KnetSettings:
 
 @record
 class TransportSettings:
-    """The network settings. All addresses are numeric."""
+    """The transport's network settings, with all names resolved to IP addresses. With knet, the address and port are
+    those of the first link.
+    """
 
     kind: TransportKind
     local_address: str
-    """This node's address, including the zone if the file gives one for a link-local address."""
+    """This node's IP address, including its IPv6 zone (%eth0) if corosync.conf gives one."""
     ipv6: bool
     port: int
     """The UDP port on which all packets arrive (mcastport).
@@ -226,10 +234,11 @@ class TransportSettings:
     dscp: int = 0
     """The DSCP value in the IP header, which tells routers and switches how to prioritize datagrams (RFC 2474)."""
     links: tuple[LinkSettings, ...] = ()
-    """The settings of each link, if this is a managed cluster with more than one link; otherwise empty."""
+    """The settings of each link of a udp or udpu ring with redundant networks. Empty with a single network, and with
+    knet.
+    """
     knet: KnetSettings | None = None
-    """The knet settings, or None for other transports. With knet, the other fields of this record
-    describe the first link."""
+    """The settings of the knet transport; None for udp and udpu."""
 
 
 class TieBreaker(Enum):
@@ -259,23 +268,24 @@ class QuorumSettings:
     tie_breaker: TieBreaker = TieBreaker.NONE
     tie_breaker_nodes: tuple[NodeId, ...] = ()
     breaks_ties: bool = False
-    """Whether the file sets auto_tie_breaker, even if the option is not in effect.
-
-    Whether it takes effect depends on each node's view of the votes.
+    """Whether corosync.conf sets auto_tie_breaker. It is true even if this node ignores the option, because a node
+    with a different nodelist may still apply it.
     """
     allow_downscale: bool = False
     expected_votes_tracking: bool = False
     device_model: str | None = None
     device_votes: int = 0
     uncast_votes: int = 0
-    """The votes of a quorum device that cannot be used. They still count as expected votes."""
+    """The votes of a quorum device that is disabled by a configuration error. They still count towards expected
+    votes.
+    """
     device_timeout_s: float = 10.0
     device_sync_timeout_s: float = 30.0
 
 
 @record
 class LogDestinations:
-    """A set of log destinations."""
+    """Where log lines are written: any of stderr, syslog and a log file."""
 
     to_stderr: bool
     to_syslog: bool
@@ -285,7 +295,7 @@ class LogDestinations:
 
 @record
 class LoggingSettings:
-    """Section `logging`, without logger_subsys."""
+    """The log destinations and levels from the section `logging` of corosync.conf."""
 
     to_stderr: bool = True
     to_syslog: bool = True
@@ -296,13 +306,17 @@ class LoggingSettings:
     syslog_facility: str = "daemon"
     timestamp: bool = True
     subsystems: tuple[tuple[str, str, str], ...] = ()
-    """Log levels for individual subsystems, as (uppercase subsystem name, `level`, `logfile_level`)."""
+    """Log levels for individual subsystems, as (uppercase subsystem name, level for syslog and stderr, level for the
+    log file).
+    """
     places: tuple[tuple[str, LogDestinations], ...] = ()
-    """Uppercase names of the subsystems that have their own log destinations, with those destinations."""
+    """Log destinations of the subsystems that override the default ones, as (uppercase subsystem name,
+    destinations).
+    """
     logfile_level: str = "info"
     """Name of the least urgent syslog priority that is written to the log file."""
     debug: bool = False
-    """Whether debug lines are written regardless of `level` and `logfile_level`."""
+    """Whether logging.debug is on, so that debug lines are written whatever the configured log levels."""
 
 
 @record
@@ -315,7 +329,9 @@ class SystemSettings:
     qb_ipc_type: str = "native"
     sched_rr: bool = True
     nice: int | None = None
-    """The nice value from `priority`, used if sched_rr is off. None leaves it unchanged."""
+    """The daemon's nice value from system.priority, used if real-time scheduling (sched_rr) is off. None keeps the
+    inherited value.
+    """
     busy_poll_us: int = 0
     """Time for which the daemon busy-polls for the next input instead of yielding the CPU."""
 
@@ -328,10 +344,13 @@ class AccessSettings:
     uids: tuple[int, ...] = ()
     gids: tuple[int, ...] = ()
     reader_uids: tuple[int, ...] = ()
+    """The ids of the users that have read-only access to the daemon."""
     reader_gids: tuple[int, ...] = ()
-    """The ids of the users (`reader_uids`) and groups (`reader_gids`) that have read-only access to the daemon."""
+    """The ids of the groups that have read-only access to the daemon."""
     alerts_uid: int | None = None
-    """The read-only user that runs the alert service, if that user exists on this host."""
+    """The uid of the user totemd-alerts, which runs the alert service with read-only access; None if this host has
+    no such user.
+    """
 
 
 @record
@@ -364,27 +383,28 @@ class Configuration:
     system: SystemSettings
     access: AccessSettings
     entries: dict[str, CmapEntry]
-    """The cmap keys that the file yields, including computed ones (nodelist.local_node_pos ...)."""
+    """The cmap keys and values of this configuration, including derived keys such as nodelist.local_node_pos."""
     warnings: tuple[ConfigWarning, ...]
     lines: tuple[tuple[str, int], ...] = ()
     """The line number in the configuration file at which each cmap key is set, as (key, line) pairs."""
     cluster_id: bytes | None = None
-    """The 16-byte cluster id. None means an unmanaged cluster, whose files the administrator keeps in sync."""
+    """The 16-byte id of a cluster that replicates its own configuration. None if the administrator distributes
+    corosync.conf by hand.
+    """
     seal: SealSettings | None = None
     """The encryption settings for udp and udpu. None if the ring is unencrypted or uses knet, which has its own."""
     removed: tuple[RemovedNode, ...] = ()
     after_restart: tuple[str, ...] = ()
-    """Keys whose reloaded values take effect only at the next restart."""
+    """The configuration keys that a reload changed, but whose new values take effect only when the daemon restarts."""
     all_at_once: tuple[str, ...] = ()
-    """The keys in `after_restart` that all nodes must change at the same time."""
+    """The configuration keys that a reload changed, but whose new values require restarting all nodes together."""
     join_port: int = JOIN_PORT_DEFAULT
-    """The TCP port to which new nodes connect with a ticket."""
+    """The TCP port to which a new host connects to join the cluster (`totemctl cluster join`)."""
     token_node_count: int = 0
     """The number of nodes used to scale the token timeout by token_coefficient."""
     objections: tuple[str, ...] = ()
-    """This host's reasons to vote against this configuration when it is proposed in a managed cluster.
-
-    If the other nodes have already committed the configuration, it applies in spite of them.
+    """The reasons why this host would reject this configuration if it were proposed to the cluster. They are ignored
+    if the cluster has already committed the configuration.
     """
 
     def node(self, nodeid: NodeId) -> NodeEntry | None:
@@ -393,7 +413,9 @@ class Configuration:
 
     @property
     def uses_several_networks(self) -> bool:
-        """Whether the ring survives the loss of this node's first link. Unencrypted udp and udpu rings do not."""
+        """Whether the transport can fail over between networks: true for knet, and for encrypted udp or udpu with
+        more than one link.
+        """
         return self.transport.knet is not None or (self.seal is not None and len(self.transport.links) > 1)
 
     @property

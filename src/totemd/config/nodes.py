@@ -23,8 +23,9 @@ from totemd.ids import NodeId
 from totemd.limits import LINKS_MAX
 
 Resolve: TypeAlias = Callable[[str, str], list[str]]
-"""A function from (name, ip_version) to numeric addresses in resolver order. It raises OSError or LookupError if there
-are none."""
+"""Type of a host name resolver: takes (name, ip_version) and returns IP addresses. It raises OSError or LookupError
+if the name has none.
+"""
 
 NODEID_MAX = 65535
 """The highest node id with knet, whose datagrams have a 16-bit field for it."""
@@ -71,7 +72,9 @@ def _read_node(document: Document, position: int, ip_version: IpVersion, resolve
 
 
 def _read_managed_node(document: Document, position: int, ip_version: IpVersion, resolve: Resolve) -> NodeEntry:
-    """Read a node of a managed cluster, which may have several links with any transport."""
+    """Read one `node` section of a cluster managed with `totemctl cluster`, where even udp and udpu nodes may have
+    several links.
+    """
     table = document.nodes[position]
     if not table.text("ring0_addr"):
         raise table.error("ring0_addr", "missing; give the node's IP address or a name that resolves to it")
@@ -96,7 +99,9 @@ def _read_knet_node(document: Document, position: int, ip_version: IpVersion, re
 def _addresses(
     table: Table, ip_version: IpVersion, resolve: Resolve
 ) -> tuple[tuple[str, ...], tuple[tuple[int, str], ...]]:
-    """Return the node's addresses as written, and its (link number, numeric address) pairs in ascending order."""
+    """Return two tuples for a node, both ordered by link: its ringX_addr values as written, and its resolved (link
+    number, IP address) pairs.
+    """
     numbers = sorted(number for key in table.values if (number := link_number(key)) is not None and table.text(key))
     written = tuple(table.text(f"ring{number}_addr") or "" for number in numbers)
     if numbers and numbers[-1] >= LINKS_MAX:
@@ -137,7 +142,7 @@ def _check_links(document: Document, table: Table) -> None:
         if link_number(key):
             transport = document.table("totem").text("transport")
             remedy = "remove this and keep ring0_addr" if "ring0_addr" in table.values else "rename this to ring0_addr"
-            raise table.error(key, f"transport {transport} has one link, number 0; {remedy}")
+            raise table.error(key, f"transport {transport} supports only one link, number 0; {remedy}")
 
 
 def _resolved(table: Table, key: str, written: str, ip_version: IpVersion, resolve: Resolve) -> str:
@@ -174,7 +179,7 @@ def _looked_up(table: Table, key: str, name: str, ip_version: IpVersion, resolve
         got = f"only {shown(found)}" if found else "no address"
         raise table.error(
             key,
-            f'node {node}: the name "{name}" has {got}, none that totem.ip_version {ip_version} allows; '
+            f'node {node}: the name "{name}" has {got}, but needs an address matching totem.ip_version {ip_version};'
             "change ip_version or give a numeric address",
         )
     return address
@@ -215,7 +220,10 @@ def _check_same_links(document: Document, nodes: Sequence[NodeEntry]) -> None:
         for (number, address), (_, other) in zip(node.links, first.links, strict=True):
             if (":" in address) != (":" in other):
                 text = f"{address} and {other} (node {first.name or first.nodeid}) are of different IP versions"
-                raise table.error(f"ring{number}_addr", f"{text}; a link uses one IP version: give numeric addresses")
+                raise table.error(
+                    f"ring{number}_addr",
+                    f"{text}; all nodes must use the same IP version on a link: give numeric addresses",
+                )
 
 
 def _check_distinct(document: Document, nodes: Sequence[NodeEntry]) -> None:
@@ -296,7 +304,9 @@ def _by_address(
         if named and candidates[0] not in named:
             text = f'its address belongs to this host, but the host name "{hostname}" matches node {describe(named[0])}'
             document.warn(
-                document.nodes[candidates[0].position].warning("ring0_addr", f"{text}; the address takes precedence")
+                document.nodes[candidates[0].position].warning(
+                    "ring0_addr", f"{text}; the address takes precedence over the host name in identifying this node"
+                )
             )
         return candidates[0]
     fitting = [node for node in candidates or nodes if node in named]

@@ -12,23 +12,23 @@ from totemd.errors import ConfigError
 from totemd.record import record
 
 FILE_SIZE_MAX = 1024 * 1024
-"""Maximum characters in a file. 384 nodes with every option need a tenth of that."""
+"""Maximum size of corosync.conf in characters. A file with 384 nodes and every option needs a tenth of that."""
 
 LINE_SIZE_MAX = 510
 """Maximum bytes in a line, excluding the newline. corosync reads lines into a 512-byte buffer."""
 
 PATH_SIZE_MAX = 255
-"""Maximum characters in a dotted path, which becomes a cmap key."""
+"""Maximum length of a setting's full dotted name, such as totem.interface.mcastport, which becomes a cmap key."""
 
 _BLANKS = " \t\r\v\f"
 NAME = re.compile(r"[A-Za-z0-9_/-]+")
-"""Valid key and section names: the characters of a cmap key, except the separating dot."""
+"""Pattern for a valid key or section name in corosync.conf: letters, digits, "_", "-" and "/", as in cmap keys."""
 
 _CONTROL = re.compile(r"[\x00-\x08\x0e-\x1f\x7f]")
 _TRAILING_COMMENT = re.compile(r"[ \t](#.*)")
 _QUOTED = re.compile(r"[\"'\u201c\u201e\u2018\xab].*[\"'\u201c\u201d\u2019\xbb]")
 _WIDE = {"\uff1a": ":", "\uff5b": "{", "\uff5d": "}"}
-"""The full-width forms of the syntax characters, as East Asian keyboards produce them."""
+"""Maps the full-width colon and braces of East Asian keyboards to their ASCII forms, for hints in syntax errors."""
 
 
 @record
@@ -42,7 +42,9 @@ class Setting:
 
 @record
 class Section:
-    """One `name { ... }` with its settings and sections in the order of the file. The whole file has path ""."""
+    """One `name { ... }` block of corosync.conf, with its settings and subsections in file order. The root section
+    stands for the whole file and has an empty path.
+    """
 
     path: str
     line: int
@@ -80,7 +82,9 @@ def parse(text: str, file: str) -> Section:
 
 
 def remark(value: str) -> str:
-    """Return a hint to append to a message if `value` has an easily overlooked mistake, or ""."""
+    """Return a hint for an error message if `value` has an invisible character, a trailing comment, quotes or a
+    final semicolon. Otherwise return an empty string.
+    """
     hidden = next((character for character in value if _is_hidden(character)), None)
     if hidden is not None:
         import unicodedata
@@ -96,10 +100,10 @@ def remark(value: str) -> str:
 
 
 def _swallowed_brace(text: str, begin: int) -> str:
-    """Return a hint for the error about an unclosed section, if a closing brace was read as part of a value; otherwise
-    "".
+    """Return a hint for the "section is never closed" error that points to a line like `key: value }`, where the brace
+    is read as part of the value.
 
-    The hint names the first such line after line `begin`, where the section starts.
+    The search starts after line `begin`. Return an empty string if there is no such line.
     """
     for number, line in enumerate(text.split("\n")[begin:], begin + 1):
         line = line.strip(_BLANKS)
@@ -169,12 +173,14 @@ def _checked_name(name: str, path: str, what: str) -> str:
         # corosync allows dots, but they could set a nested section's key while bypassing that section's rules.
         raise _SyntaxError(f'"{name}" is not a valid {what}: only letters, digits, _ - and / are allowed')
     if len(path) + 1 + len(name) > PATH_SIZE_MAX:
-        raise _SyntaxError(f"the path of this {what} exceeds {PATH_SIZE_MAX} characters")
+        raise _SyntaxError(f"this {what}, with the names of its enclosing sections, exceeds {PATH_SIZE_MAX} characters")
     return name
 
 
 def value_of(root: Section, path: str, key: str) -> str | None:
-    """Return the last value of `key` in any section `path` of the file, or None."""
+    """Return the value of `key` in the top-level section named `path`, or None. If it is set more than once, the
+    last value wins.
+    """
     settings = (setting for section in root.sections if section.path == path for setting in section.settings)
     found = [setting.value for setting in settings if setting.key == key]
     return found[-1] if found else None

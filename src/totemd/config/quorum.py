@@ -1,4 +1,6 @@
-"""Section quorum: valid combinations of options, and the values derived from the nodelist (votequorum(5))."""
+"""Reads and validates the section `quorum` of corosync.conf, and derives the votes from the nodelist
+(votequorum(5)).
+"""
 
 from collections.abc import Sequence
 
@@ -16,8 +18,8 @@ def read_quorum(
 ) -> QuorumSettings:
     """Return the effective quorum options. Raise ConfigError for combinations that corosync also rejects.
 
-    `has_device` means that the running daemon already uses a quorum device. If the file configures both a device and
-    two_node, such a daemon keeps the device and ignores two_node; any other ignores the device.
+    A quorum device and two_node exclude each other. If a reloaded file has both, the device wins if it is already in
+    use (`has_device`); otherwise two_node wins.
     """
     quorum = document.table("quorum")
     provider = quorum.text("provider")
@@ -32,6 +34,7 @@ def read_quorum(
     tie_breaker, tie_breaker_nodes = _tie_breaker(document, nodes)
     two_node = _two_node(document, nodes, tie_breaker) and not keeps_device
     # As in corosync, two_node implies wait_for_all even if it is itself ignored: members must agree on waiting.
+    # A managed cluster has no corosync member to agree with, and may still have two_node set after growing.
     wait_for_all = quorum.flag("wait_for_all", two_node if _is_managed(nodes) else quorum.flag("two_node"))
     last_man_standing = _last_man_standing(document, nodes)
     tie_breaker = _odd_votes(document, nodes, tie_breaker, wait_for_all)
@@ -71,17 +74,18 @@ def _device_problem(document: Document, nodes: Sequence[NodeEntry]) -> ConfigErr
         return None
     for key in ("two_node", "last_man_standing", "auto_tie_breaker", "allow_downscale"):
         if quorum.flag(key):
-            return quorum.error(key, "cannot be used together with a quorum device; remove one of the two")
+            return quorum.error(key, "this option cannot be used together with a quorum device; remove one of the two")
     expected, votes = quorum.number("expected_votes") or None, device.number("votes")
     if expected is not None and votes is None:
-        return device.error("votes", "missing; with quorum.expected_votes given, the device's votes must be given too")
+        return device.error("votes", "missing; the quorum device's votes must be given if quorum.expected_votes is set")
     if votes is None and any(node.quorum_votes != 1 for node in nodes):
         return device.error("votes", "missing; the quorum device's votes must be set unless every node has one vote")
     if votes and expected is not None and expected - votes < 2:
         left = expected - votes
         return device.error(
             "votes",
-            f"the device's {votes} of {expected} expected votes leave {left} to the nodes; at least 2 are required",
+            f"the device's {votes} of {expected} expected votes leave {left} to the nodes; at least 2 are required: "
+            "lower the quorum device's votes or raise quorum.expected_votes",
         )
     return None
 
@@ -114,9 +118,9 @@ def _tie_breaker(document: Document, nodes: Sequence[NodeEntry]) -> tuple[TieBre
 
 
 def _warn_unlisted(document: Document, chosen: tuple[NodeId, ...], known: set[NodeId]) -> None:
-    """Warn about tie-breaker nodes that are not in the nodelist.
+    """Warn about ids in auto_tie_breaker_node that are not in the nodelist.
 
-    As in corosync, this is not an error: a node may be removed from the nodelist before it is removed here.
+    As in corosync, this is not an error: a node may be removed from the nodelist before that option is updated.
     """
     unlisted = {nodeid for nodeid in chosen if nodeid not in known}
     if not unlisted:
@@ -148,10 +152,7 @@ def _two_node(document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBr
 
 
 def _is_managed(nodes: Sequence[NodeEntry]) -> bool:
-    """Return whether the cluster is managed, and so has no corosync member.
-
-    A managed cluster that has grown from two nodes may still have two_node set.
-    """
+    """Return whether the cluster is managed with `totemctl cluster`, as its nodes' uuids show."""
     return any(node.uuid is not None for node in nodes)
 
 
@@ -169,9 +170,9 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
 def _odd_votes(
     document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBreaker, wait_for_all: bool
 ) -> TieBreaker:
-    """Return the tie breaker to use: `tie_breaker`, or NONE if the total of votes is odd and wait_for_all is off.
+    """Return the auto_tie_breaker rule to use, turning it off if the total of votes is odd and wait_for_all is not set.
 
-    In that case a minority could mistake the split for a tie and win it.
+    With an odd total, a minority partition could mistake a split for a tie and claim quorum.
     """
     if tie_breaker is TieBreaker.NONE or wait_for_all or sum(node.quorum_votes for node in nodes) % 2 == 0:
         return tie_breaker
@@ -186,7 +187,7 @@ def _odd_votes(
 
 
 def _votes(document: Document, nodes: Sequence[NodeEntry]) -> tuple[str | None, int, int]:
-    """Return the quorum device's model, its votes, and the expected votes including them."""
+    """Return (quorum device model, device votes, expected votes). The expected votes include the device's."""
     quorum, device = document.table("quorum"), document.table("quorum.device")
     listed = sum(node.quorum_votes for node in nodes)
     # A value of 0 counts as unset.

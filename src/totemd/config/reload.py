@@ -31,7 +31,7 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 KNET_PROTECTION = ("totem.crypto_cipher", "totem.crypto_hash", "totem.keyfile", "totem.secauth")
-"""The encryption settings, which knet can change while the ring is running."""
+"""The names of the encryption settings that a reload can change without a restart if the transport is knet."""
 
 
 @record
@@ -52,7 +52,9 @@ def _shown(value: CmapValue | None) -> str:
 
 @record
 class ReloadPlan:
-    """The effects of a reload. If there are `errors`, none of it may be applied."""
+    """What a configuration reload would do: the changes that it applies or defers, and its warnings and errors. A
+    plan with errors must not be applied.
+    """
 
     configuration: Configuration
     """The configuration in force after the reload: the new file, with the old values of keys that need a restart."""
@@ -63,7 +65,7 @@ class ReloadPlan:
     removed: tuple[NodeEntry, ...]
     errors: tuple[ConfigError, ...]
     warnings: tuple[ConfigWarning, ...]
-    """Warnings about the reload itself, and warnings about the new file that the old file did not also cause."""
+    """The warnings to log for this reload. Those that the previous configuration already caused are left out."""
 
     @property
     def accepted(self) -> bool:
@@ -80,7 +82,9 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
     links = _links_in_force(old.transport, new.transport)
     if links and links[-1].port > PORT_MAX:
         text = f"{old.transport.port} stays in effect until a restart, and leaves no port for link {links[-1].number}"
-        errors.append(_error(new, "totem.interface.0.mcastport", f"{text}; restart with a lower one, then add links"))
+        errors.append(
+            _error(new, "totem.interface.0.mcastport", f"{text}; restart with a lower mcastport, then add links")
+        )
     reloadable = _reloadable_prefixes(old, new)
     effective, kept = _changes(old.entries, new.entries, reloadable)
     entries = _entries_in_force(old.entries, new.entries, kept)
@@ -137,10 +141,10 @@ def _reload(key: str) -> Reload:
 
 
 def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportSettings:
-    """Return the transport settings in force after a reload.
+    """Return the transport settings to use after a reload.
 
-    With knet, the new links and keys apply, as do the settings taken from the first link, but existing links keep their
-    ports. With other transports, the result is `old`.
+    With knet, new links and keys take effect, but existing links keep their ports. Other transports keep their `old`
+    settings.
     """
     if old.knet is None or new.knet is None:
         return old
@@ -151,9 +155,8 @@ def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportS
 
 
 def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[LinkSettings, ...]:
-    """Return the links of a managed cluster after a reload, with ports derived from the old base port.
-
-    A new base port takes effect only after a restart.
+    """Return the redundant udp or udpu links to use after a reload. Their ports still derive from the old mcastport,
+    because changing it needs a restart.
     """
     return tuple(replace(link, port=link.port - new.port + old.port) for link in new.links)
 
@@ -255,11 +258,10 @@ def _error(new: Configuration, key: str, text: str) -> ConfigError:
 def evaluate_quorum(
     configuration: Configuration, entries: Mapping[str, CmapEntry], before: QuorumSettings
 ) -> tuple[QuorumSettings, list[ConfigWarning]]:
-    """Return the quorum settings and warnings that result from applying the rules of votequorum(5) to the cmap
-    `entries`.
+    """Compute the quorum settings and their warnings from the quorum.* keys in the cmap `entries`.
 
-    `before` holds the settings currently in force. Raise ConfigError if the options are invalid. In a managed cluster,
-    that includes options that would prevent a daemon from starting.
+    `before` holds the current settings. Raise ConfigError if the options are invalid. A cluster with a replicated
+    configuration also rejects options that would only prevent a restart.
     """
     document = Document("", configuration.file, running=configuration.cluster_id is None)
     lines = dict(configuration.lines)

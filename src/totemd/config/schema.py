@@ -13,7 +13,7 @@ from totemd.record import record
 
 
 class Status(Enum):
-    """The way in which totemd treats a directive."""
+    """Whether totemd obeys, ignores or refuses a corosync.conf directive."""
 
     OBEYED = "obeyed"
     BY_KNET = "obeyed with transport knet, else as IGNORED"
@@ -31,7 +31,9 @@ class Reload(Enum):
 
 @record
 class Directive:
-    """One key of one section. `section` and `key` are as in the file; `ring#_addr` stands for every link number."""
+    """The schema of one corosync.conf setting: its type, allowed values, default and reload behaviour. The key
+    `ring#_addr` stands for ring0_addr, ring1_addr and so on.
+    """
 
     section: str
     key: str
@@ -39,12 +41,15 @@ class Directive:
     default: str
     """A human-readable description of the directive's default value."""
     minimum: int = 0
+    """The lowest value allowed for an integer directive."""
     maximum: int = 0
-    """The lowest (`minimum`) and highest (`maximum`) value allowed for an integer directive, inclusive."""
+    """The highest value allowed for an integer directive."""
     choices: tuple[str, ...] = ()
     """The values allowed for a string directive, or () if any text is allowed."""
     otherwise: str = ""
-    """The value used in place of a word that is not in `choices`, as corosync does. If "", such a word is an error."""
+    """The fallback that replaces an unrecognized value of this directive, as in corosync. If empty, an unrecognized
+    value is an error.
+    """
     transports: tuple[str, ...] = ("udp", "udpu", "knet")
     status: Status = Status.OBEYED
     harmless: tuple[str, ...] = ()
@@ -59,10 +64,14 @@ class Directive:
     aliases: tuple[tuple[str, str], ...] = ()
     """Alternative spellings of the directive's values, as (lowercase alias, value) pairs. Aliases match in any case."""
     aliases_text: str = ""
-    """A description of the value aliases for error messages and the manual, or "" if they are not worth mentioning."""
+    """A description of the alternative spellings that the directive accepts, for error messages and the manual;
+    empty to leave them unmentioned.
+    """
 
     def canonical(self, text: str) -> str:
-        """Return the value that `text` is an alias of, or `text` itself."""
+        """Return the standard spelling of a value, such as "off" for "false". A value that is not an alias is
+        returned unchanged.
+        """
         return dict(self.aliases).get(text.lower(), text)
 
 
@@ -75,12 +84,13 @@ _COMMON_MISTAKES = {
     },
     "totem": dict.fromkeys(("authkey", "auth_key", "authfile", "authkeyfile", "keypath", "key_path"), "keyfile"),
 }
-"""Common wrong names for keys, by section. They are too different from the right ones for fuzzy matching."""
+"""Maps commonly mistaken key names to the right ones ("ip" to "ring0_addr"), by section, for hints that fuzzy
+matching would miss.
+"""
 
 _NEVER_SUGGESTED = ("key",)
-"""Keys that are never suggested as the correction of a misspelled key.
-
-Following such a hint would turn a path or other value into the cluster's secret.
+"""Settings that a "did you mean" hint never proposes. Proposing totem.key for a misspelled keyfile would turn the
+file's path into the cluster's secret.
 """
 
 _NUMBERED_SECTIONS = ("nodelist.node", "removed.node", "totem.interface", "logging.logger_subsys")
@@ -93,7 +103,9 @@ INTEGER_RANGES = {
     CmapType.U32: (0, 2**32 - 1),
     CmapType.U64: (0, 2**63 - 1),
 }
-"""The range of each integer type in the file. corosync parses every number as a signed 64-bit integer."""
+"""The (minimum, maximum) that corosync.conf allows for each integer type. U64 ends at 2**63 - 1, because corosync
+parses numbers as signed.
+"""
 
 WORD_SIZE_MAX = 60
 """Maximum length of an unknown word that gets a spelling suggestion. Longer words are slow to match
@@ -139,7 +151,9 @@ class Schema:
     def __init__(self, directives: tuple[Directive, ...], free_sections: tuple[str, ...]) -> None:
         self.directives = directives
         self.free_sections = free_sections
-        """Sections that belong to other programs (the quorum device). Their keys are kept as unchecked strings."""
+        """The corosync.conf sections that only corosync-qdevice reads. totemd keeps their values as strings, without
+        validation.
+        """
         self._by_place = {(directive.section, directive.key): directive for directive in directives}
         self._sections = {directive.section for directive in directives} | set(free_sections)
 
@@ -156,7 +170,9 @@ class Schema:
         return self.find(parent if parent in _NUMBERED_SECTIONS else section, name)
 
     def is_free(self, section: str) -> bool:
-        """Return whether `section`, or a section that contains it, belongs to another program."""
+        """Return whether a corosync.conf section is exempt from validation because it, or a parent section, belongs
+        to corosync-qdevice.
+        """
         return any(section == free or section.startswith(free + ".") for free in self.free_sections)
 
     def knows_section(self, section: str) -> bool:

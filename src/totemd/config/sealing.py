@@ -10,16 +10,19 @@ DEFAULT_KEYFILE: Final = "/etc/corosync/authkey"
 
 
 def read_seal(document: Document) -> SealSettings | None:
-    """Return the encryption settings, or None if unencrypted. Raise ConfigError if contradictory or incomplete.
+    """Return the encryption settings of a udp or udpu ring, or None if it is unencrypted. Raise ConfigError if they are
+    contradictory or incomplete.
 
-    A managed cluster (one with a cluster_id) is encrypted unless it sets `crypto_cipher: none`.
+    A cluster with a totem.cluster_id is encrypted unless it sets `crypto_cipher: none`.
     """
     totem = document.table("totem")
     managed = "cluster_id" in totem.values
     secauth = totem.text("secauth")
     suite = totem.text("crypto_cipher")
     if suite == "none" and secauth == "on":
-        raise totem.error("crypto_cipher", 'found "none", but secauth is on; remove one of the two')
+        raise totem.error(
+            "crypto_cipher", 'found "none", but secauth is on, which needs a cipher; remove one of the two settings'
+        )
     if suite is None and managed and secauth in ("off", "no"):
         text = f'found "{secauth}", but a cluster with a cluster_id is encrypted'
         text += "; remove it, or disable encryption with crypto_cipher: none"

@@ -25,19 +25,20 @@ DEFAULTS = {
     "max_messages": 17,
     "miss_count_const": 5,
 }
-"""Defaults of the settings that are not derived from other values."""
+"""Default values of the totem timeouts (in ms) and constants, except those computed from the token timeout."""
 
 ZERO_IS_ZERO = {"token_coefficient", "token_warning", "send_join", "heartbeat_failures_allowed"}
-"""Keys for which 0 means zero. For all other keys, 0 selects the default."""
+"""The totem settings for which a configured 0 is taken literally. For all others, 0 selects the default."""
 
 TIMEOUT_MIN_MS = 30
 HOLD_MIN_MS = 14
 TIMEOUT_MAX_MS = 2**32 - 1
 
 MANAGED_FAILURE_TIMEOUT_S = {TimeoutSource.MANAGED: 1.0, TimeoutSource.MANAGED_GUEST: 5.0}
-"""The default failure timeouts in a managed cluster, on a physical host and in a virtual machine.
+"""Default seconds until an unreachable node is declared failed in a cluster managed with `totemctl cluster`, by type of
+host.
 
-The latter is longer, because a virtual machine is paused while its hypervisor saves or migrates it.
+Virtual machines get longer than physical hosts, because snapshots and migration pause them.
 """
 FAILURE_TIMEOUT_MAX_S = 86400.0
 
@@ -65,11 +66,11 @@ def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
 def failure_timeout(
     values: Mapping[str, int], raw: Mapping[str, int], default: TimeoutSource
 ) -> tuple[float, TimeoutSource]:
-    """Return the default time in seconds after which an unreachable node counts as failed, and where that value comes
-    from.
+    """Return (seconds, origin) of the timeout after which an unreachable node counts as failed, for when totem.silence
+    is unset.
 
-    It applies if totem.silence is unset, and equals the token timeout, as in corosync. A managed cluster uses `default`
-    instead, unless it sets `token`.
+    It is normally the token timeout, as in corosync. A cluster managed with `totemctl cluster` that does not set
+    totem.token gets the built-in timeout that `default` selects.
     """
     if default in MANAGED_FAILURE_TIMEOUT_S and not _given(raw, "token"):
         return MANAGED_FAILURE_TIMEOUT_S[default], default
@@ -128,7 +129,9 @@ def parameters(
     silence_s: float = 0.0,
     silence_source: TimeoutSource = TimeoutSource.SILENCE,
 ) -> TotemParameters:
-    """Build the ring's parameters from the derived values. `netmtu` is in bytes, or 0 for the default."""
+    """Build `TotemParameters` from the effective totem settings, converting milliseconds to seconds. `netmtu` is in
+    bytes, or 0 for the default.
+    """
     return TotemParameters(
         token_timeout_s=values["token"] / 1000,
         token_retransmit_timeout_s=values["token_retransmit"] / 1000,

@@ -13,8 +13,9 @@ BROADCAST_ADDRESS = "255.255.255.255"
 PORT_MAX = 65535
 PORTS_PER_LINK = 2
 PING_INTERVAL_S = 0.5
+"""Interval between pings on each redundant udp or udpu link."""
 PING_TIMEOUT_S = 1.5
-"""Ping interval and timeout for monitoring the links of a managed ring that has several."""
+"""Time without a ping reply after which a redundant udp or udpu link counts as down."""
 
 
 def check_version(document: Document) -> None:
@@ -25,7 +26,9 @@ def check_version(document: Document) -> None:
 
 
 def transport_kind(document: Document) -> TransportKind:
-    """Return the transport. Raise ConfigError if the file is only a package's example configuration."""
+    """Return the configured transport: udp, udpu or knet. Raise ConfigError if the file is just the example
+    corosync.conf that a distribution installs.
+    """
     word = document.table("totem").text("transport")
     if document.nodes and is_example_configuration(document):
         text = (
@@ -37,7 +40,9 @@ def transport_kind(document: Document) -> TransportKind:
 
 
 def is_example_configuration(document: Document) -> bool:
-    """Return whether the file is a package's example, such as Debian's for corosync, that cannot form a cluster."""
+    """Return whether the file is a placeholder corosync.conf like the one that Debian installs, with at most one
+    node, at a loopback address.
+    """
     addresses = [numeric(table.text("ring0_addr") or "") for table in document.nodes]
     alone = len(addresses) < 2 and all(address is not None and address.is_loopback for address in addresses)
     chosen = {"transport", "cluster_id"} & document.table("totem").values.keys()
@@ -47,7 +52,9 @@ def is_example_configuration(document: Document) -> bool:
 def read_transport(
     document: Document, kind: TransportKind, local: NodeEntry, times: Mapping[str, int]
 ) -> TransportSettings:
-    """Read the network settings. Raise ConfigError if they are invalid. `times` is the result of `timing.derive`."""
+    """Read the network settings, and raise ConfigError if they are invalid. `times` holds the effective totem
+    timeouts by name, in ms.
+    """
     if kind is TransportKind.KNET:
         return _read_knet(document, local, times)
     _check_links(document)
@@ -92,7 +99,8 @@ def _links(interface: Table, port: int, local: NodeEntry) -> tuple[LinkSettings,
     if link_port(port, last) > PORT_MAX:
         most = PORT_MAX - PORTS_PER_LINK * last
         raise interface.error(
-            "mcastport", f"port {port} is too high to leave a port for link {last}; use at most {most}"
+            "mcastport",
+            f"port {port} is too high: link {last} would get a port above {PORT_MAX}; use at most {most}",
         )
     return tuple(_link(port, number) for number, _ in local.links)
 
@@ -131,7 +139,7 @@ def _check_links(document: Document) -> None:
     for path, table in document.tables.items():
         if path.startswith("totem.interface.") and path != "totem.interface.0" and "linknumber" in table.values:
             number = table.number("linknumber")
-            raise table.error("linknumber", f"found {number}; transports udp and udpu have one link, number 0")
+            raise table.error("linknumber", f"found {number}; transports udp and udpu support only one link, number 0")
 
 
 def _check_udpu(document: Document, interface: Table) -> None:
@@ -140,7 +148,7 @@ def _check_udpu(document: Document, interface: Table) -> None:
         raise interface.error("ttl", f"found {ttl}; ttl is for transport udp only, remove it")
     for key in ("mcastaddr", "broadcast"):
         if key in interface.values and interface.text(key) != "no":
-            document.warn(interface.warning(key, "ignored: transport udpu uses unicast only; remove it"))
+            document.warn(interface.warning(key, "ignored: transport udpu uses unicast only; remove this setting"))
 
 
 def _check_bind_address(document: Document, interface: Table, local: NodeEntry) -> None:
@@ -154,9 +162,11 @@ def _multicast_address(document: Document, interface: Table, broadcast: bool, ip
     given = interface.text("mcastaddr")
     if broadcast:
         if ipv6:
-            raise interface.error("broadcast", "IPv6 has no broadcast; remove it to use multicast")
+            raise interface.error("broadcast", "IPv6 has no broadcast; remove this setting to use multicast")
         if given is not None:
-            document.warn(interface.warning("mcastaddr", "ignored: broadcast is set; remove one of the two"))
+            document.warn(
+                interface.warning("mcastaddr", "ignored: broadcast is set; remove either broadcast or mcastaddr")
+            )
         return BROADCAST_ADDRESS
     if given is None:
         totem = document.table("totem")
@@ -173,5 +183,7 @@ def _multicast_address(document: Document, interface: Table, broadcast: bool, ip
         raise interface.error("mcastaddr", f'found "{given}", which is not a multicast address; allowed are {allowed}')
     if (address.version == 6) != ipv6:
         family = "IPv6" if ipv6 else "IPv4"
-        raise interface.error("mcastaddr", f'found "{given}", but the nodes have {family} addresses; use one family')
+        raise interface.error(
+            "mcastaddr", f'found "{given}", but the nodes have {family} addresses; use an {family} multicast address'
+        )
     return without_zone(str(address))

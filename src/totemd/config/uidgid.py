@@ -1,8 +1,9 @@
-"""Access to the sockets: the uidgid sections in corosync.conf and in uidgid.d, and the readers section.
+"""Reads who may connect to the daemon: full access from `uidgid` sections (also in uidgid.d), and read-only access from
+the section `readers`.
 
-Read-only users have their own section, because corosync and earlier versions reject unknown keys in uidgid. There is a
-single readers section with all names on one line, because members of an earlier version would not see a second one as a
-change (`managed.text.digest`).
+Read-only users have their own section, because corosync and older totemd versions reject unknown keys in uidgid. All
+their names go on one line of a single section, because older totemd versions would not notice a second section when
+comparing configurations.
 """
 
 from collections.abc import Callable, Mapping
@@ -27,7 +28,9 @@ ALERTS_USER: Final = "totemd-alerts"
 def read_access(
     document: Document, files: Mapping[str, str], resolve_user: ResolveId, resolve_group: ResolveId
 ) -> AccessSettings:
-    """Return the allowed user and group ids, without duplicates. Raise ConfigError that names the faulty file."""
+    """Return the ids of the users and groups that may connect to the daemon, without duplicates. For an invalid
+    entry, raise a ConfigError that names its file.
+    """
     tables = list(document.uidgid)
     for name in sorted(files):
         tables += _tables_of(name, files[name])
@@ -39,7 +42,10 @@ def read_access(
             if text is not None:
                 numbers[_number(table, key, text, resolve)] = None
         if len(uids) + len(gids) > ENTRIES_MAX:
-            raise table.error("", f"more than {ENTRIES_MAX} users and groups in uidgid sections; use a group instead")
+            raise table.error(
+                "",
+                f"more than {ENTRIES_MAX} users and groups in uidgid sections; list a group instead of its users",
+            )
     # totemd's own service users always get read-only access, and need not be listed.
     own = {user: _existing(user, resolve_user) for user in (WEB_USER, ALERTS_USER)}
     services = [uid for uid in own.values() if uid is not None]
@@ -61,7 +67,7 @@ def _existing(user: str, resolve: ResolveId) -> int | None:
 
 
 def _readers(document: Document, key: str, resolve: ResolveId) -> tuple[int, ...]:
-    """Return the ids of the users or groups in section readers.
+    """Return the uids or gids to which the section `readers` gives read-only access.
 
     An unknown name causes only a warning: the account may have been removed along with its monitoring software.
     """

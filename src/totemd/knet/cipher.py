@@ -19,11 +19,11 @@ KEY_SIZE_MIN: Final = 128
 KEY_SIZE_MAX: Final = 4096
 _BLOCK: Final = 16
 _PADDINGS: Final = tuple(bytes((_BLOCK - rest,)) * (_BLOCK - rest) for rest in range(_BLOCK))
-"""The padding to append, indexed by the length of the last block."""
+"""The PKCS#7 padding for AES, indexed by the plaintext length modulo the block size."""
 
 
 class Cipher(Protocol):
-    """The encryption and authentication of datagrams."""
+    """The interface for encrypting and authenticating knet datagrams."""
 
     def close(self, data: bytes, /) -> bytes:
         """Encrypt and authenticate `data` for sending."""
@@ -81,11 +81,11 @@ class Authenticated:
 
 
 class Encrypted:
-    """AES encryption, followed by an HMAC over the ciphertext.
+    """Protects knet datagrams with AES-CBC encryption, followed by an HMAC over the ciphertext.
 
-    In CBC mode each block is chained to the previous one, and the first to the IV (knet's "salt"). So all datagrams can
-    pass through one cipher context as a single stream. Creating a context per datagram takes ten times as long as using
-    it.
+    All datagrams share one cipher context, because creating one takes ten times as long as using it. This works because
+    CBC chains each block only to the previous one, so a random first block serves as each datagram's IV (knet's
+    "salt").
     """
 
     def __init__(self, cipher: str, hash_name: str, key: bytes, random_bytes: Callable[[int], bytes]) -> None:
@@ -131,7 +131,7 @@ OPEN: Final = Protection("none", "none", b"")
 
 
 def make_cipher(protection: Protection, random_bytes: Callable[[int], bytes]) -> Cipher:
-    """Create the cipher that implements `protection`."""
+    """Create the object that encrypts and authenticates datagrams with the cipher, hash and key in `protection`."""
     if protection.hash == "none":
         return Clear()
     if protection.cipher == "none":

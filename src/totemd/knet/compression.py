@@ -1,6 +1,6 @@
 """Compression of the ring's packets (protocol/, chapter "knet", section "Compression").
 
-Each sender chooses its own model, and a receiver must support the models that it is sent.
+Each sender chooses its own algorithm (knet_compression_model), and every receiver must support that algorithm.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ MODELS: Final = ("none", "zlib", "lz4", "lz4hc", "lzo2", "lzma", "bzip2", "zstd"
 """The values of `totem.knet_compression_model`, indexed by their code in datagrams."""
 
 PACKAGES: Final = {"lz4": "lz4", "lz4hc": "lz4", "lzo2": "python-lzo", "zstd": "zstandard"}
-"""The package to install for each model that the standard library lacks."""
+"""The Python package to install for each compression algorithm that the standard library lacks."""
 
 THRESHOLD_DEFAULT: Final = 100
 """Default compression threshold in bytes. Shorter packets are sent uncompressed."""
@@ -144,7 +144,9 @@ class _Lzo:
 
 
 def load(model: str) -> Compression:
-    """Load a model from MODELS other than "none". Raise ImportError if its package is not installed."""
+    """Load the compression algorithm named `model`, which must not be "none". Raise ImportError if its Python
+    package is not installed.
+    """
     if model == "zlib":
         return _Zlib()
     if model == "lzma":
@@ -159,19 +161,21 @@ def load(model: str) -> Compression:
 
 
 def clamp_level(model: str, level: int) -> int:
-    """Clamp the compression `level` to the range in which algorithm `model` actually compresses."""
+    """Clamp a compression `level` to the usable range of the algorithm `model`, such as 1 to 9 for zlib."""
     least, most = _LEVELS.get(model, (1, 65537))
     return min(max(level, least), most)
 
 
 class Expander:
-    """A decompressor for received packets that loads models on demand."""
+    """Decompresses received packets, loading each compression algorithm when it is first needed."""
 
     def __init__(self) -> None:
         self._loaded: dict[int, Compression | None] = {}
 
     def expand(self, data: bytes, model: int) -> bytes:
-        """Decompress a packet. Raise BadPacket if the model is unavailable or the data is corrupt or too long."""
+        """Decompress a packet. Raise BadPacket if its compression algorithm is unavailable, or the data is corrupt
+        or too long.
+        """
         if model not in self._loaded and 0 < model < len(MODELS):
             try:
                 self._loaded[model] = load(MODELS[model])
@@ -180,7 +184,10 @@ class Expander:
         compression = self._loaded.get(model)
         if compression is None:
             name = MODELS[model] if model < len(MODELS) else str(model)
-            raise BadPacket(f"compressed by {name}, which this node cannot read")
+            raise BadPacket(
+                f"compressed by {name}, which this node cannot read",
+                "install that compression library here, or change the sender's knet_compression_model",
+            )
         try:
             return compression.expand(data)
         except Exception as error:

@@ -1,4 +1,6 @@
-"""One node's knet layer, between the sockets of its links and the ring."""
+"""The knet protocol for one node: turns ring packets into datagrams on its links, and received datagrams back into
+ring packets.
+"""
 
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -46,8 +48,9 @@ from totemd.limits import IP_UDP_HEADERS
 from totemd.wire.packets import DIRECT_LAP, PacketType
 
 SEQUENCE_PING_INTERVAL: Final = SEQUENCE_MAX // 8
-"""Number of sent messages after which this node pings all nodes with its current sequence number. A node that receives
-few of the messages could otherwise lose track of it."""
+"""Number of sent packets after which this node tells all peers its knet sequence number in a ping. A peer that
+receives few of those packets could otherwise miss a wraparound.
+"""
 
 _TYPE: Final = 3
 _TARGET: Final = slice(9, 13)
@@ -56,7 +59,9 @@ _TOKENS: Final = (PacketType.ORF_TOKEN, PacketType.COMMIT_TOKEN)
 
 
 class Knet:
-    """One node's knet layer. Its own control datagrams are queued in `outbox` as (link, datagram)."""
+    """The knet protocol for one node: encryption, compression, fragmentation and link selection. It does no IO:
+    pings and MTU probes are queued in `outbox` for the caller to send.
+    """
 
     def __init__(
         self,
@@ -65,7 +70,9 @@ class Knet:
         random_bytes: Callable[[int], bytes],
         changed: Callable[[Link], None],
     ) -> None:
-        """Create the layer. `changed` is called when a link goes up or down, becomes suspect, or changes its MTU."""
+        """Create a node's knet state. `changed` is called when a link goes up or down, misses a ping reply, or
+        changes its MTU.
+        """
         self.nodeid = nodeid
         self.peers: dict[NodeId, Peer] = {}
         self.outbox: list[tuple[Link, bytes]] = []
@@ -83,8 +90,9 @@ class Knet:
         self.on_unlisted: Callable[[str, int, NodeId], None] = _ignore
         """Callback for pings from an unlisted node or a wrong address, with their source, link and node id."""
         self.on_next: Callable[[NodeId], None] = _ignore
-        """Callback with the sender's node id, for each datagram that arrives under the new cipher and key set by
-        `receive_also`."""
+        """Callback during a key change, called with the sender's node id for each datagram that already uses the new
+        key.
+        """
         self._cipher: Cipher = make_cipher(protection, random_bytes)
         self._open_with(None)
         self._configured_mode = self._mode = LinkMode.PASSIVE
@@ -104,14 +112,16 @@ class Knet:
         self.compressed = CompressionStats()
         self.expanded = CompressionStats()
         self.uncompressed = 0
-        """Packets sent uncompressed although compression is enabled."""
+        """Number of packets that were sent uncompressed although compression is enabled."""
 
     # Settings
 
     def configure(
         self, settings: KnetSettings, nodes: Mapping[NodeId, Mapping[int, str]], now: float, *, checks_sources: bool
     ) -> None:
-        """Apply settings and all nodes' addresses by link. Raise ImportError if a compression package is missing."""
+        """Apply knet settings and a nodelist, given as {node id: {link number: address}}. Raise ImportError if the
+        compression library is not installed.
+        """
         model = settings.compression
         self._compression = None if model == "none" else load(model)
         self._model = MODELS.index(model)
@@ -148,10 +158,8 @@ class Knet:
         self._watch.plan()
 
     def receive_also(self, protection: Protection | None) -> None:
-        """Accept datagrams under the cipher and key in `protection`, in addition to the current ones, during a key
-        change.
-
-        `on_next` is called for each such datagram. With None, accept only the current cipher and key.
+        """Start accepting datagrams encrypted with a new cipher and key (`protection`), in addition to the current
+        ones. Pass None to accept only the current ones again.
         """
         self._open_with(None if protection is None else make_cipher(protection, self._random_bytes), is_next=True)
 
@@ -164,7 +172,7 @@ class Knet:
         self._update_fragment_size()
 
     def _open_with(self, other: Cipher | None, *, is_next: bool = False) -> None:
-        """Accept datagrams under the current cipher and, if given, under `other`."""
+        """Set the ciphers that are tried on received datagrams: the current one and, during a key change, `other`."""
         ways = [self._cipher.open] if other is None else [self._cipher.open, other.open]
         self._open_next = ways[-1] if is_next and other is not None else None
         if isinstance(self._cipher, Clear):
@@ -175,7 +183,9 @@ class Knet:
     # Receiving
 
     def open(self, data: bytes, source: str, number: int, now: float) -> tuple[bytes, NodeId] | None:
-        """Handle a datagram from link `number`. If it completes a packet, return the packet and its sender."""
+        """Decode a datagram received on link `number`. Return (ring packet, sender), or None if no complete ring
+        packet results.
+        """
         used = self._open
         plain = used(data)
         if plain is None and self._open_too:
@@ -284,9 +294,8 @@ class Knet:
     # Sending
 
     def wrap(self, packet: bytes, nodeid: NodeId | None, now: float) -> list[bytes]:
-        """Return the datagrams that carry a packet to one node, or to all if `nodeid` is None.
-
-        The caller sends them over each link in `Peer.ways`.
+        """Encode a ring packet as one or more knet datagrams, for node `nodeid` or for all nodes if it is None. The
+        caller sends them over the links selected for each receiver.
         """
         kind = packet[_TYPE]
         self._watch.sends(packet, nodeid, now)
@@ -322,16 +331,17 @@ class Knet:
         ]
 
     def wrap_will(self, packet: bytes, number: int) -> list[bytes]:
-        """Return the datagrams that carry the last will (the leave sent if this daemon crashes) over link `number`.
+        """Encode in advance the leave message that is sent over link `number` if this daemon crashes.
 
-        A ping first resets the sequence numbers, because their final value is not known in advance.
+        The sequence number at the time of the crash is unknown, so the returned datagrams start with a ping that makes
+        receivers restart the numbering.
         """
         head = DATA_HEAD.pack(VERSION, DATA, self.nodeid, 1, 0, True, 1, 0, 0)
         ping = encode_ping(self.nodeid, number, bytes(16), 0, regular=True)
         return [self._cipher.close(ping), self._cipher.close(head + packet)]
 
     def links(self, number: int) -> list[Link]:
-        """Return link `number` to each of the other nodes."""
+        """Return the links that have the link number `number`, one for each other node."""
         return [peer.links[number] for peer in self.others() if number in peer.links]
 
     def ways(self, nodeid: NodeId) -> list[Link]:
@@ -355,7 +365,7 @@ class Knet:
 
     @property
     def next_deadline(self) -> float:
-        """The time at which `handle_timer` is due."""
+        """The time at which the next link ping, MTU probe or timeout is due."""
         return self._watch.next_deadline
 
     def handle_timer(self, now: float) -> None:
@@ -406,11 +416,15 @@ class Knet:
         self._fragment_size = max(self._payload_size_for(size), 1)
 
     def _payload_size_for(self, size: int) -> int:
-        """Return how many bytes of a packet fit into a datagram of `size` bytes."""
+        """Return how many payload bytes fit into a datagram of `size` bytes, after knet's header and encryption
+        overhead.
+        """
         return self._cipher.room(size) - PING_SIZE
 
     def payload_bytes(self, link: Link) -> int:
-        """Return how many bytes of a packet fit into a datagram on `link`; if it is down, as of when it was last up."""
+        """Return how many payload bytes fit into one datagram on `link`. A link that is down reports its last known
+        value.
+        """
         return self._payload_size_for((link.mtu_bytes if link.up else link.carried_bytes) - link.headers_bytes)
 
     @property

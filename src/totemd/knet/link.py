@@ -1,6 +1,7 @@
-"""The state, latency and path MTU of one link to one node (protocol/, chapter "knet", sections "Links" and "Sizes").
+"""Tracks the state, latency and path MTU of one link to one node (protocol/, chapter "knet", sections "Links" and
+"Sizes").
 
-`Link` keeps the timers and makes the decisions. It sends through its `Wire`.
+A link decides when to send pings and MTU probes, and leaves the sending to its transport.
 """
 
 from collections.abc import Sequence
@@ -13,31 +14,39 @@ from totemd.limits import IP_UDP_HEADERS
 from totemd.measures import Latencies, Losses
 
 QUICK_S: Final = 0.2
-"""Ping interval for a link that may be about to come up, or may just have failed."""
+"""The shortened ping interval that is used while a link is coming up or has just missed a ping reply."""
 QUICK_FOR_S: Final = 5.0
-"""Time for which a link that is not up is pinged at the fast interval, after startup or after the peer was last
-heard."""
+"""How long a link that is down is pinged more often than usual, counted from startup or from the peer's last ping or
+reply.
+"""
 
 DOUBT_S: Final = 0.1
+"""Time allowed for a ping reply, plus an allowance for latency. If the reply takes longer, other links are
+preferred.
+"""
 DOUBT_LATENCIES: Final = 4
-"""Multiple of a link's latency that is added to DOUBT_S to give the time allowed for a ping reply. After that, the link
-is suspect and other links are preferred."""
+"""Extra time allowed for the reply to a ping or MTU probe, as a multiple of the link's measured latency."""
 
 MTU_MIN: Final = {False: 576, True: 1280}
+"""The path MTU in bytes that every network supports, including all headers: for IPv4 (key False) and IPv6 (key
+True).
+"""
 MTU_MAX: Final = 65535
-"""The range of path MTUs in bytes, including all headers. MTU_MIN, keyed by IPv6, is what every network carries."""
+"""The largest path MTU in bytes that a link may use, including all headers."""
 MTU_USUAL: Final = 1500
 PROBE_S: Final = 0.15
-"""Timeout for an MTU probe, on top of the latency. An unanswered probe was lost or too large."""
+"""Time allowed for the reply to an MTU probe, plus an allowance for latency. After that, the probe counts as lost or
+too large.
+"""
 PROBE_TRIES: Final = 2
 MTU_PRECISION_BYTES: Final = 8
-"""Precision of the path MTU search."""
+"""Path MTU discovery stops when it has narrowed the MTU down to this many bytes."""
 
 NO_ANSWER: Final = "the other end does not answer"
 
 
 class Wire(Protocol):
-    """The interface through which a link sends and reports changes."""
+    """The callbacks through which a link sends pings and MTU probes, and reports changes of its state."""
 
     def ping(self, link: "Link", now: float) -> None:
         """Send a ping over the link."""
@@ -46,11 +55,13 @@ class Wire(Protocol):
         """Send an MTU probe of `size` bytes, including all headers."""
 
     def changed(self, link: "Link") -> None:
-        """Handle a change in whether the link is up or suspect, or in its MTU."""
+        """Notify the transport that a link went up or down, started or stopped missing ping replies, or changed its
+        MTU.
+        """
 
 
 class Link:
-    """One link to one other node."""
+    """The state of one network link to one other node: whether it is up, its latency and its path MTU."""
 
     def __init__(self, nodeid: NodeId, number: int, address: str, settings: LinkSettings, now: float) -> None:
         self.nodeid = nodeid
@@ -70,9 +81,13 @@ class Link:
         self.latencies = Latencies()
         self.losses = Losses()
         self.pongs = 0
-        """The number of consecutive pongs."""
+        """Number of consecutive ping replies received on this link. The link comes up when it exceeds
+        knet_pong_count.
+        """
         self.answered = 0
-        """Consecutive pings received from the peer, which considers the link up after a few replies."""
+        """Number of consecutive pings from the peer that this node has answered. It indicates whether the peer
+        considers the link up.
+        """
         self.reason = NO_ANSWER
         """The reason why the link is down, as of the last ping."""
         self.obstacle: str | None = None
@@ -111,7 +126,7 @@ class Link:
         self._reschedule()
 
     def handle_timer(self, now: float, wire: Wire) -> None:
-        """Run the timers that are due, and update `next_at`."""
+        """Send the pings and MTU probes that are due, handle their timeouts, and schedule the link's next timer."""
         settings = self.settings
         self._compensate_stall(now)
         waiting = self._pinged_at > self._ponged_at
@@ -138,7 +153,7 @@ class Link:
     def _compensate_stall(self, now: float) -> None:
         """Extend the link's ping timeout by the time that this node was stalled, which is not the peer's fault.
 
-        Call this before recording a ping, which moves `next_at`.
+        Call this before recording a sent ping, because rescheduling the timer hides the stall.
         """
         late_s = now - self.next_at
         if late_s > DOUBT_S:
@@ -153,7 +168,7 @@ class Link:
             self._reschedule()
 
     def was_asked(self, now: float) -> None:
-        """Record that a multicast ping was sent on this link, and expect a reply as for a unicast ping."""
+        """Record that a multicast ping went out on this link's network, and start waiting for this peer's reply."""
         self._compensate_stall(now)
         if not self.up or self._pinged_at <= self._ponged_at:
             self._note_ping(now)
@@ -169,7 +184,9 @@ class Link:
         self.reason = self.obstacle or NO_ANSWER
 
     def pinged(self, now: float, wire: Wire, *, begins: bool = False) -> None:
-        """Handle a ping from the peer. `begins` means that it has sent no data yet, and waits to be pinged."""
+        """Handle a ping from the peer. `begins` means that the peer has just started and sent no data yet, so it is
+        pinged back at once.
+        """
         if now - self.heard_at > 2 * self.settings.ping_timeout_s:
             self.answered = 0
         self.answered += 1

@@ -9,18 +9,23 @@ from typing import Final
 
 VERSION: Final = 1
 
+# The datagram types, in byte 1.
 DATA: Final = 0
 PING: Final = 0x81
 PONG: Final = 0x82
 PROBE: Final = 0x83
 PROBE_ANSWER: Final = 0x84
-"""The datagram types, in byte 1."""
+"""The knet datagram type of the reply to a path MTU probe."""
 
 HEAD_SIZE: Final = 6
 DATA_HEAD: Final = Struct(">BBH2xHBxBBBb")
-"""Fields: version, type, sender; sequence number, compression, broadcast flag, fragment count and index, channel."""
+"""The header layout of a knet data datagram: version, type, sender, sequence number, compression algorithm,
+broadcast flag, fragment count, fragment index and channel.
+"""
 PING_BODY: Final = Struct(">BBH2xB16sHB")
-"""Fields: version, type, sender; link, the sender's clock, its last sequence number, whether the ping is periodic."""
+"""The layout of a knet ping or pong: version, type, sender, link number, timestamp, last sequence number used, and a
+flag for periodic pings.
+"""
 _PROBE_HEAD: Final = Struct(">BBH2xB")
 
 DATA_HEAD_SIZE: Final = DATA_HEAD.size
@@ -28,7 +33,7 @@ PING_SIZE: Final = PING_BODY.size
 PROBE_ANSWER_SIZE: Final = _PROBE_HEAD.size + 2
 
 SEQUENCE_MAX: Final = 65535
-"""The highest sequence number. It wraps to 1."""
+"""The highest knet sequence number. The number after it is 1."""
 FRAGMENTS_MAX: Final = 255
 PACKET_SIZE_MAX: Final = 65536
 """Maximum size in bytes of one of the ring's packets."""
@@ -45,7 +50,9 @@ def encode_pong(nodeid: int, ping: bytes) -> bytes:
 
 
 def encode_probe(nodeid: int, link: int, size: int, filled_to: int) -> bytes:
-    """Encode an MTU probe, padded to `filled_to` bytes so that it is `size` bytes on the wire."""
+    """Encode a probe that tests a path MTU of `size` bytes. It is padded to `filled_to` bytes, which is `size` minus
+    the IP, UDP and encryption overhead.
+    """
     return (_PROBE_HEAD.pack(VERSION, PROBE, nodeid, link) + size.to_bytes(2, "little")).ljust(filled_to, b"\0")
 
 

@@ -8,7 +8,7 @@ from totemd.knet.packets import PACKET_SIZE_MAX, SEQUENCE_MAX
 from totemd.seal.window import WINDOW_SIZE, Window
 
 UNFINISHED_MAX: Final = 32
-"""Maximum partial messages per node. Beyond that, the oldest is dropped."""
+"""Maximum number of partly reassembled packets kept per sending node. Beyond that, the oldest is dropped."""
 
 
 class Peer:
@@ -24,10 +24,13 @@ class Peer:
         """The links over which packets for this peer are sent."""
         self.turn = 0
         self.knows_start = False
-        """Whether the peer has answered a ping, and so knows that this node's sequence numbers have restarted."""
+        """Whether the peer has answered a ping since this node started. If so, the peer knows that this node's
+        sequence numbers have started over.
+        """
         self._highest = SEQUENCE_MAX
-        """The peer's highest sequence number, extended so that it never decreases: SEQUENCE_MAX is added for each
-        wraparound or restart."""
+        """The highest sequence number seen from the peer, as a counter that keeps growing across 16-bit wraparounds
+        and peer restarts.
+        """
         self._window = Window(0)
         self._unfinished: dict[tuple[int, int], Unfinished] = {}
 
@@ -37,7 +40,9 @@ class Peer:
         return any(link.up for link in self.links.values())
 
     def note_restart(self) -> None:
-        """Treat all sequence numbers as new, because the peer may have restarted."""
+        """Reset duplicate detection and reassembly for this peer, because it may have restarted and will reuse
+        sequence numbers.
+        """
         self._highest += SEQUENCE_MAX
         self._unfinished.clear()
 
@@ -83,17 +88,17 @@ class Peer:
         return whole if self.take(number) else None
 
     def _counter(self, number: int) -> int:
-        """Convert a 16-bit sequence number to the extended counter, which does not wrap, that duplicate detection uses.
+        """Convert a received 16-bit sequence number to a counter that never wraps, for duplicate detection.
 
-        A number that is more than a window behind the highest counts as a newer one: this node has missed messages, or
-        the peer's restart.
+        A number that seems too old for the duplicate window is treated as new, because this node has then missed either
+        many packets or a restart of the peer.
         """
         behind = (self._highest - number) % SEQUENCE_MAX
         return self._highest - behind if behind < WINDOW_SIZE else self._highest + SEQUENCE_MAX - behind
 
 
 class Unfinished:
-    """A partly received message."""
+    """A fragmented knet packet that is being reassembled."""
 
     __slots__ = ("_missing", "_parts", "_size")
 
@@ -109,7 +114,7 @@ class Unfinished:
             return None
         self._size += len(data)
         if self._size > PACKET_SIZE_MAX:
-            raise ValueError(f"reassembled packet too long: {self._size} bytes, at most {PACKET_SIZE_MAX}")
+            raise ValueError(f"reassembled packet too long: {self._size} bytes, at most {PACKET_SIZE_MAX} are allowed")
         parts[position - 1] = data
         self._missing -= 1
         return None if self._missing else b"".join(part for part in parts if part is not None)

@@ -1,6 +1,7 @@
-"""Monitoring of all of a node's links, for knet and for encrypted rings with several links.
+"""Monitors all links of a node, for knet and for encrypted rings with redundant networks.
 
-The ring's own retransmissions reveal packet loss. All links are then pinged, and all are used for a while.
+A retransmitted token indicates packet loss. The monitor then pings every link, and packets are briefly sent over all
+links at once.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,10 +17,10 @@ DOUBT_S: Final = 0.5
 """Time for which packets are sent over all links at once after the ring has lost a packet."""
 
 LOAN_POLLS: Final = 1
-"""Number of retransmissions of a lent token (one sent directly to a node) that do not indicate packet loss.
+"""Number of times that a token loan may be retransmitted before packet loss is suspected.
 
-The receiver acknowledges only a duplicate, so a healthy ring repeats the token once whenever the receiver has nothing
-to send.
+A token loan passes the token directly to a node that asked for it. If that node has nothing to send, it acknowledges
+only the second copy, so one retransmission is normal.
 """
 
 _TYPE: Final = 3
@@ -28,23 +29,27 @@ _TOKENS: Final = (PacketType.ORF_TOKEN, PacketType.COMMIT_TOKEN, PacketType.TOKE
 
 
 class LinkMonitor:
-    """The monitor for all links of this node."""
+    """Runs the ping timers of all of this node's links, and tests every link when the ring seems to have lost a
+    packet.
+    """
 
     def __init__(self, wire: Wire, choose: Callable[[], None]) -> None:
-        """Create a monitor whose links send through `wire`. `choose` is called when links must be selected again."""
+        """Create a link monitor that sends pings through `wire`. It calls `choose` when packet loss starts or stops
+        being suspected, so that the transport reselects its links.
+        """
         self.next_deadline = inf
-        """The time at which `handle_timer` is due."""
+        """The time at which the monitor's earliest timer is due."""
         self._wire = wire
         self._choose = choose
         self._links: list[Link] = []
         self._all_until = -inf
         self._last_token = b""
         self._retransmits = 0
-        """How often `_last_token` has been retransmitted."""
+        """Number of times that the most recently sent token has been retransmitted."""
 
     @property
     def misses_something(self) -> bool:
-        """Whether all links are currently in use because of suspected loss."""
+        """Whether packet loss is currently suspected, so that packets are sent over all links at once."""
         return self._all_until > -inf
 
     def take(self, links: Iterable[Link]) -> None:
@@ -53,7 +58,9 @@ class LinkMonitor:
         self.plan()
 
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
-        """Inspect an outgoing packet for signs of loss. Call this before sending each packet."""
+        """Check whether an outgoing packet indicates loss, as a retransmitted token does, and if so test all links.
+        Call this before sending each packet.
+        """
         kind = packet[_TYPE]
         if nodeid is None:
             if kind == PacketType.HEARTBEAT and packet[_FLAGS] & STALLED:
@@ -94,6 +101,6 @@ class LinkMonitor:
         self.next_deadline = deadline
 
     def heard(self, link: Link) -> None:
-        """Update `next_deadline` after a datagram on `link`, whose timer may now be due sooner."""
+        """Bring the monitor's next wake-up forward if a received datagram has made the timer of `link` due sooner."""
         if link.next_at < self.next_deadline:
             self.next_deadline = link.next_at

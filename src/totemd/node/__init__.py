@@ -1,4 +1,6 @@
-"""One object for all of a node's protocol state, without IO."""
+"""The protocol logic of one cluster node: the class `Node`, which combines transport, ring and services without
+doing IO.
+"""
 
 from totemd.node.node import Node
 

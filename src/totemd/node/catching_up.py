@@ -1,7 +1,7 @@
-"""Lets a node of an encrypted, managed cluster fetch configuration changes that it missed.
+"""Lets a node fetch changes to the cluster's replicated configuration that it missed.
 
-When the handshake with a member shows that this node's configuration is outdated, `CatchUp` fetches the newer one and
-passes it to `ReplicatedConfiguration.catch_up`.
+When the encryption handshake with a member shows that this node's configuration is outdated, the node downloads the
+newer version from that member and applies it. This works only in an encrypted ring.
 """
 
 from collections.abc import Callable
@@ -37,8 +37,11 @@ class ManagedNode(Protocol):
 
 
 class CatchingUp:
-    """Gives the `CatchUp` state machine, which fetches a newer configuration from a member, access to this node. The
-    node must be encrypted (`sealing`) and managed (`changes`)."""
+    """Fetches a newer configuration from a member when this node's is outdated.
+
+    It connects the download protocol (`CatchUp`) to the node, and requires an encrypted ring with a replicated
+    configuration.
+    """
 
     def __init__(self, node: ManagedNode, identity: Identity | None, random_bytes: Callable[[int], bytes]) -> None:
         sealing, changes = node.sealing, node.changes

@@ -22,12 +22,15 @@ class NodeContext:
         """The time of the input being handled, in seconds on a monotonic clock."""
         self.started_at = now
         self.clock_ahead_s: Callable[[], float] = float
-        """Callback that returns wall-clock time minus monotonic time, if known. For display only: the wall clock may be
-        set at any time."""
+        """Callback that returns the seconds to add to a monotonic time to get wall-clock time; 0 if unknown. Use it
+        only for display, because the wall clock can jump.
+        """
         self.membership: RingMembership | None = None
-        """The latest regular configuration; None before the first ring has formed."""
+        """The ring's latest regular membership; None before the first ring has formed."""
         self.latest_members: tuple[NodeId, ...] = ()
-        """The members of the latest transitional or regular configuration, who deliver the same messages."""
+        """The node ids of the most recently delivered membership, whether transitional or regular. These nodes all
+        deliver the same messages.
+        """
         self.synchronizing = True
         self.stale_joins = False
         """Whether the socket may still hold join messages that arrived while this process was stalled. While true,
@@ -41,11 +44,11 @@ class NodeContext:
 
     @property
     def members(self) -> tuple[NodeId, ...]:
-        """The members of the latest regular configuration; empty before the first ring has formed."""
+        """The node ids of the ring's latest regular membership; empty before the first ring has formed."""
         return () if self.membership is None else self.membership.members
 
     def in_ring(self, nodeid: NodeId) -> bool:
-        """Return whether a node is in the latest regular configuration."""
+        """Return whether a node is in the ring's latest regular membership."""
         return nodeid in self.members
 
     def log(self, level: str, subsystem: str, text: str) -> None:

@@ -1,5 +1,5 @@
-"""Effects: the IO requests that a node emits for the daemon or the simulator to perform. They form one ordered
-stream with the ring's IO requests.
+"""The IO requests ("effects") that a node emits, such as writing a file. The daemon or the simulator performs them,
+and those of the ring protocol, in the order of emission.
 """
 
 from typing import TypeAlias
@@ -11,8 +11,9 @@ from totemd.totem.effects import RingEffect
 
 @record
 class SendNow:
-    """Request to send `data` unmodified to `address` (None: to all other nodes). Unlike a ring packet, it is sent
-    even while the ring sequence number is being written to disk.
+    """Request to send a ready-made datagram immediately to `address`, or to all other nodes if that is None.
+
+    Ordinary ring packets wait while a new ring sequence number is being written to disk; this datagram does not.
     """
 
     address: str | None
@@ -22,8 +23,10 @@ class SendNow:
 
 @record
 class PersistFile:
-    """Write the file `name` in the state directory and report the result to `Node.file_stored`. Writes queued behind a
-    running write of the same file may be coalesced; only the last one is reported."""
+    """Request to write the file `name` in the state directory and report the result to `Node.file_stored`.
+
+    If several writes of one file are waiting, all but the last may be skipped and are then not reported.
+    """
 
     name: str
     data: bytes
@@ -37,13 +40,15 @@ class ReadConfiguration:
 
 @record
 class LookForKey:
-    """Reread the key from disk and pass it to `Node.key_found`, because other nodes use an unknown key."""
+    """Request to reread the knet encryption key from disk and pass it to `Node.key_found`. It is emitted when
+    another node uses a key that this node has not loaded.
+    """
 
 
 @record
 class UseNodelist:
-    """Request to send packets to the nodes of `configuration` from now on. They may differ from the nodelist in the
-    local corosync.conf.
+    """Request to update the addresses that the daemon sends packets to, from the nodelist in `configuration`. That
+    nodelist may differ from the one in the local corosync.conf.
     """
 
     configuration: Configuration
@@ -63,8 +68,9 @@ class ConfigureLogs:
 
 @record
 class CheckConfiguration:
-    """Parse `text` as this node's configuration file and pass the result to `Node.configuration_checked`, together with
-    `ident`, the id of this request."""
+    """Request to check that a proposed corosync.conf (`text`) is valid on this host. The result goes to
+    `Node.configuration_checked`, with the request id `ident`.
+    """
 
     ident: bytes
     text: str
@@ -72,8 +78,9 @@ class CheckConfiguration:
 
 @record
 class StoreChange:
-    """Durably write the replicated configuration's state file `name`, after all earlier such writes, and report the
-    result to `Node.change_stored`."""
+    """Request to durably write one of the files that hold the cluster's replicated configuration. These writes are
+    performed in order, and each result goes to `Node.change_stored`.
+    """
 
     name: str
     data: bytes

@@ -1,13 +1,11 @@
-"""Fast path for receiving process group messages that match the previous one.
+"""Fast path that delivers received process group (cpg) messages without parsing their headers.
 
-The datagrams of a client that sends equal-sized messages are identical except for two numbers and the payload. A
-datagram that decoded to a plain process group message is therefore cached as a template, and the next one is compared
-with it instead of being parsed by each layer. Only the per-message work remains: ordering, and looking up the group's
-current receivers. Datagrams that do not match take the normal path.
+When a client sends equal-sized messages, the datagrams differ only in two sequence numbers and the payload. So one
+parsed datagram is cached as a template, and later ones are only compared with it. What remains per message is ordering
+and finding the group's receivers. Datagrams that do not match are parsed normally.
 
-The node's driver may handle a run of matching datagrams itself while nothing else happens: `next_template` returns the
-template, and `record_delivered` updates the node afterwards. When the sender or the ring is busy, one datagram carries
-several such messages.
+While nothing else happens, the daemon's event loop may deliver matching datagrams itself: it gets the template from
+`next_template`, and calls `record_delivered` afterwards. Under load, one datagram carries several messages.
 """
 
 from collections.abc import Callable
@@ -40,9 +38,11 @@ _HEADER: Final = group_header(SERVICE_GROUP)
 _CPG: Final = int(ServiceId.CPG)
 _MCAST: Final = int(CpgFunction.MCAST)
 _LENGTHS_AT: Final = MCAST_HEADER_SIZE + GROUP_PACKET_HEADER_SIZE
+"""Byte offset of the array of message lengths in a multicast datagram."""
 _COUNT_AT: Final = _LENGTHS_AT - 2
+"""Byte offset of the message count in a multicast datagram."""
 _MESSAGES_AT: Final = _LENGTHS_AT + PIECE_OVERHEAD
-"""Datagram offsets of the message count, of the message lengths, and of the message if there is only one."""
+"""Byte offset at which the message starts in a multicast datagram that carries a single message."""
 
 
 class DatagramTemplate:
@@ -76,9 +76,13 @@ class DatagramTemplate:
         self.datagram = datagram
         self.size = len(datagram)
         self.before = datagram[:MCAST_NUMBERS_BEGIN]
+        """The header bytes of the cached datagram before its sequence numbers. A received datagram must repeat them
+        to take the fast path.
+        """
         self.between = datagram[MCAST_NUMBERS_END:data_at]
-        """The constant parts of the cached datagram: `before` precedes the two header numbers that vary per datagram,
-        and `between` lies between those numbers and the client's payload."""
+        """The header bytes of the cached datagram between its sequence numbers and the client's payload. A received
+        datagram must repeat them to take the fast path.
+        """
         self.data_at = data_at
         self.body_at = data_at - MCAST_OVERHEAD
         self.source = source
@@ -86,8 +90,9 @@ class DatagramTemplate:
         self.ring = ring
         self.head = head
         self.node_of = node_of
-        """The function that mapped the datagram's source to a node id. The cache entry is valid only while the node
-        still uses this function."""
+        """The lookup from source address to node id that was in use when this template was cached. A nodelist change
+        replaces that lookup, and so invalidates the template.
+        """
 
     def is_like(self, datagram: bytes) -> bool:
         """Return whether the first message in `datagram` has the same headers and size as the cached message."""
@@ -100,12 +105,15 @@ class DatagramTemplate:
         )
 
     def messages_in(self, datagram: bytes) -> int:
-        """Return the number of messages in a datagram. All of them must have the cached message's headers and size."""
+        """Return how many messages `datagram` carries, assuming that each has the same headers and size as this
+        template's.
+        """
         return 1 + (len(datagram) - self.size) // (self.size - _LENGTHS_AT)
 
     def data_of(self, datagram: bytes) -> list[bytes]:
-        """Return the client payload of each message in a datagram. All of them must have the cached message's headers
-        and size."""
+        """Return the client payloads in `datagram`, assuming that each message has the same headers and size as this
+        template's.
+        """
         each, size = self.size - _MESSAGES_AT, self.head.size
         begin = _LENGTHS_AT + PIECE_OVERHEAD * self.messages_in(datagram)
         return [datagram[end - size : end] for end in range(begin + each, len(datagram) + 1, each)]
@@ -125,14 +133,17 @@ class ReceiveFastPath:
         self._cpg = cpg
         self._traffic = traffic
         self._templates: dict[Sender, DatagramTemplate] = {}
-        """The cached datagram (template) for each datagram source."""
+        """One already parsed datagram per sender. Later datagrams with the same headers are delivered without
+        parsing.
+        """
         self._last_length = b""
         self._last: DatagramTemplate | None = None
-        """The cached datagram that the last received datagram matched, if any."""
+        """The header template (a cached, parsed datagram) that most recently matched a received datagram, if any."""
 
     def take(self, datagram: bytes, source: Sender, now: float) -> bool:
-        """Deliver a datagram without parsing it, if it matches the one cached for its source and is next in sequence.
-        Otherwise return False and change nothing."""
+        """Try to deliver a received datagram without parsing it. Its headers must match those cached for its sender,
+        and it must be next in sequence; otherwise return False and change nothing.
+        """
         known = self._templates.get(source)
         if (
             known is None
@@ -156,11 +167,11 @@ class ReceiveFastPath:
         return True
 
     def next_template(self) -> DatagramTemplate | None:
-        """Return the cached datagram that the next one is expected to match; None if there is none or the fast path
-        does not apply.
+        """Return the header template that the next received datagram is expected to match; None if the fast path cannot
+        be used now.
 
-        The caller may deliver a matching datagram itself: it passes the payload to the group's receivers, and calls
-        `record_delivered` before giving the node any other input.
+        With it, the caller may pass the payloads of matching datagrams directly to local clients. The caller must then
+        call `record_delivered` before giving the node any other input.
         """
         known = self._last
         if (
@@ -179,10 +190,10 @@ class ReceiveFastPath:
         return self._gate.node_of is known.node_of and self._ring.core.membership.ring is known.ring
 
     def record_delivered(self, known: DatagramTemplate, datagrams: list[bytes], now: float) -> None:
-        """Update the ring state and the counters for datagrams that the caller delivered itself on the fast path.
+        """Update the ring state and the counters after the caller has delivered datagrams directly to local clients.
 
-        They must be next in sequence, contain only messages that match `known` (from `next_template`), and number at
-        most `fast_path_capacity`.
+        The datagrams must be next in sequence, and all their messages must match the header template `known`. Their
+        number is limited by `fast_path_capacity`.
         """
         core = self._ring.core
         for datagram in datagrams:
@@ -197,8 +208,7 @@ class ReceiveFastPath:
         self._traffic.received(_CPG, _MCAST, messages)
 
     def is_expected(self, datagram: bytes, source: Sender) -> bool:
-        """Return whether a datagram that was parsed normally has the source and headers that the fast path expects
-        next."""
+        """Return whether a datagram has the sender and headers of the fast path's most recently used template."""
         known = self._last
         return known is not None and known.source == source and known.is_like(datagram)
 

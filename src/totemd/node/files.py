@@ -1,4 +1,4 @@
-"""The services' files in the state directory: loaded at startup and written sequentially."""
+"""Reading and writing of the files in which the daemon's services keep state across restarts."""
 
 from collections.abc import Callable
 from typing import TypeAlias
@@ -35,8 +35,9 @@ class Files:
         self._emit(PersistFile(name, data, self._last_ticket))
 
     def stored(self, name: str, ticket: int, error: str | None) -> None:
-        """Report the result of a state file write to its callback and to those of the earlier writes that it
-        superseded. `ticket` is the write's sequence number."""
+        """Handle the completion of the state file write numbered `ticket`. The result goes to that write's callback,
+        and to the callbacks of earlier writes of the same file.
+        """
         awaited = self._awaited.pop(name, [])
         later = [entry for entry in awaited if entry[0] > ticket]
         if later:

@@ -12,16 +12,17 @@ from totemd.node.effects import NodeEffect, SendNow
 from totemd.totem.effects import Broadcast, LastWill, PersistRingSeq, Unicast
 
 HELD_EFFECTS_MAX: Final = 100_000
-"""Maximum number of IO requests queued while the ring sequence number is being written to disk. It is far more than
-a ring produces before it drops a node whose disk hangs.
+"""Maximum number of IO requests that may wait for the ring sequence number to reach the disk. If a disk hangs, the
+ring drops the node long before this limit is reached.
 """
 
 
 class HeldEffects:
-    """A queue of IO requests (effects), such as outgoing packets, that wait until the ring sequence number is on disk.
+    """A queue that holds back IO requests, such as outgoing packets, until the ring sequence number is on disk.
 
-    `perform` executes a request immediately, but must pass a PersistRingSeq to `persist`. `write` starts writing a
-    number; when it completes, call `written` or `refuse`, then `resume`. `stored` is the number initially on disk.
+    The constructor takes the number now on disk (`stored`) and two callbacks. `perform` executes one IO request, and
+    must hand requests to store the number to `persist`. `write` starts the disk write. When that write ends, call
+    `written` on success or `refuse` on failure, and then `resume`.
     """
 
     def __init__(self, perform: Callable[[NodeEffect], None], write: Callable[[int], None], stored: int) -> None:
@@ -41,8 +42,9 @@ class HeldEffects:
         return len(self._held)
 
     def persist(self, effect: PersistRingSeq) -> None:
-        """Request that a ring number be written to disk. Writes run one at a time, and the latest number is written
-        last."""
+        """Start writing a new ring sequence number to disk. If a write is already running, the newest number is
+        written after it.
+        """
         self._wanted = effect.seq
         if not self.writing and self._wanted != self._stored:
             self.writing = True
@@ -62,8 +64,8 @@ class HeldEffects:
         return True
 
     def refuse(self) -> None:
-        """Handle a failed write of the ring sequence number: drop the queued packets and writes that use that
-        number, and keep other requests, such as the one to exit.
+        """Handle a failed disk write of the ring sequence number by dropping the queued packets and writes that
+        depend on it. Other queued requests, such as the request to exit, are kept.
         """
         self._wanted = self._stored
         if self.holding:

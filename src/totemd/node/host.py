@@ -28,7 +28,9 @@ class NodeControl(Protocol):
 
 
 class ServiceHost:
-    """A service's view of the node. One instance per service, so that log lines carry the service's name."""
+    """The interface through which a service, such as cpg, multicasts, sets timers, logs and stores files. Each
+    service has its own instance, so that log lines carry its name.
+    """
 
     def __init__(
         self,

@@ -17,7 +17,7 @@ _TRAFFIC_PREFIX: Final = "runtime.services."
 
 
 class Traffic:
-    """Counts of delivered and sent messages per service and function, since startup."""
+    """Counts of delivered and sent messages since startup, per service and message type."""
 
     def __init__(self) -> None:
         self._names: dict[int, str] = {}
@@ -38,13 +38,13 @@ class Traffic:
             self._received[kind] += count
 
     def sent(self, message: bytes, count: int = 1) -> None:
-        """Add `count` to the number of sent messages of the service and message type in the header of `message`."""
+        """Count `count` sent messages. Their service and message type are read from the header of `message`."""
         kind = int.from_bytes(message[:4], "little")
         if kind in self._sent:
             self._sent[kind] += count
 
     def entries(self) -> Mapping[str, CmapEntry]:
-        """Return the counters as cmap keys."""
+        """Return the per-service message counters as cmap keys under runtime.services."""
         keys = {}
         for word, counts in (("rx", self._received), ("tx", self._sent)):
             for kind, count in counts.items():
@@ -53,7 +53,9 @@ class Traffic:
 
 
 def publish_knet_defaults(cmap: Cmap, token_ms: int) -> None:
-    """Publish the knet defaults that corosync publishes on every transport, for clients that read them."""
+    """Publish default knet settings in the cmap although knet is not in use. corosync does the same, and clients may
+    read these keys.
+    """
     prefix = "runtime.config.totem"
     numbers = {"knet_compression_threshold": 0, "knet_mtu": 0, "knet_pmtud_interval": 30}
     numbers |= {"interface.0.knet_ping_interval": token_ms // 4, "interface.0.knet_ping_timeout": token_ms // 2}

@@ -97,7 +97,9 @@ def _with_tracked_votes(load: Load, votes: int | None) -> Load:
 
 
 class Node:
-    """All state of one node. `now` is always the caller's monotonic clock, in seconds."""
+    """One cluster node: its transport, Totem ring, services and client sessions, without IO. Methods take the time
+    as `now`, in seconds on the caller's monotonic clock.
+    """
 
     def __init__(
         self,
@@ -149,8 +151,7 @@ class Node:
         self.reporter: Reporter | None = None
         """Records this node's events in the cluster history."""
         self.machine_statistics: Callable[[], Mapping[str, object]] = dict
-        """Callback that returns the counters of the daemon's IO layer (socket errors, event loop stalls), for
-        `stats`."""
+        """Callback that returns the daemon's counts of socket errors and event loop stalls, for `totemctl stats`."""
         self._registry = ServiceRegistry()
         self.traffic = self._registry.traffic
 
@@ -160,9 +161,13 @@ class Node:
         self._make_corosync_services(managed=managed)
         self._make_voting(restarted=stored_ring_seq > 0)
         self.changes: ReplicatedConfiguration | None = None
-        """The replicated configuration of a managed cluster."""
+        """The service that replicates corosync.conf to all nodes; None if the administrator distributes the file by
+        hand.
+        """
         self.trials: LinkTrials | None = None
-        """Connectivity tests for a managed cluster's networks."""
+        """The service that tests whether the nodes reach each other over a network; None unless the cluster is
+        managed with `totemctl cluster`.
+        """
         if managed:
             self._make_managed_services(stored_changes, open_box)
         for make in FURTHER_SERVICES:
@@ -313,7 +318,9 @@ class Node:
         self._registry.add_internal(ServiceId.HISTORY, self.reporter.history)
 
     def _make_sessions(self, own_uid: int) -> None:
-        """Create the client-facing interfaces, and the shutdown sequence that closes them."""
+        """Create the objects that serve native and libqb clients, and the shutdown handler that disconnects those
+        clients.
+        """
         configuration = self.context.configuration
         self.access = AccessPolicy(
             own_uid, configuration.access, partial(is_granted, self.cmap), managed=configuration.cluster_id is not None
@@ -491,10 +498,11 @@ class Node:
             self.context.stale_joins = False
 
     def pass_plain_token(self, data: bytes, sender: Sender, now: float) -> bool:
-        """Forward a received token on the fast path, if it needs no other processing, and return True.
+        """Forward a received token on the fast path, and return True. If the datagram is not a token or needs full
+        processing, return False and change nothing.
 
-        Nothing else is sent, and no timer becomes due earlier unless the ring has asked for `use_token`. For any other
-        datagram, return False and change nothing.
+        Only the token is sent. The caller's next wake-up time stays valid, unless the ring now has messages for
+        `use_token` to send.
         """
         node = self.gate.node_of(sender)
         if node is None or not self.ring.receive_plain_token(data, node, now):
@@ -503,7 +511,9 @@ class Node:
         return True
 
     def use_token(self, now: float) -> None:
-        """Send queued messages if the token is held here, or else request it. Call this after each batch of inputs."""
+        """Multicast queued messages if this node holds the token; otherwise ask its holder for the token. Call this
+        after each batch of inputs.
+        """
         if self.ring.core.lending.wanted:
             self.context.now = now
             self.ring.use_token(now)
@@ -525,7 +535,7 @@ class Node:
         return deadline
 
     def has_all_up_to(self, seq: int) -> bool:
-        """Return whether all messages up to `seq` have arrived, so that a token need not wait for other datagrams."""
+        """Return whether this node has received all of the ring's messages up to sequence number `seq`."""
         return seq <= self.ring.core.ordering.aru
 
     def handle_timer(self, now: float) -> None:
@@ -538,13 +548,14 @@ class Node:
         self.envelope.handle_timer(now)
 
     def set_time(self, now: float) -> None:
-        """Advance the node's clock and check the quorum lease. Call this before input that bypasses the node, such as
-        requests from libqb clients."""
+        """Advance the node's clock, and give up quorum if its lease has expired. Call this before calling a service
+        directly, as for the request of a libqb client.
+        """
         self.context.now = now
         self.ring.check_lease(now)
 
     def open_session(self, credentials: Credentials, now: float) -> Session:
-        """Create a session for a client that has connected to the native socket."""
+        """Create a session for a client that has connected to totemd's own client socket (not libqb)."""
         self.context.now = now
         session = Session(credentials, self.api)
         self.sessions[session] = None
@@ -586,15 +597,18 @@ class Node:
         self._reloads.request(done)
 
     def configuration_checked(self, ident: bytes, configuration: Configuration | str | None, now: float) -> None:
-        """Pass the result of parsing a proposed configuration (CheckConfiguration) to the "changes" service. `ident` is
-        the request's id. The result is the configuration, an error text, or None if it does not list this node."""
+        """Receive the result of checking a proposed corosync.conf on this host, for the request with the id `ident`.
+
+        `configuration` is the parsed file, an error text, or None if the file does not list this node.
+        """
         self.context.now = now
         if self.changes is not None:
             self.changes.configuration_checked(ident, configuration)
 
     def change_stored(self, ident: bytes, error: str | None, now: float) -> None:
-        """Tell the "changes" service that its state file write with the id `ident` has finished. `error` is None if the
-        data is durable."""
+        """Handle the completion of a disk write of the replicated configuration. `ident` identifies the write, and
+        `error` is None if the data is durable.
+        """
         self.context.now = now
         if self.changes is not None:
             self.changes.change_stored(ident, error)
@@ -610,12 +624,16 @@ class Node:
         return self._reloads.apply(configuration)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """Record that another node's host has answered a probe. `has_daemon` is false if no daemon runs there."""
+        """Tell the failure detector that another node's host has answered a reachability probe. `has_daemon` is
+        false if no daemon runs there.
+        """
         self.context.now = now
         self.ring.machine_answered(nodeid, now, has_daemon=has_daemon)
 
     def interface_changed(self, *, up: bool, now: float) -> None:
-        """Handle the local address going up or down. The ring is kept; an isolated node finds the others sooner."""
+        """Log that this node's IP address has disappeared or come back. Losing it does not by itself end the ring.
+        When it comes back, look for the other nodes at once.
+        """
         self.context.now = now
         address = self.context.configuration.local.address
         if up:
@@ -630,19 +648,24 @@ class Node:
             )
 
     def interface_carries(self, name: str, mtu_bytes: int, now: float) -> None:
-        """Record the MTU of the interface with the local address, at startup and whenever it changes."""
+        """Record the MTU of the network interface that the ring uses. Called at startup and whenever the MTU
+        changes.
+        """
         self.context.now = now
         self.kept_out.interface_carries(name, mtu_bytes)
 
     def stood_still(self, seconds: float, what: str, pressure: Mapping[str, float], now: float) -> None:
         """Record in the cluster history that the daemon was stalled for `seconds`. `what` describes the stall, and
-        `pressure` gives the percentage of that time for which the host was short of each resource."""
+        `pressure` holds the host's pressure stall (PSI) percentages by resource.
+        """
         self.context.now = now
         if self.reporter is not None:
             self.reporter.stalled(seconds, what, pressure)
 
     def disk_looked_at(self, problem: str | None, now: float) -> None:
-        """Record the result of a disk check: why writes would fail, or None if they would succeed."""
+        """Record the result of checking whether the disk is writable. `problem` says why it is not, or is None if it
+        is.
+        """
         self.context.now = now
         if self.reporter is not None:
             self.reporter.disk("room", problem)
@@ -673,7 +696,7 @@ class Node:
         self.context.log(level, subsystem, text)
 
     def address_of(self, nodeid: NodeId) -> str | None:
-        """Return a listed node's numeric address."""
+        """Return the IP address of a node, or None if the node is not in the nodelist."""
         node = self.context.configuration.node(nodeid)
         return None if node is None else node.address
 
@@ -683,7 +706,7 @@ class Node:
         return self.envelope.monitored_links()
 
     def in_ring(self, nodeid: NodeId) -> bool:
-        """Return whether a node is in the latest regular configuration."""
+        """Return whether a node is in the ring's latest regular membership."""
         return self.context.in_ring(nodeid)
 
     @property
@@ -694,20 +717,21 @@ class Node:
         return self.voting.claims_quorum()
 
     def use_nodelist(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
-        """Form rings only with the nodes of `configuration`, and ignore all others.
+        """Restrict ring membership to the nodes listed in `configuration`.
 
-        Packets from members that it no longer lists are still accepted until the current ring ends, unless `at_once` is
-        set.
+        Packets from removed members are still accepted until the current ring ends, unless `at_once` is set.
         """
         self.nodelists.apply(configuration, before, at_once=at_once)
 
     def multicast_to_services(self, message: bytes) -> bool:
-        """Queue a service message, to be sent after synchronization. Return False if the queue is full."""
+        """Queue a service's message for multicast. During synchronization it is held back. Return False if the send
+        queue is full.
+        """
         return self.groups.multicast(SERVICE_GROUP, message, after_sync=True)
 
     @property
     def nodelist(self) -> tuple[NodeId, ...]:
-        """The configured nodes, in the file's order."""
+        """The ids of the configured nodes, in the order of corosync.conf."""
         return tuple(node.nodeid for node in self.context.configuration.nodes)
 
     @property
@@ -721,7 +745,7 @@ class Node:
 
     @property
     def sync_in_progress(self) -> bool:
-        """True from a membership change until the services of all members agree."""
+        """Whether the services are still synchronizing their state after a membership change."""
         return self.context.synchronizing
 
     @property
@@ -778,11 +802,13 @@ class Node:
 
     @property
     def client_count(self) -> int:
-        """The number of clients connected to the native socket."""
+        """The number of clients connected to totemd's own client socket, not counting libqb clients."""
         return len(self.sessions)
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
-        """Shut down cleanly with a leave, or `at_once` without notifying the ring."""
+        """Shut the node down, announcing to the other members that it leaves. With `at_once`, exit without that
+        announcement.
+        """
         self._shutdown.shut_down(reason, status=status, at_once=at_once)
 
     # Callbacks from the groups layer

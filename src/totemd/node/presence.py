@@ -1,5 +1,7 @@
-"""Confirms to the local file store (totemd-files) that the cluster cannot have declared it failed (docs/locks.md,
-"Why two holders never overlap"). The store extends its clients' locks on that basis, also while the ring is stalled.
+"""Assures the local file store (totemd-files) that the other nodes have not declared it failed.
+
+With that assurance the store can safely extend its clients' locks, even while the ring is stalled (docs/locks.md, "Why
+two holders never overlap").
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -16,15 +18,16 @@ from totemd.totem.core import State
 from totemd.totem.ring import Ring
 
 TICKS: Final = 4
-"""Number of consecutive timers into which the liveness timeout of totemd-files is split. A stall of the daemon itself
-then uses up only one of them, not the whole timeout."""
+"""Number of steps in which the daemon counts down the timeout for an unresponsive totemd-files process. If the
+daemon itself stalls, only one step passes, so totemd-files is not blamed for the stall.
+"""
 
 
 class Presence:
-    """Confirms to the local file store (totemd-files) that the cluster still counts it as present, so that it can
-    extend its clients' locks. Implements `PresencePort`.
+    """Assures the local file store (totemd-files) that the other nodes have not declared it failed, so that it can
+    extend its clients' locks.
 
-    A *term* is a numbered period in which a store has been present without a break.
+    Each assurance carries a *term* number, which changes whenever the store may have been declared failed in between.
     """
 
     def __init__(self, context: NodeContext, ring: Ring, cpg: Cpg, votes: Callable[[], Mapping[NodeId, int]]) -> None:
@@ -33,15 +36,22 @@ class Presence:
         self._cpg = cpg
         self._votes = votes
         self._granted: tuple[NodeId, ...] = ()
-        """The nodes that currently grant this node a quorum lease; empty unless they hold a majority of all votes."""
+        """The nodes that currently promise not to form a quorum without this node. Empty if their votes are not a
+        majority.
+        """
         self._last_term = 0
         self._terms: dict[int, int] = {}
-        """The current term (number of the period of unbroken presence) of each watched file store, by process id."""
+        """A generation number ("term") for each local totemd-files process, by pid. It changes whenever the other
+        nodes may have declared that process failed.
+        """
         self._evict: dict[int, Callable[[], None]] = {}
 
     def grants_changed(self, granted: Collection[NodeId] | None) -> None:
-        """Record which nodes grant this node a quorum lease; None means all members. If they lack a majority of the
-        votes, every local file store's period of unbroken presence (its term) ends."""
+        """Record which nodes promise not to form a quorum without this node; None means all members.
+
+        If their votes are not a majority, the local file stores may be declared failed. Each then gets a new generation
+        number (term), which tells it of the interruption.
+        """
         leased = self._ring.core.detector.lease.members
         nodes = tuple(nodeid for nodeid in leased if granted is None or nodeid in granted)
         votes = self._votes()
@@ -84,10 +94,10 @@ class Presence:
         evict()
 
     def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]:
-        """Confirm that the cluster still counts a file store as present, and restart the store's liveness timeout.
+        """Answer a keepalive from the local file store (totemd-files), and restart its liveness timeout.
 
-        Return its term (the number of its period of unbroken presence) and the nodes that grant this node a quorum
-        lease. Return 0 and no nodes if its presence cannot be confirmed now.
+        If the store cannot have been declared failed, return its generation number (term) and the nodes that promise
+        not to form a quorum without this node. Otherwise return (0, ()).
         """
         if pid not in self._terms:
             return 0, ()
@@ -97,16 +107,21 @@ class Presence:
         return self._terms[pid], self._granted
 
     def _all_stores_defer(self, pid: int) -> bool:
-        """Return whether all file stores in the cluster, including the one with `pid`, support lock extension: they
-        let no lock expire while its holder's store is still a member. Older versions do not.
+        """Return whether every totemd-files process in the cluster, including `pid`, respects extended locks.
+
+        Such a process lets no lock expire while the holder's own totemd-files is still a member. Older versions ignore
+        that rule.
         """
         cpg = self._cpg
         stores = set(cpg.members(FILES))
         return CpgMember(self._context.nodeid, pid) in stores and stores.issubset(cpg.members(LOCKS))
 
     def _lacks_messages(self) -> bool:
-        """Return whether messages that the token has announced are still missing here. A missing one could be the group
-        join of an older file store that does not respect extended locks."""
+        """Return whether this node has yet to receive messages that, according to the token, were sent.
+
+        Locks must not be extended then: a missing message could announce an old version of totemd-files that ignores
+        lock extensions.
+        """
         core = self._ring.core
         recovering = core.membership.state is State.RECOVERY
         return (core.ordering.old_aru if recovering else core.ordering.aru) < core.detector.token_seq

@@ -21,17 +21,18 @@ class ServiceRegistry:
 
     def __init__(self) -> None:
         self.handlers: dict[int, MessageHandler] = {}
-        """The receiver of ordered messages for each service id."""
+        """The handler for messages delivered by the ring, by service id."""
         self.published: dict[int, Service] = {}
-        """The services that the cmap lists, by service id."""
+        """The services that are visible in the cmap under runtime.services, by service id."""
         self._internal: list[MessageHandler] = []
         self.traffic = Traffic()
         self.needs_retry = False
-        """Whether a service has found the send queue full since the last retry."""
+        """Whether a service failed to multicast because the send queue was full, and still has to try again."""
 
     def add(self, service: Service) -> None:
-        """Register a service that the cmap lists with its message counters, and that may take part in
-        synchronization."""
+        """Register a service. It receives its messages, is listed in the cmap, and takes part in synchronization if
+        it supports that.
+        """
         self._route(service.service_id, service)
         self.published[service.service_id] = service
         self.traffic.add(service)
@@ -62,7 +63,7 @@ class ServiceRegistry:
         return self.sync
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Pass a transitional or regular configuration to all services."""
+        """Notify all services of a new transitional or regular membership."""
         # Internal services come first, because votequorum consults the nodelists.
         for handler in self._internal:
             handler.membership_changed(change)

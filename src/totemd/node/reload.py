@@ -18,13 +18,13 @@ ReloadDone = Callable[[str | None], None]
 
 
 def is_granted(cmap: Cmap, key: str) -> bool:
-    """Return whether this cmap key grants access to a user or group."""
+    """Return whether a uidgid.* key in the cmap is set to 1, which gives that user or group access to the daemon."""
     entry = cmap.find(key)
     return entry is not None and entry.type is CmapType.U8 and entry.value == 1
 
 
 class Reloads:
-    """Queues reload requests and applies the configuration that was read."""
+    """Queues requests to reload corosync.conf, has the file read, and applies the result."""
 
     def __init__(
         self,
@@ -64,7 +64,9 @@ class Reloads:
         self._begin()
 
     def publish(self, configuration: Configuration) -> None:
-        """Publish the file's keys in the cmap, and derived values as daemon-owned keys. May raise ServiceError."""
+        """Publish a configuration in the cmap: the keys of corosync.conf, and the runtime.* keys derived from them.
+        May raise ServiceError.
+        """
         entries = configuration.entries
         self._cmap.replace_configuration({key: e for key, e in entries.items() if not key.startswith("runtime.")})
         for key, entry in entries.items():

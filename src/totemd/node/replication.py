@@ -1,4 +1,4 @@
-"""Connects a managed cluster's replicated configuration (the "changes" service) to the node's disk, keys and ring.
+"""Connects the service that replicates corosync.conf to this node's disk, encryption keys and ring.
 
 The daemon applies a new version like a reload, but at the same point in the total order on all nodes.
 """
@@ -36,8 +36,9 @@ _OVERLAP: Final = "changes overlap"
 
 
 class Replication:
-    """Creates the replicated configuration ("changes") service and gives it access to the node's disk, keys and
-    ring."""
+    """Creates the service that replicates corosync.conf, and gives it access to this node's disk, encryption keys
+    and ring.
+    """
 
     def __init__(
         self,
@@ -50,7 +51,9 @@ class Replication:
         stored: Mapping[str, bytes],
         open_box: OpenBox | None,
     ) -> None:
-        """Create the service. Raise BadPacket if the stored state is corrupt."""
+        """Create the configuration replication service from its `stored` state files. Raise BadPacket if they are
+        corrupt.
+        """
         self._context = context
         self._host = host
         self._ring = ring
@@ -122,13 +125,13 @@ class Replication:
         if self._context.nodeid not in change.boxes or self._open_box is None:
             raise BadPacket(
                 "no box",
-                f"the configuration change has no new key for node {self._context.nodeid}, "
-                "or this node has no identity key to decrypt it",
+                f"cannot read the new cluster key: the configuration change has none for node {self._context.nodeid}, "
+                "or this node has no private key to decrypt it",
             )
         key_ring = self._open_box(change)
         if key_ring is not None and self._parse_keys(key_ring) is None:
             # Storing an invalid key ring would keep the daemon from starting.
-            raise BadPacket("bad key ring", "the keys encrypted for this node are not a valid key ring")
+            raise BadPacket("bad key ring", "the new cluster keys in a configuration change are malformed")
         return key_ring
 
     def has_keys(self, key_ring: bytes) -> bool:
@@ -151,7 +154,7 @@ class Replication:
         context.timers.set(_OVERLAP, context.now + overlap_s, self._retire_old_keys)
 
     def _retire_old_keys(self) -> None:
-        """End the key overlap: stop accepting ring packets encrypted with the old key."""
+        """Finish a key rotation: stop accepting ring packets encrypted with the old key, and rewrite the key file."""
         key_file = self._envelope.keys.retire_old()
         self.changes.accept_keys()
         self.write(self.changes.active().text, key_file)
@@ -163,7 +166,7 @@ class Replication:
         try:
             return KeyRing.parse(key_ring)
         except OperatorError as error:
-            self._context.log("err", "CHANGES", f"invalid keys in a configuration change: {error}")
+            self._context.log("err", "CHANGES", f"invalid encryption keys in a configuration change: {error}")
             return None
 
     def _set_digest(self, change: Change) -> None:

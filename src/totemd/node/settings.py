@@ -42,7 +42,9 @@ class Diagnostics(Protocol):
 
 
 class LiveSettings:
-    """Watches the local cmap for changed settings, and applies them right after the request that changed them."""
+    """Applies settings that clients change in the cmap at run time, such as totem.token, right after the client's
+    request.
+    """
 
     def __init__(
         self,
@@ -73,7 +75,9 @@ class LiveSettings:
             self._context.timers.set("settings", self._context.now, self._apply_changes)
 
     def forget(self) -> None:
-        """Discard the cmap changes that wait to be applied. Called on a reload, which applies its changes itself."""
+        """Discard the pending cmap change notifications. A reload calls this, because it applies the changed
+        settings itself.
+        """
         self._changed.clear()
 
     def _apply_changes(self) -> None:
@@ -103,7 +107,11 @@ class LiveSettings:
         values = timing.derive(raw, context.configuration.token_node_count)
         problem = next(timing.problems(values, raw), None)
         if problem is not None:
-            context.log("err", "CONFIG", f"totem.{problem[0]}: {problem[1]}; the previous values stay in effect")
+            context.log(
+                "err",
+                "CONFIG",
+                f"invalid cmap setting totem.{problem[0]}: {problem[1]}; the previous values stay in effect",
+            )
             return
         before = context.configuration.totem
         silence_s, source = before.silence_s, before.silence_source

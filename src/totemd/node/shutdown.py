@@ -15,10 +15,12 @@ if TYPE_CHECKING:
     from totemd.node.reporting.reporter import Reporter
 
 LEAVE_TIMEOUT_S: Final = 0.5
-"""How long a clean shutdown waits for its leave messages to votequorum and process groups to be ordered."""
+"""How long a clean shutdown waits for the ring to deliver this node's votequorum and cpg leave messages."""
 
 FORMING_TIMEOUT_S: Final = 0.3
-"""How long a clean shutdown waits for a ring to form: corosync members exit if they get a leave during recovery."""
+"""Maximum time for which a clean shutdown is postponed while a new ring is forming. corosync members exit if they
+receive a leave message during recovery.
+"""
 POLL_INTERVAL_S: Final = 0.01
 
 
@@ -42,11 +44,14 @@ class NodeShutdown:
         self._reporter = reporter
         self._forming_until = 0.0
         self._leave_now: Callable[[], None] | None = None
-        """Callback that leaves the ring immediately. It is not None only while shutdown is waiting for local processes
-        to leave their groups."""
+        """Callback that cuts a shutdown short by leaving the ring at once. It is set when shutdown starts waiting
+        for its cpg leave messages to be delivered, and is None before that.
+        """
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
-        """Shut down cleanly with a leave, or `at_once` without notifying the ring."""
+        """Shut the node down, announcing to the other members that it leaves. With `at_once`, exit without that
+        announcement.
+        """
         if self._context.ended:
             return
         if at_once:
@@ -93,8 +98,10 @@ class NodeShutdown:
         return votes or processes
 
     def look(self) -> None:
-        """Stop waiting for process group leaves and leave the ring now, if it is no longer operational. Nodes that are
-        stopped together then leave together; waiting for the next ring would cost the others another membership change.
+        """During shutdown, leave the ring at once if a membership change has begun, without waiting for the cpg leave
+        messages.
+
+        Nodes that are stopped together then cause one membership change instead of two.
         """
         if self._leave_now is not None and self._ring.state is not State.OPERATIONAL:
             self._leave_now()

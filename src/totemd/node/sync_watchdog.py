@@ -1,4 +1,8 @@
-"""A watchdog that forms a new ring when synchronization stalls."""
+"""A watchdog that forms a new ring when the services' synchronization after a membership change stalls.
+
+If a message was corrupted or a member does not answer, synchronization would never complete although the token
+circulates.
+"""
 
 from typing import Final
 
@@ -8,20 +12,21 @@ from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.ring import Ring
 
 SYNC_STALL_S: Final = 60.0
+"""Minimum time without progress before service synchronization counts as stalled, and a new ring is formed."""
 SYNC_STALL_TOKEN_TIMEOUTS: Final = 10
+"""Minimum time without progress before service synchronization counts as stalled, as a multiple of the token
+timeout.
+"""
 SYNC_STALL_DEVICE_TIMEOUTS: Final = 2
-"""The limits for a stalled synchronization: in seconds, in token timeouts and in quorum device timeouts. A new ring is
-formed when the longest of the three has passed without progress.
-
-Such a synchronization would never complete although the token circulates: a message was corrupted, or a member does not
-answer. (A node with a quorum device may legitimately take up to device.sync_timeout, 30 s by default.)
+"""Minimum time without progress before service synchronization counts as stalled, as a multiple of
+quorum.device.sync_timeout. A node may legitimately wait that timeout for its quorum device.
 """
 
 _TIMER: Final = "synchronization"
 
 
 class SyncWatchdog:
-    """Periodically checks that the current synchronization makes progress."""
+    """Forms a new ring if the services' synchronization after a membership change makes no progress for too long."""
 
     def __init__(self, context: NodeContext, ring: Ring, sync: SyncEngine) -> None:
         self._context = context
@@ -30,7 +35,7 @@ class SyncWatchdog:
         self._progress: object = None
 
     def watch(self) -> None:
-        """Start or restart the timer for the current synchronization."""
+        """Start or restart the timer that detects a stalled service synchronization."""
         context = self._context
         if context.ended:
             return
@@ -55,6 +60,8 @@ class SyncWatchdog:
         if self._progress == self._current_progress():
             missing = self._sync.missing
             waits_for = ", ".join(map(str, missing))
-            self._context.log("warning", "SYNC", f"synchronization is stalled (waiting for node {waits_for})")
+            self._context.log(
+                "warning", "SYNC", f"synchronization is stalled (waiting for node {waits_for}); forming a new ring"
+            )
             self._ring.gather_again(Cause(CauseKind.SYNC_STALLED, tuple(missing)), self._context.now)
         self.watch()

@@ -10,7 +10,7 @@ class Timers:
     def __init__(self) -> None:
         self._timers: dict[str, tuple[float, Callable[[], None]]] = {}
         self.next_deadline = inf
-        """The time at which `run` is next due; inf if no timer is set."""
+        """The time at which the earliest timer expires; inf if no timer is set."""
 
     def set(self, name: str, deadline: float, action: Callable[[], None]) -> None:
         """Schedule `action` for `deadline` (seconds on the node's clock), replacing any timer with this name."""

@@ -15,7 +15,7 @@ from totemd.wire.packets import FEATURE_BEATS, UnorderedUnicast, encode_unordere
 
 
 class UnorderedUnicasts:
-    """Sends and receives one node's unordered unicasts."""
+    """Sends and receives client messages that go directly from one node to another, outside the ring's total order."""
 
     def __init__(self, context: NodeContext, ring: Ring) -> None:
         self._context = context
@@ -26,8 +26,11 @@ class UnorderedUnicasts:
         self._cpg = cpg
 
     def say(self, nodeid: NodeId, group: bytes, pid: int, data: bytes) -> bool:
-        """Send a client's message as an unordered unicast to one member. Return False, without sending, if the node is
-        not a member or lacks support, or the data is too long."""
+        """Send a client's message directly to one other member, outside the total order.
+
+        Return False, without sending, if the data is too long, a membership change is in progress, or the receiver is
+        not a member that supports such messages.
+        """
         context = self._context
         core = self._ring.core
         if (
@@ -46,6 +49,8 @@ class UnorderedUnicasts:
         return True
 
     def heard(self, whisper: UnorderedUnicast) -> None:
-        """Deliver a received unicast, unless it is a late one from another ring."""
+        """Deliver a message that another node sent directly to this one. Drop it if it is from another ring, or
+        arrives during synchronization.
+        """
         if whisper.ring == self._ring.ring and not self._context.synchronizing:
             self._cpg.whispered(whisper.sender, whisper.pid, whisper.group, whisper.data)

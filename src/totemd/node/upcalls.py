@@ -4,10 +4,12 @@ from totemd.groups.layer import Groups
 
 
 class Upcalls:
-    """Late-bound callbacks, needed because the ring is created before the groups layer above it."""
+    """The ring's callbacks into the message packing layer above it. They are filled in later, because the ring is
+    created before that layer.
+    """
 
     def connect(self, groups: Groups) -> None:
-        """Route the ring's callbacks to `groups`."""
+        """Direct the ring's delivery, membership and token callbacks to the message packing layer `groups`."""
         self.packet_delivered = groups.packet_delivered
         self.membership_changed = groups.membership_changed
         self.token_received = groups.token_received

@@ -1,4 +1,7 @@
-"""Connects the ring's quorum lease to the quorum service and to the disk (protocol/, chapter "Quorum lease")."""
+"""Connects the quorum lease to votequorum and to the disk (protocol/, chapter "Quorum lease").
+
+Under the lease, each member promises the others for a limited time that its vote counts for no ring without them.
+"""
 
 from collections.abc import Callable, Collection, Mapping
 from math import ceil
@@ -16,20 +19,24 @@ from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.ring import Ring
 
 BOUND_FILE: Final = "lease_bound"
-"""The name of the state file that tells a restarted node how long its earlier quorum lease grants may still be valid.
-It holds the longest failure timeout, including any announced pause, in ms."""
+"""Name of the state file that holds the maximum duration, in ms, of the quorum leases that this node grants. After a
+restart it tells the node how long its old leases may still be valid.
+
+The duration is the longest failure timeout plus any announced pause.
+"""
 _BOUND: Final = Struct("<I")
 _TIMER: Final = "lease bound"
 LOWER_AFTER_S: Final = 10.0
-"""Interval between checks of whether the stored maximum duration of lease grants can be lowered to the configured
-failure timeout again."""
+"""Interval between attempts to lower the maximum quorum lease duration that is stored on disk, after it was raised
+temporarily, as for a planned pause.
+"""
 
 
 class NodeVoting:
-    """Tells the ring's quorum lease which sets of members have quorum, and stores on disk how long lease grants may
-    last.
+    """Tells the failure detector whether a set of members has quorum, and stores the maximum quorum lease duration on
+    disk.
 
-    Implements `totem.detector.state.Voting`. Without a quorum provider, a majority of the listed votes decides.
+    Without a quorum provider, quorum is a majority of the nodelist's votes. Implements `totem.detector.state.Voting`.
     """
 
     def __init__(
@@ -56,13 +63,15 @@ class NodeVoting:
         data = self._files.load(BOUND_FILE)
         stored_ms = _BOUND.unpack(data)[0] if data is not None and len(data) == _BOUND.size else 0
         self._asked_s: float = min(stored_ms / 1000, FAILURE_TIMEOUT_MAX_S + PAUSE_MAX_S)
-        """The maximum duration of this node's lease grants, in seconds, as it is on disk or will be when the pending
-        write completes."""
+        """The maximum quorum lease duration, in seconds, that was last submitted for writing to disk. The write may
+        still be pending.
+        """
         self._stored_s = self._asked_s
 
     def start(self) -> None:
-        """Tell the ring at startup that lease grants from before the restart may still be valid, and store their
-        maximum duration for the next restart."""
+        """Tell the ring at startup how long the quorum leases that this node granted before its restart may still be
+        valid. Also store that duration for the next restart.
+        """
         context = self._context
         bound_s = max(self._stored_s, context.configuration.totem.silence_s)
         if self._restarted and bound_s:
@@ -129,8 +138,9 @@ class NodeVoting:
             context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._lower)
 
     def _lower(self) -> None:
-        """Lower the stored maximum duration of lease grants once the longer grants have expired. This shortens the time
-        for which the node withholds its vote after a restart."""
+        """Lower the maximum quorum lease duration that is stored on disk, once all longer leases have expired. After
+        a restart, the node then waits less before its vote counts.
+        """
         needed_s = self._ring.needed_bound_s(self._context.now)
         if needed_s < self._asked_s - 0.001:
             self._write(needed_s)

@@ -15,18 +15,22 @@ UNKNOWN_DIGEST: Final = bytes(16)
 NO_UUID: Final = bytes(16)
 
 FEATURES: Final = 0
-"""Feature bits that every member must support."""
+"""Bit mask of the protocol features that another node must support to be admitted to the encrypted ring; currently
+none.
+"""
 
 PROVES_ANSWERS: Final = 1
-"""Feature bit: when a joining node probes this node, the reply includes a proof of authenticity (protocol/, chapter
-"Joining")."""
+"""Feature bit which says that this node authenticates its replies to the connectivity probes of a joining host
+(protocol/, chapter "Joining").
+"""
 
 KNOWS_LINKS: Final = 2
 """Feature bit: the node supports rings with several networks (protocol/, chapter "Joining")."""
 
 ANNOUNCED: Final = FEATURES | PROVES_ANSWERS | KNOWS_LINKS
-"""The feature bits that this node announces in its credentials. Only those in `FEATURES` are required of other
-nodes."""
+"""Bit mask of the protocol features, both required and optional, that this node announces in the encryption
+handshake.
+"""
 
 
 class Admission:
@@ -36,7 +40,9 @@ class Admission:
         self.configuration = configuration
         self.cluster_id = cluster_id
         self.digest = UNKNOWN_DIGEST
-        """Digest of the cluster-wide part of the configuration, if known."""
+        """Hash of the settings that all nodes must share, compared in the handshake to detect conflicting
+        configurations; all zeros if unknown.
+        """
 
     def credentials(self) -> Credentials:
         """Return the credentials that this node presents to other nodes."""

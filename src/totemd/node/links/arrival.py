@@ -1,13 +1,13 @@
-"""The order in which datagrams are read and a batch of them is handled (protocol/, chapter "Ordering").
+"""Decides the order in which received datagrams are read and handled (protocol/, chapter "Ordering").
 
-On each wake-up the token is read first and the messages second: everything sent before that token has arrived by then
-and must be handled before it. A token that covers no message missing here is forwarded immediately.
+The token socket is read before the message socket, so that all messages sent before the token are read too. If this
+node already has those messages, it forwards the token at once. Otherwise the order of handling is:
 
-Messages are handled before tokens, including lent tokens; otherwise a message that has arrived would look missing and
-be requested again. Joins and leaves are handled after tokens: a membership change would discard a token that has
-already arrived, along with the messages it covers. (corosync drops joins that arrive while it drains its socket for a
-token; a lost leave costs it a timeout.) Commit tokens come last: one often becomes acceptable only through a join that
-was sent earlier, to another socket.
+1. Messages. Handled after the token, they would look missing and be requested again.
+2. Tokens, including lent ones.
+3. Joins and leaves. Handled earlier, they would start a membership change that discards a received token and its
+   messages. (corosync drops joins while it drains its socket for a token, and a lost leave costs it a timeout.)
+4. Commit tokens. They often become acceptable only through a join that was sent earlier, to another socket.
 """
 
 from collections.abc import Callable
@@ -17,8 +17,9 @@ from totemd.node.links.envelope import Datagram
 from totemd.wire.packets import PacketType
 
 _TYPE_OFFSET: Final = 3
+"""Byte offset of the packet type in a Totem packet."""
 _SEQ_END: Final = 17
-"""Offset of the packet type, and end offset of the ordering token's seq (protocol/, chapter "Packets")."""
+"""Byte offset at which the `seq` field ends in an encoded token (protocol/, chapter "Packets")."""
 
 _MCAST: Final = int(PacketType.MCAST)
 
@@ -72,7 +73,9 @@ class ReadOrder:
 
 
 def _last_message(data: bytes) -> int:
-    """Return an ordering token's seq, or a value above every sequence number for any other packet."""
+    """Return the highest message sequence number (`seq`) from an encoded token. For any other packet return 2**32,
+    which exceeds every sequence number.
+    """
     if len(data) < _SEQ_END or data[_TYPE_OFFSET] != PacketType.ORF_TOKEN:
         return 1 << 32
     return int.from_bytes(data[_SEQ_END - 4 : _SEQ_END], "little")

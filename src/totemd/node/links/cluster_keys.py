@@ -1,4 +1,6 @@
-"""Key rotation in a managed cluster, with one interface for encrypted and unencrypted rings."""
+"""Rotation of the cluster's encryption key. Unencrypted rings get the same interface, with operations that do
+nothing.
+"""
 
 from typing import TYPE_CHECKING
 
@@ -9,11 +11,14 @@ if TYPE_CHECKING:
 
 
 class ClusterKeys:
-    """Operations on a managed cluster's encryption keys. This base class serves rings without such keys, and ignores
-    key changes."""
+    """The interface for reading and rotating the cluster's encryption keys. This base class has no keys and does
+    nothing, for rings that do not use totemd's own encryption.
+    """
 
     def secrets(self) -> list[bytes]:
-        """Return the secrets of all accepted keys, starting with the key that is used for sending."""
+        """Return the raw bytes of every encryption key that this node accepts, starting with the key that it sends
+        with.
+        """
         return []
 
     def file_for_joiner(self) -> bytes:
@@ -21,11 +26,13 @@ class ClusterKeys:
         return b""
 
     def file_after_change(self, received: bytes) -> bytes:
-        """Return the content of this node's key file after a configuration change that carried the keys `received`."""
+        """Return what to write to this node's key file after a key rotation. `received` holds the new keys as they
+        arrived from the cluster.
+        """
         return received
 
     def accepts_several(self) -> bool:
-        """Return whether packets with more than one key are accepted, as during a key rotation."""
+        """Return whether this node currently accepts more than one encryption key, as it does during a key rotation."""
         return False
 
     def needs_switch_to(self, key: "Key") -> bool:
@@ -45,7 +52,7 @@ class ClusterKeys:
 
 
 class EncryptionKeys(ClusterKeys):
-    """The key operations of a ring that uses totemd's own encryption."""
+    """Reads and rotates the cluster's keys on an encrypted udp or udpu ring."""
 
     def __init__(self, seal: "Seal") -> None:
         self._seal = seal

@@ -1,10 +1,8 @@
-"""The transport layer of an encrypted ring, between the sockets and the rest of the node.
+"""The layer that encrypts and decrypts a node's datagrams on udp and udpu.
 
-    socket -> open -> receive_datagrams ...         ... Broadcast, Unicast -> seal -> socket
-
-Datagrams are decrypted when read and encrypted only when sent, because their counters must go out in order; effects
-that wait for the disk stay unencrypted. The layer's own traffic (handshakes, rejections) is handled here and never
-waits. Dropped datagrams are counted and periodically summarized in one log line.
+Datagrams are decrypted when read. They are encrypted only just before sending, because their replay protection counters
+must go out in order even if packets were queued behind a disk write. Handshake messages and rejections are never
+queued. Dropped datagrams are counted and periodically summarized in one log line.
 """
 
 from collections import Counter
@@ -31,26 +29,31 @@ from totemd.services.cfg import Cfg
 from totemd.totem.ring import Ring
 
 FIRST_REPORT_S: Final = 5.0
+"""Delay between the first dropped datagram and the first log summary of such drops."""
 REPORT_INTERVAL_S: Final = 60.0
-"""Delay before the first report of dropped datagrams, and minimum interval between later reports."""
+"""Minimum interval between log summaries of the datagrams that the encryption layer dropped."""
 REPEAT_REPORT_S: Final = 3600.0
 """Interval between log summaries of dropped datagrams, as long as no new drop reason occurs."""
 
 REFUSALS_MAX: Final = 64
 REPLY_ADDRESSES_MAX: Final = 64
-"""Maximum number of unlisted nodes' addresses kept for replies."""
+"""Maximum number of source addresses remembered for nodes that are not in the nodelist, so that they can be told why
+they are rejected.
+"""
 
 UNLISTED: Final = "sealed by a node that is not in the nodelist"
 
 UNKNOWN_KEY: Final = "unknown key"
 NOT_SEALED: Final = "not sealed"
 NOT_DROPPED: Final = frozenset(("own packet", "unknown session"))
-"""The encryption counters that are left out of the warning about dropped datagrams, because they also grow in a healthy
-ring. Rejected nodes are logged separately."""
+"""Reasons for discarding a datagram that also occur in a healthy ring, and so are left out of the logged warning
+about dropped datagrams.
+"""
 
 COPIED: Final = ("replayed", "answer to no challenge", "ruling on something else")
-"""The drop reasons that duplicate datagrams from redundant networks cause. They are not logged on a ring with several
-networks."""
+"""Reasons for dropping a datagram that are normal when it arrives twice over redundant networks. They are not logged
+if the ring has several networks.
+"""
 
 _TIMER: Final = "seal"
 
@@ -71,7 +74,9 @@ class SealMaker(Protocol):
 
 
 def cluster_id_of(configuration: Configuration) -> bytes:
-    """Return the id that separates rings with the same key: the cluster id, or a hash of the cluster name."""
+    """Return the id that tells this cluster from others with the same encryption key: totem.cluster_id if set,
+    otherwise a hash of the cluster name.
+    """
     if configuration.cluster_id is not None:
         return configuration.cluster_id
     return sha256(b"totemd cluster " + configuration.cluster_name.encode()).digest()[:16]
@@ -103,15 +108,18 @@ class EncryptedEnvelope(Envelope):
         self.networks = Networks(context, link_changed, self.seal)
         self.dropped: Counter[str] = Counter()
         self.on_unencrypted: Callable[[bytes, str], object] = _ignore
-        """Callback for unencrypted data and its source. If it returns true, the data is not counted as dropped."""
+        """Callback for an unencrypted datagram that arrives on this encrypted ring, with its source address. It
+        returns true if it handled the datagram, which then does not count as dropped.
+        """
         self.seal.on_refused = self._was_refused
         self._reply_addresses: dict[NodeId, str] = {}
         self._reported: Counter[str] = Counter()
         self._reported_at: dict[str, float] = {}
         self._unknown_keys = 0
         self._foreign_datagrams = 0
-        """Number of datagrams from unlisted addresses with an unknown key. They come from other rings, and
-        `UnlistedPeers` reports them."""
+        """Number of datagrams received from other clusters: their key is unknown and their source is not in the
+        nodelist. They are logged separately from other drops.
+        """
         self._watching = False
         self._configure(configuration)
 
@@ -163,7 +171,7 @@ class EncryptedEnvelope(Envelope):
         return None
 
     def next_deadline(self) -> float:
-        """Return when `handle_timer` is next due."""
+        """Return when the encryption layer's next timer is due."""
         deadline, other = self.seal.next_deadline(), self.networks.next_deadline
         return deadline if deadline < other else other
 
@@ -183,12 +191,16 @@ class EncryptedEnvelope(Envelope):
         self._send(None)
 
     def left(self, nodeid: NodeId) -> None:
-        """Forget a node that left cleanly, so that its restart need not wait for the old session to time out."""
+        """Discard the encryption session of a node that left cleanly, so that the node can restart without waiting
+        for the session to time out.
+        """
         self.seal.forget(nodeid)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
-        """Send an encrypted control message directly to a node, bypassing the ring. Return False, without sending,
-        unless that node is admitted or is allowed to fetch a newer configuration."""
+        """Send an encrypted control message directly to a node, and return whether it was sent.
+
+        It is sent only to nodes that have passed the handshake or that are allowed to download a newer configuration.
+        """
         sent = self.seal.send_control(nodeid, body)
         self._send(None)
         return sent
@@ -234,7 +246,9 @@ class EncryptedEnvelope(Envelope):
             self._context.timers.set(_TIMER, now + FIRST_REPORT_S, self._report_drops)
 
     def _send(self, source: str | None) -> None:
-        """Flush the encryption layer's outbox. `source` is the address of the datagram being answered, if any."""
+        """Send the encryption layer's queued handshake and control datagrams. `source` is the address of the
+        datagram being answered, if any.
+        """
         outbox = self.seal.outbox
         emit = self._context.emit
         while outbox:
@@ -310,4 +324,4 @@ class EncryptedEnvelope(Envelope):
 
 
 def _ignore(data: bytes, source: str) -> None:
-    """Do nothing (the default callback)."""
+    """Ignore an unencrypted datagram. Used until a handler for such datagrams is set."""

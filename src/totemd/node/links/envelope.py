@@ -37,7 +37,9 @@ class MonitoredLinks(Protocol):
     """The link status of a transport that pings its links: knet, or an encrypted ring with redundant networks."""
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
-        """Return the state of each link to a node; for this node, its local endpoints."""
+        """Return the status of each link to node `nodeid`. Given the local node's id, return its own address on each
+        link.
+        """
 
     def links_to(self, nodeid: NodeId) -> "Collection[Link]": ...
 
@@ -65,11 +67,15 @@ class Envelope:
         return replace(totem, netmtu_bytes=totem.netmtu_bytes - self.overhead_bytes)
 
     def network(self, single_link: Network) -> Network:
-        """Return the source of the link status that corosync-cfgtool shows; by default `single_link`."""
+        """Return the object that supplies link status to corosync-cfgtool. Transports other than knet return the
+        fallback `single_link`.
+        """
         return single_link
 
     def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
-        """Connect the transport to the layers that take part in a key change, which are created after it."""
+        """Give the transport access to the ring, the multicast layer and the cfg service, which it needs to change
+        encryption keys. They do not exist yet when the transport is created.
+        """
 
     def publish_defaults(self, cmap: Cmap, token_ms: int) -> None:
         """Publish default knet settings in the cmap, as corosync does even on other transports."""
@@ -92,7 +98,7 @@ class Envelope:
         return False
 
     def next_deadline(self) -> float:
-        """Return when `handle_timer` is next due; inf for never."""
+        """Return when the transport's next timer is due; inf if none is set."""
         return inf
 
     def handle_timer(self, now: float) -> None:
@@ -113,13 +119,17 @@ class Envelope:
         """Apply a new nodelist."""
 
     def set_configuration_digest(self, digest: bytes) -> None:
-        """Set the digest of a managed cluster's configuration, which encrypted nodes compare in their handshake."""
+        """Set the hash of the replicated configuration, which nodes compare in the encryption handshake to detect
+        conflicts.
+        """
 
     def version_changed(self) -> None:
-        """Tell the transport that a new version of a managed cluster's configuration is active."""
+        """Tell the transport that a new version of the cluster's replicated configuration is active."""
 
     def key_found(self, settings: KnetSettings, now: float) -> list[Datagram]:
-        """Apply knet encryption settings reread from disk, and return the buffered datagrams that they decrypt."""
+        """Apply a knet key that was reread from disk, and return the previously undecryptable datagrams that it
+        decrypts. Other transports do nothing.
+        """
         return []
 
     # Status
@@ -129,12 +139,15 @@ class Envelope:
         return None
 
     def reaches(self, nodeid: NodeId, link_numbers: Collection[int]) -> bool:
-        """Return whether a member of a managed cluster is reachable over any of these links. Always true in an
-        unencrypted ring, which uses only the first link."""
+        """Return whether a member is reachable over at least one of the links in `link_numbers`. An unencrypted ring
+        uses only its first link and always returns True.
+        """
         return True
 
     def statistics(self) -> Mapping[str, int] | None:
-        """Return counts of accepted and dropped datagrams by kind; None if none are kept."""
+        """Return the transport's counters of accepted and dropped datagrams, by name; None if this transport keeps
+        no counters.
+        """
         return None
 
 
@@ -149,8 +162,8 @@ class OneLink(Protocol):
         """
 
     def wrap(self, data: bytes, nodeid: NodeId | None, /) -> bytes:
-        """Return the datagram, encrypted if the ring is, that carries a packet to one node, or to all if `nodeid` is
-        None.
+        """Return the datagram to send for a ring packet, encrypting it if encryption is on. `nodeid` is the
+        receiver, or None for all nodes.
         """
 
     def wrap_will(self, data: bytes, /) -> bytes:
@@ -160,9 +173,7 @@ class OneLink(Protocol):
 
 
 class Plain(Envelope):
-    """The transport layer of an unencrypted ring. It passes packets through unchanged, so callers may skip `open`
-    and `wrap`.
-    """
+    """The transport layer of an unencrypted ring. It passes packets through unchanged, so callers may bypass it."""
 
     def open(self, data: bytes, source: str, now: float) -> Datagram:
         return data, source

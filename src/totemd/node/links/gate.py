@@ -20,18 +20,22 @@ from totemd.wire.packets import Beat, CommitToken, Join, Mcast, MergeDetect, Pac
 UNLISTED_SOURCE = "source address is not in the nodelist"
 
 _ORIGINATED = (Mcast, MergeDetect, Join)
-"""Packet types whose node id is checked in the originator field (`system_from`). Other packet types name only the node
-that forwarded them last."""
+"""Packet types that name their original sender in the field `system_from`. Other types name only the node that last
+forwarded them.
+"""
 
 _WITH_NODELIST = (Join, MergeDetect)
-"""Packet types that may carry a nodelist."""
+"""The packet types to which a sender may append its nodelist: join and merge detect."""
 
 SEALED = b"tSD\x01"
-"""Magic prefix of encrypted datagrams, repeated here because an unencrypted ring does not import that code."""
+"""The magic bytes that start every encrypted datagram. The constant is duplicated here so that an unencrypted ring
+need not import the encryption package.
+"""
 
 KEPT_OUT = "node is kept out while the nodelists differ"
-"""Drop reason for packets from a node that some known nodelist contains, but that is excluded from the ring while the
-nodelists differ. Such drops are logged separately."""
+"""The reason counted for packets that are dropped because the nodes' nodelists disagree about their sender. The
+disagreement is logged, not each drop.
+"""
 
 
 def _no_node(sender: Sender) -> NodeId | None:
@@ -39,37 +43,49 @@ def _no_node(sender: Sender) -> NodeId | None:
 
 
 class Gate:
-    """Decodes and checks datagrams; one per node."""
+    """A node's input filter: decodes received datagrams, and rejects those that are malformed or come from outside
+    the nodelist.
+    """
 
     def __init__(self, nodeid: NodeId, configuration: Configuration) -> None:
         self.dropped: Counter[str] = Counter()
         self.known: dict[str, NodeId] = {}
-        """Node ids by address, for every node in any known nodelist, whether or not it is a member."""
+        """Node ids by address, from this node's nodelist and from those that other nodes have announced. It includes
+        nodes outside the ring.
+        """
         self.on_nodelist: Callable[[NodeId, bytes], None] = _ignore
-        """Callback for a nodelist announced by a known node. It may change which nodes are admitted."""
+        """Callback for a nodelist that another node appended to a packet. The callback may change whose packets are
+        accepted.
+        """
         self.on_kept_out: Callable[[NodeId], None] = _ignore
-        """Callback for a packet from a node that some known nodelist contains, but that is excluded from the ring."""
+        """Callback for a packet that is dropped because its sender is in some nodelists but not in the one that the
+        ring uses.
+        """
         self.on_unlisted_join: Callable[[Join], None] = _ignore
-        """Callback for joins and leaves from a node that was removed from the nodelist. It runs before they are
-        dropped, because they may release quorum lease grants."""
+        """Callback for a join or leave message from a node that was removed from the nodelist. The message is then
+        dropped, but first it may free this node's vote from a lease that the removed node held.
+        """
         self.on_beat: Callable[[Beat], None] = _ignore
-        """Callback for received beats (periodic packets that measure loss and latency), which bypass the ring."""
+        """Callback for received link quality probes, the periodic packets that measure loss and latency between
+        members.
+        """
         self.on_whisper: Callable[[UnorderedUnicast], None] = _ignore
-        """Callback for unordered unicasts, which bypass the ring."""
+        """Callback for a client message that another node sent directly to this one, outside the ring's total order."""
         self._shut = False
         self._me = nodeid
         self._senders: dict[Sender, NodeId] = {}
-        """The listed nodes, keyed both by address and by id."""
+        """Maps the address and the id of each node in the nodelist to its node id."""
         self._accepted: dict[Sender, NodeId] = {}
-        """The nodes whose packets are accepted, by address and by id: the listed nodes, plus current members that were
-        removed from the nodelist."""
+        """Maps each sender (address or id) whose packets are accepted to its node id. It covers the nodelist, and
+        removed nodes that are still ring members.
+        """
         self.configure(configuration)
 
     def configure(self, configuration: Configuration, members: Collection[NodeId] = ()) -> None:
-        """Apply a new nodelist.
+        """Accept packets from the nodes of a new nodelist.
 
-        Unlisted `members` remain valid as senders and in packets until `ring_formed`, so that the ring in which they
-        were removed ends cleanly. Their joins are rejected.
+        Current ring `members` that it omits stay accepted until the next ring forms, so that the current ring ends
+        cleanly. Only their join messages are rejected at once.
         """
         senders: dict[Sender, NodeId] = {}
         for node in configuration.nodes:
@@ -82,7 +98,7 @@ class Gate:
         self._accept_from({**senders, **leaving})
 
     def ring_formed(self) -> None:
-        """Stop accepting packets from members that were removed during the previous ring."""
+        """Stop accepting packets from nodes that were removed from the nodelist, now that a new ring has formed."""
         if len(self._accepted) != len(self._senders):
             self._accept_from(self._senders)
 
@@ -103,10 +119,11 @@ class Gate:
         self._listed = frozenset(senders.values())
 
     def admit(self, data: bytes, sender: Sender) -> Packet | None:
-        """Decode and validate a datagram; raise BadPacket if it is rejected.
+        """Decode and validate a datagram, and return the packet for the ring protocol. Raise BadPacket if it is
+        rejected.
 
-        Return None if the ring need not see it: this node's own multicast, a link quality probe, an unordered unicast,
-        or any packet while all input is ignored (`shut`).
+        Return None for this node's own multicasts, and for link quality probes and unordered unicasts, which go to
+        callbacks. Also return None while the filter is set to ignore all input.
         """
         if self._shut:
             return None
@@ -118,7 +135,10 @@ class Gate:
             packet = decode_packet(data)
         except BadPacket:
             if data[: len(SEALED)] == SEALED:
-                raise BadPacket("sealed, but the ring is open here (secauth, crypto_cipher)") from None
+                raise BadPacket(
+                    "sealed, but the ring is open here (secauth, crypto_cipher)",
+                    "the packet is encrypted, but this node has encryption off; use the same settings on all nodes",
+                ) from None
             raise
         claimed = packet.system_from if isinstance(packet, _ORIGINATED) else packet.sender
         if claimed == self._me and node in (self._me, None):
@@ -172,10 +192,13 @@ class Gate:
 
     def _check(self, packet: Packet, claimed: NodeId) -> None:
         if claimed not in self._listed or (isinstance(packet, Join) and claimed not in self._may_join):
-            raise BadPacket("node is not in the nodelist", f"node {claimed}")
+            raise BadPacket("node is not in the nodelist", f"node {claimed} is named as the packet's sender")
         if isinstance(packet, Mcast):
             if packet.sender != packet.system_from:
-                raise BadPacket("message with two senders", f"{packet.sender} and {packet.system_from}")
+                raise BadPacket(
+                    "message with two senders",
+                    f"its header names node {packet.sender}, but its system_from field names node {packet.system_from}",
+                )
         elif isinstance(packet, Join):
             self._check_join(packet)
         elif isinstance(packet, CommitToken):
@@ -185,11 +208,16 @@ class Gate:
 
     def _check_join(self, join: Join) -> None:
         if join.sender not in (0, join.system_from):
-            raise BadPacket("join with two senders", f"{join.sender} and {join.system_from}")
+            raise BadPacket(
+                "join with two senders",
+                f"its header names node {join.sender}, but its system_from field names node {join.system_from}",
+            )
         if join.ring_seq >= RING_SEQ_MAX:
             raise BadPacket("absurd ring number", str(join.ring_seq))
         if not join.is_leave and join.system_from not in join.proc_list:
-            raise BadPacket("join without its sender", f"node {join.system_from}")
+            raise BadPacket(
+                "join without its sender", f"node {join.system_from} is missing from the proc_list of its own join"
+            )
         self._check_nodes(join.proc_list)
 
     def _check_nodes(self, nodes: tuple[NodeId, ...]) -> None:
@@ -197,7 +225,7 @@ class Gate:
         if unlisted:
             raise BadPacket(
                 "names a node that is not in the nodelist",
-                f"node {unlisted[0]}: add it to the nodelist here, or remove it from the sender's",
+                f"the packet lists node {unlisted[0]}: add it to the nodelist here, or remove it from the sender's",
             )
 
 

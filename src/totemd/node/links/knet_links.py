@@ -31,17 +31,22 @@ from totemd.services.links import Network
 from totemd.totem.ring import Ring
 
 FIRST_SIGN_S: Final = 1.0
-"""At startup, a node not heard from within this time is considered down."""
+"""How long a starting node waits for a first knet packet from each peer before it forms a ring without that peer."""
 FIRST_LINKS_S: Final = 5.0
-"""At startup, how long to wait for nodes that were heard from but do not accept our packets yet."""
+"""Maximum time for which a starting node delays forming a ring until its knet links to running peers work in both
+directions.
+"""
 _CHECK_INTERVAL_S: Final = 0.05
 _TIMER: Final = "first links"
 
 UNDECRYPTABLE_MAX: Final = 256
 """Maximum number of undecryptable datagrams buffered while the key is reread."""
 LOOK_FOR_KEY_S: Final = 0.5
+"""Initial interval between rereads of the key file while undecryptable datagrams keep arriving. It doubles after
+each reread.
+"""
 LOOK_FOR_KEY_MAX_S: Final = 60.0
-"""Initial and maximum interval between rereads of the key. The interval doubles each time."""
+"""Maximum interval between rereads of the key file while undecryptable datagrams keep arriving."""
 
 
 class KnetMaker(Protocol):
@@ -72,7 +77,7 @@ class KnetLinks(Envelope):
         self._begin: Callable[[float], None] | None = None
         self._begun_at = context.now
         self.links_changed: Callable[[], None] = _nothing
-        """Callback for when the set of links may have changed."""
+        """Callback that runs after knet links may have been added or removed, to update their statistics keys."""
         self._configure(context.configuration)
         self.knet.on_undecodable = self._on_undecryptable
         self.knet.on_unlisted = self._on_unlisted
@@ -80,8 +85,9 @@ class KnetLinks(Envelope):
         self._suspects: set[str] = set()
         """Addresses whose datagrams could not be decrypted even after rereading the key."""
         self._other_protection: set[str] = set()
-        """Addresses whose datagrams still could not be decrypted after the key file was reread twice. Packets in flight
-        during a key change are gone by then, so these nodes use a different key or algorithm."""
+        """Addresses of nodes that use a different key or cipher. An address is added if its datagrams are still
+        undecryptable after two rereads of the key file, which rules out a key change in progress.
+        """
         self._reread_key_at = -inf
         self._reread_interval_s = LOOK_FOR_KEY_S
 
@@ -122,7 +128,7 @@ class KnetLinks(Envelope):
         self._send()
 
     def ring_formed(self) -> None:
-        """Drop the links to members of the previous ring that were removed from the nodelist."""
+        """Drop the knet links to nodes that were removed from the nodelist, now that a new ring has formed."""
         heard = self._gate.node_of
         if any(heard(nodeid) is None for nodeid in self.knet.peers):
             self._configure(self._configuration)
@@ -141,7 +147,9 @@ class KnetLinks(Envelope):
     # Datagrams
 
     def open(self, data: bytes, source: str, number: int, now: float) -> tuple[bytes, NodeId] | None:
-        """Unwrap a datagram from link `number`. Return the ring packet that it completes and the sender, or None."""
+        """Decode a knet datagram received on link `number`. Return (ring packet, sender), or None if no complete
+        ring packet results.
+        """
         opened = self.knet.open(data, source, number, now)
         if self.knet.outbox:
             self._send()
@@ -149,7 +157,7 @@ class KnetLinks(Envelope):
         return None if self._begin is not None else opened
 
     def wrap(self, data: bytes, nodeid: NodeId | None, now: float) -> list[bytes]:
-        """Return the datagrams that carry a packet."""
+        """Encode a ring packet as one or more knet datagrams, for node `nodeid` or for all nodes if it is None."""
         wrapped = self.knet.wrap(data, nodeid, now)
         if self.knet.outbox:
             self._send()
@@ -218,7 +226,7 @@ class KnetLinks(Envelope):
             link.reason = link.obstacle = reason
 
     def interface_carries(self, number: int, mtu_bytes: int, now: float) -> None:
-        """Record the MTU of the local interface of link `number`, whose socket is open."""
+        """Set the interface MTU of link `number`, and clear any earlier error about opening its socket."""
         for link in self.knet.links(number):
             link.obstacle = None
         self.knet.interface_carries(number, mtu_bytes, now)
@@ -274,7 +282,9 @@ class KnetLinks(Envelope):
         )
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
-        """Return the state of each link to a node; for this node, its local endpoints."""
+        """Return the status of each link to node `nodeid`. Given the local node's id, return its own address on each
+        link.
+        """
         if nodeid == self._context.nodeid:
             return [link_map(number, address) for number, address in self._context.configuration.local.links]
         return [link_map(link.number, link.address, link, self._context.now) for link in self.links_to(nodeid)]

@@ -13,7 +13,7 @@ LOOPBACK: Final = 0
 
 
 class KnetNetwork:
-    """The cfg service's view of a node's monitored knet links."""
+    """Supplies knet link status and node addresses to the cfg service, which corosync-cfgtool queries."""
 
     def __init__(self, context: NodeContext, knet: Knet) -> None:
         self._context = context
@@ -57,5 +57,7 @@ class KnetNetwork:
 
 
 def _scoped(address: str) -> str:
-    """Format an address as corosync's tools do: IPv6 addresses get scope 2, whatever the interface."""
+    """Format an address for link status output. IPv6 addresses get the suffix "%2" whatever their interface, because
+    corosync's tools print them that way.
+    """
     return f"{address}%2" if ":" in address and "%" not in address else address

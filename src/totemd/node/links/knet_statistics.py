@@ -22,19 +22,19 @@ _U64_MAX: Final = (1 << 64) - 1
 
 
 class KnetSource:
-    """Source of the stats.knet keys."""
+    """Supplies the stats.knet.* keys of the cmap statistics map."""
 
     def __init__(self, knet: Knet, statistics: Statistics) -> None:
         self._knet = knet
         self._statistics = statistics
         self._links: dict[str, Link] = {}
-        """Links by key prefix, sorted."""
+        """The knet links, keyed and sorted by their statistics prefix, such as stats.knet.node2.link0."""
         self._cleared = False
         statistics.add_source(PREFIX, self, cleared_by="knet")
         self.links_changed()
 
     def links_changed(self) -> None:
-        """Refresh the list of links, and notify trackers of added and removed keys."""
+        """Update the stats.knet keys after links were added or removed, and notify the cmap clients that track them."""
         found = {}
         for peer in self._knet.peers.values():
             for number, link in peer.links.items():
@@ -63,8 +63,11 @@ class KnetSource:
         return self._entry(kind, read(self._knet, link))
 
     def _entry(self, kind: CmapType, value: int) -> CmapEntry:
-        """Build the cmap entry for a statistics value. As in corosync, a minimum without samples reads as the type's
-        maximum, or as 0 once the statistics have been cleared."""
+        """Build the cmap entry for a statistics value.
+
+        A minimum such as latency_min is the largest integer until it has a sample. Once the statistics have been
+        cleared, that placeholder is shown as 0, as in corosync.
+        """
         return CmapEntry(kind, 0 if self._cleared and value in (_U32_MAX, _U64_MAX) else value)
 
     def clear(self) -> None:
@@ -75,7 +78,7 @@ class KnetSource:
 
 
 def _keys(blocks: Iterable[str]) -> Iterator[str]:
-    """Return all keys under the given link prefixes."""
+    """Return the names of all statistics keys of some links, given their prefixes such as stats.knet.node2.link0."""
     return (f"{block}.{field}" for block in blocks for field in _FIELDS)
 
 
@@ -91,7 +94,7 @@ _Read = Callable[[Knet, Link], int]
 
 
 def _of_kind(kind: str) -> dict[str, tuple[CmapType, _Read]]:
-    """Return the counter fields for one kind of packet, such as data or ping."""
+    """Return the per-link statistics fields for one knet packet type, such as ping, as {name: (cmap type, getter)}."""
     return {
         f"rx_{kind}_packets": (CmapType.U64, lambda knet, link: link.counts.received[kind]),
         f"rx_{kind}_bytes": (CmapType.U64, lambda knet, link: link.counts.received_bytes[kind]),
@@ -133,8 +136,9 @@ def _received(link: Link) -> dict[str, int]:
 
 
 def _protected(knet: Knet, counts: Callable[[Link], dict[str, int]]) -> int:
-    """Return the number of sent or received datagrams (as selected by `counts`) that carried an HMAC or were encrypted.
-    This is all datagrams if knet uses a key, and 0 otherwise."""
+    """Return the value of tx_crypt_packets or rx_crypt_packets: the sum of `counts` over all links if knet uses a
+    key, otherwise 0.
+    """
     if not knet.is_protected:
         return 0
     return sum(sum(counts(link).values()) for peer in knet.others() for link in peer.links.values())

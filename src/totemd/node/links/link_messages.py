@@ -12,17 +12,20 @@ if TYPE_CHECKING:
     from totemd.knet.link import Link
 
 LinkChanged: TypeAlias = Callable[["Link", Collection["Link"]], None]
-"""Callback for a link that went up or down. Its second argument holds all links to the same node."""
+"""Type of the callback for a link that went up or down. It receives that link, and all links to the same peer."""
 
 LINK_DOWN: Final = "link down"
-"""The kind of the status warning about a link that is down. Its first node is this node, and the others are at the
-link's far end."""
+"""Identifier of the status warning that a link is down. The warning lists this node first, then the peers that the
+link no longer reaches.
+"""
 
 
 def report_link_change(
     context: NodeContext, record: LinkChanged, subsystem: str, link: "Link", links: "Collection[Link]"
 ) -> None:
-    """Report a link's state change to the log and the history, once. `links` are all links to the same node."""
+    """Log that a link went up or down and record it in the cluster history, unless that was already done. `links`
+    are all links to the same peer.
+    """
     if link.is_told == link.up:
         return
     link.is_told = link.up
@@ -37,7 +40,9 @@ def report_link_change(
 
 
 def link_map(number: int, address: str, link: "Link | None" = None, now: float = 0.0) -> dict[str, object]:
-    """Return a link's status fields; without `link`, those of this node's local endpoint."""
+    """Return the status of one link as a dict: up or down, latency, loss and MTU. If `link` is None, describe this
+    node's own address, which is always up.
+    """
     up = link is None or link.up
     return {
         "number": number,
@@ -52,9 +57,10 @@ def link_map(number: int, address: str, link: "Link | None" = None, now: float =
 
 
 def down_warnings(me: NodeId, ways: "Iterable[Collection[Link]]") -> Iterator[RingWarning]:
-    """Warn about links that are down while another link to the same node is up.
+    """Yield warnings for links that are down although another link to the same peer is up.
 
-    `ways` holds the links to each node. Failures that a single cable could explain share one warning.
+    `ways` has one collection of links per peer. Failures with the same link number and reason share one warning,
+    because one cable may cause them all.
     """
     down: dict[tuple[int, str], list[Link]] = {}
     for links in ways:

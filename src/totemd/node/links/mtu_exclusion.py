@@ -1,8 +1,8 @@
-"""Self-exclusion of a node whose interface MTU is too small for the other nodes' packets.
+"""Takes this node out of the ring if its interface MTU is too small for the other nodes' packets.
 
-Packets above the MTU never arrive while tokens and joins do, so the others would wait for such a node forever. An MTU
-below the full packet size proves nothing by itself (if all interfaces match, packets arrive fragmented), but if the
-node then fails to receive messages, the MTU is the cause (protocol/, chapter "Ordering").
+Such a node receives tokens and joins but never large messages, so the others would wait for it forever. A small MTU is
+harmless if all nodes share it, because packets then arrive fragmented. The node therefore leaves only after it has
+actually failed to receive messages (protocol/, chapter "Ordering").
 """
 
 from dataclasses import replace
@@ -17,13 +17,18 @@ from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.ring import Ring
 
 ROTATIONS: Final = 25
-"""The upper limit for `fail_recv_const`, in token rotations, while the interface MTU is too small. A lost message is
-resent within 10 rotations, and an idle token is held after 30."""
+"""The cap on totem.fail_recv_const, in token rotations, while the interface MTU is too small.
+
+It is above the 10 rotations that a retransmission may take, and below the 30 after which the token of an idle ring is
+held.
+"""
 
 RETRY_S: Final = 60.0
+"""Initial delay before this node tries to rejoin a ring that it left because its MTU is too small. The delay doubles
+each time, because retries disturb the other nodes.
+"""
 RETRY_MAX_S: Final = 3600.0
-"""Initial and maximum delay before a node that excluded itself for its small MTU tries to rejoin. The delay doubles
-each time, because retries disturb the other nodes."""
+"""Maximum delay between attempts to rejoin the ring after this node left it because its MTU is too small."""
 
 
 class MtuExclusion:
@@ -60,9 +65,10 @@ class MtuExclusion:
         return replace(parameters, fail_recv_const_rotations=rotations)
 
     def ring_formed(self) -> None:
-        """Exclude this node if the new ring follows a failure to receive and the MTU is too small.
+        """Start staying away from the other nodes if this node's too small MTU has just caused a "failed to receive"
+        error.
 
-        Call this for every new ring. After such a failure the ring contains only this node and has sent no packet yet.
+        Call this for every new ring. After that error the node is alone in its new ring, and has sent no packet yet.
         """
         core = self._ring.core
         failures, self._failures = self._failures, core.membership.failures_to_receive
@@ -82,7 +88,9 @@ class MtuExclusion:
         context.timers.set("kept out", self._until, lambda: self._end(Cause(CauseKind.MTU_TRIED)))
 
     def status(self) -> dict[str, object] | None:
-        """Return the exclusion's details for `status`; None if the node is not excluded."""
+        """Return why this node's MTU keeps it out of the ring, the remedy and the time until it retries; None if it
+        is not excluded.
+        """
         if self._until is None:
             return None
         again_in_s = round(self._until - self._context.now, 1)
@@ -96,7 +104,11 @@ class MtuExclusion:
         context.timers.cancel("kept out")
         self._ring.core.membership.keep_silent(False)
         self._gate.shut = False
-        context.log("notice", "TOTEM", f"looking for the other nodes again: {cause}")
+        context.log(
+            "notice",
+            "TOTEM",
+            f"looking for the other nodes again: {cause} (this node had left the ring because of its small MTU)",
+        )
         self._ring.gather_again(cause, context.now)
 
     @property

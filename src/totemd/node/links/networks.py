@@ -23,13 +23,14 @@ from totemd.seal.messages import Body
 from totemd.seal.seal import Seal
 
 PING: Final = 0x50
+"""The type byte of a ping that tests one of the redundant networks."""
 PONG: Final = 0x51
-"""First byte of the control messages that probe networks."""
+"""The type byte of the reply to a ping that tests one of the redundant networks."""
 _BODY: Final = Struct("<BBd")
 
 COPIES_MAX: Final = 4096
-"""Number of recent datagram headers that are remembered to detect duplicates from redundant networks. Two
-generations of this size are kept.
+"""Number of recent datagram headers to remember for detecting duplicates from redundant networks. Up to twice as
+many are kept, because they are discarded in batches.
 """
 
 
@@ -53,7 +54,9 @@ class Networks:
         self._unicast_links: dict[NodeId, list[Link]] = {}
         self._to_all: dict[int, MulticastTarget] = {}
         self.ways_to_all: list[MulticastTarget] | list[Link] = []
-        """The current destinations of multicasts."""
+        """Where packets for all nodes are currently sent: the multicast address of each network in use or, with
+        udpu, the links to each node.
+        """
         self.several = False
         self._watch = LinkMonitor(self, self._choose)
         self._now = context.now
@@ -106,7 +109,9 @@ class Networks:
         self._opened.add(data[:HEADER_SIZE])
 
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
-        """Tell the link monitor about an outgoing packet. Must be called before each packet is sent."""
+        """Check whether an outgoing packet indicates loss, as a retransmitted token does, and if so use all
+        networks. Call this before sending each packet.
+        """
         self._watch.sends(packet, nodeid, now)
 
     def ways(self, nodeid: NodeId) -> list[Link]:
@@ -132,7 +137,7 @@ class Networks:
 
     @property
     def next_deadline(self) -> float:
-        """The time at which `handle_timer` is next due."""
+        """The time at which the next link ping or timeout is due."""
         return self._watch.next_deadline
 
     def handle_timer(self, now: float) -> None:
@@ -158,7 +163,7 @@ class Networks:
     # Pings
 
     def hear(self, nodeid: NodeId, body: bytes) -> bool:
-        """Handle a control message if it is a ping or a pong, and return whether it was."""
+        """Handle a ping or pong that tests a network, and return True. Return False for any other control message."""
         if len(body) < _BODY.size or body[0] not in (PING, PONG):
             return False
         kind, number, clock = _BODY.unpack_from(body)
@@ -188,7 +193,9 @@ class Networks:
         self._context.emit(SendNow(None, datagram, number))
 
     def probe(self, link: Link, size: int) -> None:
-        """Skip path MTU probing: on these networks, datagrams above the MTU are fragmented."""
+        """Do nothing: encrypted udp and udpu rings need no path MTU probes, because IP fragments their oversized
+        datagrams.
+        """
 
     def changed(self, link: Link) -> None:
         self._choose()
@@ -217,14 +224,16 @@ class Networks:
                 links[number].reason = links[number].obstacle = reason
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
-        """Return the state of each link to a node; for this node, its local endpoints."""
+        """Return the status of each link to node `nodeid`. Given the local node's id, return its own address on each
+        link.
+        """
         if nodeid == self._context.nodeid:
             return [link_map(number, address) for number, address in self._context.configuration.local.links]
         now = self._context.now
         return [{**link_map(link.number, link.address, link, now), "mtu_bytes": None} for link in self.links_to(nodeid)]
 
     def reaches(self, nodeid: NodeId, link_numbers: Collection[int]) -> bool:
-        """Return whether any of these links to a node is up."""
+        """Return whether node `nodeid` is reachable over at least one of the links in `link_numbers`."""
         return any(link["up"] for link in self.report(nodeid) if link["number"] in link_numbers)
 
     def links_to(self, nodeid: NodeId) -> Collection[Link]:

@@ -1,7 +1,9 @@
-"""Link quality between ring members (protocol/, chapter "Partial connectivity", section "How well").
+"""Measures packet loss and latency between ring members (protocol/, chapter "Partial connectivity", section "How
+well").
 
-Each member periodically sends a numbered beat. Receivers derive packet loss from gaps in the numbers and report it in
-their own beats. Every member thus knows the loss between all pairs, on any transport, with or without traffic.
+Each member periodically sends a numbered probe, called a beat. Receivers derive packet loss from gaps in the numbers
+and report it in their own probes. Every member thus knows the loss between all pairs, on any transport, with or without
+traffic.
 """
 
 from math import inf
@@ -21,28 +23,35 @@ from totemd.totem.ring import Ring
 from totemd.wire.packets import FEATURE_BEATS, NOT_KNOWN, Beat, encode_beat
 
 BEAT_S: Final = 2.0
-"""Minimum interval between a member's beats, the periodic packets that measure loss and latency."""
+"""Minimum interval at which each member sends the probe packets that measure loss and latency."""
 HEARD_S: Final = 1.0
-"""Minimum interval between the beats (link quality probes) that a node receives from all members together. Each one may
-wake an idle process."""
+"""Seconds of link quality probe interval per other ring member.
+
+Scaling the interval with the ring size means that a node receives about one probe per second at most, which limits
+wake-ups of an idle daemon.
+"""
 
 SAMPLES_MIN: Final = 10
-"""Number of beats (link quality probes) needed before packet loss is estimated."""
+"""Number of link quality probes needed from a peer before its packet loss is estimated."""
 WINDOW: Final = 30
-"""Approximate number of beats (link quality probes) over which loss and latency are averaged: a minute, or more in
-large rings."""
+"""Approximate number of link quality probes over which loss and latency are averaged. They span a minute, or more in
+large rings.
+"""
 SENT_MAX: Final = 8
-"""Number of this node's recent beats (link quality probes) whose send time is kept to measure latency. A reply always
-refers to a recent one."""
+"""Number of recent link quality probes whose send time this node remembers, to compute the round-trip time when a
+peer acknowledges one.
+"""
 REORDER_MAX: Final = 5
-"""How far the number of a beat (link quality probe) may be below the latest one and still count as late or duplicated.
-A lower number means that the sender has restarted."""
+"""The largest backward step in the sequence numbers of a peer's link quality probes that counts as reordering. A
+larger step means that the peer has restarted.
+"""
 
 U32_MAX: Final = 0xFFFFFFFF
 
 MISSED_MAX: Final = 10
-"""The longest run of missing beats (link quality probes) that counts as packet loss. A longer gap means that the link
-was down, or the sender was in another ring."""
+"""Maximum number of consecutive missing link quality probes that count as packet loss. A longer gap means that the
+link was down, or the sender was in another ring.
+"""
 
 LOSS_SCALE: Final = 200
 """The wire value that stands for 100 % packet loss in a link quality report."""
@@ -57,13 +66,14 @@ class _Peer:
         self.asked_again = 0
         self.latencies = Latencies()
         self.losses = Losses(WINDOW)
-        """The recent loss of the beats (link quality probes) that this peer sends to this node."""
+        """The moving average of packet loss from this peer to the local node, measured with link quality probes."""
         self.reported_loss: dict[NodeId, float] = {}
-        """The packet loss that this peer reports, as a fraction for each sending member."""
+        """The fraction of packets that this peer says it fails to receive, by the node id of their sender."""
 
     def heard(self, number: int, now: float) -> bool:
-        """Update the loss estimate with the number of a received beat (link quality probe). Return False if the beat is
-        late or a duplicate."""
+        """Update the loss estimate from the sequence number of a received link quality probe. Return False if the
+        probe is late or a duplicate.
+        """
         missed = number - self.number - 1
         if self.number and -REORDER_MAX <= missed < 0:
             return False
@@ -81,19 +91,20 @@ class _Peer:
 
 
 class LinkQuality:
-    """Measures packet loss and latency between members by sending and receiving beats, small periodic numbered
-    packets."""
+    """Measures packet loss and latency between ring members by exchanging small numbered probes periodically."""
 
     def __init__(self, context: NodeContext, ring: Ring, envelope: Envelope) -> None:
         self._context = context
         self._ring = ring
         self._envelope = envelope
         self._members: tuple[NodeId, ...] = ()
-        """The members to exchange beats (link quality probes) with: the whole ring, or none unless all members support
-        beats."""
+        """The ring members with which link quality probes are exchanged. Empty if any member does not support these
+        probes.
+        """
         self._peers: dict[NodeId, _Peer] = {}
-        """The loss and latency measurements per node. Those of absent nodes are kept, because a node that returns still
-        has the same cabling."""
+        """The loss and latency measurements for each other node. They are kept when a node leaves the ring, because
+        it will return over the same cabling.
+        """
         self._number = 0
         self._sent: dict[int, float] = {}
         self._ring.core.membership.announce(FEATURE_BEATS)
@@ -184,8 +195,11 @@ class LinkQuality:
         }
 
     def losses(self) -> dict[Way, float]:
-        """Return the known packet loss fraction for each (sender, receiver) pair. If some members send no beats (link
-        quality probes), use the pings on this node's links instead."""
+        """Return the fraction of packets lost for each measured (sender, receiver) pair.
+
+        If a member does not support totemd's link quality probes, the result comes from the transport's pings and
+        covers only this node's links.
+        """
         if not self._members:
             return self._losses_of_links()
         me, found = self._context.nodeid, {}
@@ -200,7 +214,9 @@ class LinkQuality:
         return found
 
     def _losses_of_links(self) -> dict[Way, float]:
-        """Return the loss on the best link from each member."""
+        """Return the fraction of pings lost between each member and this node, on whichever of their links loses
+        least.
+        """
         found = {}
         links, membership = self._envelope.monitored_links(), self._context.membership
         if links is None or membership is None:

@@ -25,18 +25,20 @@ ACTIVATE: Final = 1
 CLEAN_UP: Final = 2
 
 RETRY_S: Final = 0.05
-"""Retry delay when the send queue is full."""
+"""Delay before a key change announcement is multicast again if the send queue was full."""
 _TIMER: Final = "rekeying"
 
 
 class Rekeying:
-    """Switches from one `Protection` (cipher, hash and key) to the next, one change at a time."""
+    """Coordinates changes of knet's cipher, hash or key with the other members while the ring runs, one change at a
+    time.
+    """
 
     def __init__(
         self, context: NodeContext, ring: Ring, groups: Groups, knet: Knet, reread_key: Callable[[], None]
     ) -> None:
-        """Set up key changes for a knet node. The callback `reread_key` requests that the key files be reread; the
-        result is passed to `want`.
+        """Set up key changes for a knet node. `reread_key` is a callback that asks the daemon to reload the key from
+        disk.
         """
         self._context = context
         self._ring = ring
@@ -49,7 +51,9 @@ class Rekeying:
         self._ready: dict[NodeId, int] = {}
         """The fingerprint of the key that each member is ready to accept."""
         self._answered = False
-        """Whether this node has announced in this ring that it already uses the new key."""
+        """Whether this node, having switched keys before the other members, has told them so since the last
+        membership change.
+        """
 
     def want(self, protection: Protection) -> None:
         """Start switching to the cipher, hash and key in `protection`. They were read from disk, after a reload or
@@ -72,8 +76,9 @@ class Rekeying:
         self._announce(ACTIVATE)
 
     def _peer_switched(self, nodeid: NodeId) -> None:
-        """Switch to the new key at once if the node that started using it is a corosync member. corosync waits for
-        nobody and soon drops the old key."""
+        """Handle a datagram that a peer encrypted with the new key. If that peer is a member that runs corosync,
+        switch to the new key at once, because corosync soon drops the old one.
+        """
         is_corosync = not self._ring.core.membership.features.get(nodeid)
         if is_corosync and self._context.in_ring(nodeid):
             self._use_next()
@@ -85,7 +90,7 @@ class Rekeying:
         self._knet.send_with(self._next)
         self._ring.reissue_last_will()
         how = "unencrypted" if self._next.hash == "none" else "with the new key"
-        self._context.log("notice", "KNET", f"packets are now sent {how}")
+        self._context.log("notice", "KNET", f"the knet encryption settings have changed: packets are now sent {how}")
 
     def _announce(self, phase: int) -> None:
         announced = self._knet.protection if self._withdraws else self._next
@@ -102,7 +107,9 @@ class Rekeying:
             self._announce(ACTIVATE)
 
     def ordered(self, sender: NodeId, step: CryptoReconfig) -> None:
-        """Handle a member's rekeying message, in total order."""
+        """Handle a member's announcement that it accepts a new knet key or has switched to it. These announcements
+        arrive in total order.
+        """
         if step.phase != ACTIVATE:
             if sender == self._context.nodeid and self._changing and self._next == self._knet.protection:
                 self._settled = self._next

@@ -1,4 +1,6 @@
-"""Reports datagrams from foreign senders: the first drop is logged at once, later ones hourly with a count."""
+"""Reports dropped datagrams by source, such as those from another cluster. The first drop is logged at once, and
+later ones hourly with a count.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -10,7 +12,7 @@ from totemd.node.nodelist.report import RingWarning
 
 PERIOD_S: Final = 3600.0
 HEARD_S: Final = 60.0
-"""A sender is no longer shown in `status` after this long without a packet."""
+"""How long the status warning about packets from a foreign sender remains after its last packet."""
 KNOWN_MAX: Final = 256
 """Maximum number of (source address, drop reason) pairs tracked per hour. Drops for further pairs are counted, but not
 logged by source."""
@@ -26,7 +28,7 @@ _SHOWN: Final = {
     OTHER_KEY: "packets of another ring",
     OTHER_PROTECTION: "packets that cannot be decrypted",
 }
-"""The drop reasons that `status` shows, with their descriptions."""
+"""The reasons for dropping a datagram that cause a warning in `totemctl status`, each with the warning's wording."""
 
 
 class _Drops:
@@ -38,7 +40,7 @@ class _Drops:
 
 
 class UnlistedPeers:
-    """Tracks and logs one node's dropped datagrams by source."""
+    """Counts and logs the datagrams that this node drops, by source address."""
 
     def __init__(self, context: NodeContext, is_rejected_by: Callable[[NodeId], bool]) -> None:
         self._context = context
@@ -83,7 +85,7 @@ class UnlistedPeers:
         return any(self._context.in_ring(nodeid) or self._is_rejected_by(nodeid) for nodeid in self._listed([source]))
 
     def _listed(self, sources: list[str]) -> tuple[NodeId, ...]:
-        """Return the listed nodes that have these addresses."""
+        """Return the ids of the nodes in the nodelist that have any of the addresses in `sources`."""
         nodes = self._context.configuration.nodes
         return tuple(
             node.nodeid for node in nodes if not {node.address, *dict(node.links).values()}.isdisjoint(sources)

@@ -1,1 +1,1 @@
-"""The nodelist in force while the members' configuration files differ, and its status report."""
+"""Decides which nodelist applies when the nodes' corosync.conf files differ, and reports the differences."""

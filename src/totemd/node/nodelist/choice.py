@@ -12,9 +12,10 @@ from totemd.wire.nodelists import Nodelist, StatedNode
 def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[StatedNode, ...]:
     """Return the nodes that node `me` may form a ring with, given the nodelist that each node has announced.
 
-    The result is ascending and includes `me`, whose own list must contain it. The highest-ranked list applies to all
-    nodes in it. The remaining nodes choose in the same way among their own lists, so a list that omits healthy nodes
-    cannot stop them from forming their own ring.
+    The lists are ranked by quorum, version and votes, and the best one applies to all nodes in it. The nodes that it
+    omits repeat the choice among their own lists, so they can still form their own ring.
+
+    `me` must be in its own nodelist. The result includes `me` and is sorted by node id.
     """
     taken: set[NodeId] = set()
     left = dict(stated)
@@ -45,8 +46,11 @@ def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
 
 
 def _rejecting_nodes(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
-    """Return the nodes of `group` that would drop the packets of the rest, because their own nodelist contains none of
-    the group's other nodes that have announced a list."""
+    """Return the nodes that cannot join the proposed ring `group` because their own nodelist names none of its other
+    nodes, whose packets they would drop.
+
+    Only nodes that have announced a nodelist are considered.
+    """
     announcers = {nodeid for nodeid in group if nodeid in stated}
     return {
         nodeid

@@ -49,13 +49,17 @@ TRANSPORTS: Final = {TransportKind.UDP: 1, TransportKind.UDPU: 2, TransportKind.
 TRANSPORT_WORDS: Final = {number: kind.value for kind, number in TRANSPORTS.items()}
 
 KEPT_CONSENSUS_TIMEOUTS: Final = 3
-"""Lifetime of a nodelist announced by a node outside this ring, in consensus timeouts."""
+"""How long this node remembers a nodelist received from a node outside its ring, as a multiple of the consensus
+timeout.
+"""
 
 NOTIFY_INTERVAL_S: Final = 1.0
 """Minimum interval between packets that send this ring's nodelist to an excluded node."""
 
 JOIN_OVERHEAD_BYTES: Final = 160
-"""Size of a join in bytes, including the UDP and IP headers but excluding its lists and its nodelist."""
+"""Bytes reserved for the fixed part of a join message, including the UDP and IP headers, when checking whether a
+nodelist fits into the packet.
+"""
 
 REPORT_AFTER_S: Final = 1.0
 """Delay before differences between the members' nodelists are logged, so that all members of a new ring can announce
@@ -63,8 +67,11 @@ theirs first.
 """
 
 REMOVAL_DELAY_S: Final = 0.1
-"""Delay between removing a member from the nodelist and forming a ring without it. It gives all members time to learn
-of the removal, and the removed node time to return its quorum lease grants, so that the others agree immediately."""
+"""Delay between removing a member from the nodelist and forming a ring without it.
+
+In this time all members learn of the removal, and the removed node releases its quorum lease so that the others need
+not wait for it to expire.
+"""
 
 _REPORT: Final = "nodelists report"
 _EXPIRY: Final = "nodelists stated"
@@ -74,7 +81,7 @@ _TAKEN_OUT: Final = "nodelists taken out"
 
 
 def announced_nodelist(configuration: Configuration) -> Nodelist:
-    """Return the nodelist that a node with this configuration announces."""
+    """Build the nodelist that this node sends to its peers, so that they can compare it with their own."""
     nodes = sorted(configuration.nodes, key=lambda node: node.nodeid)
     return Nodelist(
         transport=TRANSPORTS[configuration.transport.kind],
@@ -85,7 +92,9 @@ def announced_nodelist(configuration: Configuration) -> Nodelist:
 
 
 def _digest(nodes: list[NodeEntry], quorum: QuorumSettings) -> bytes:
-    """Return a digest of all settings that affect quorum and must match on all nodes ([LST-1])."""
+    """Return a hash of the votes and quorum options, which must match on all nodes (rule [LST-1] of the
+    specification).
+    """
     numbers = {
         "expected_votes": quorum.expected_votes,
         "two_node": quorum.two_node,
@@ -104,7 +113,7 @@ def _digest(nodes: list[NodeEntry], quorum: QuorumSettings) -> bytes:
 
 
 class Nodelists:
-    """Compares announced nodelists, chooses the active one, and applies it to the node."""
+    """Compares this node's nodelist with those that other nodes send, and decides which one applies if they differ."""
 
     def __init__(
         self,
@@ -127,32 +136,39 @@ class Nodelists:
         self._managed = context.configuration.cluster_id is not None
         self._own = announced_nodelist(context.configuration)
         self.in_force = context.configuration
-        """The configuration with the active nodelist: the nodes that may be in the ring."""
+        """This node's configuration, with its nodelist replaced by the nodes that are currently allowed in the ring."""
         self._announced: dict[NodeId, tuple[Nodelist, float]] = {}
-        """The latest nodelist that each node appended to a packet, and when it arrived."""
+        """The latest nodelist that each node sent with a join or merge detect message, and its time of arrival."""
         self._raw: dict[NodeId, bytes] = {}
-        """The latest nodelist that each node appended to a packet, still encoded, to detect an unchanged list
-        quickly."""
+        """The encoded bytes of the latest nodelist received from each node, kept to skip decoding when the same list
+        arrives again.
+        """
         self._differing: set[NodeId] = set()
-        """Nodes that announced a different nodelist or transport."""
+        """The nodes that have announced a nodelist or transport different from this node's."""
         self._member_lists: dict[NodeId, Nodelist] = {}
-        """The nodelists that members have multicast from their files in this ring."""
+        """The nodelist in each member's corosync.conf, for the members that have multicast theirs since the last
+        membership change.
+        """
         self._files: dict[NodeId, Nodelist] = {}
-        """The nodelist in each node's configuration file, if known. It cannot be learned from the joins of a quorate
-        ring, which carry the ring's list instead."""
+        """The nodelist in each node's corosync.conf, if known. Join messages from quorate nodes do not update it,
+        because they carry their ring's agreed list instead.
+        """
         self._unsupported: set[NodeId] = set()
-        """Nodes that send joins without a nodelist."""
+        """The nodes that do not exchange nodelists, such as those that run corosync. They are recognized by join
+        messages without a nodelist.
+        """
         self._ring_nodes: tuple[StatedNode, ...] = ()
-        """The nodelist with which the current ring was formed, including non-members."""
+        """The nodelist that the current ring has agreed on. It includes listed nodes that are not members now."""
         self._members: tuple[NodeId, ...] = ()
         self._excluded_by: tuple[NodeId, ...] = ()
-        """The nodes listed by a quorate ring that excludes this node. Cleared when this node is in a ring with one of
-        them."""
+        """The nodelist (as ids) of another, quorate ring that does not list this node; empty if there is none. It is
+        cleared once this node shares a ring with any of those nodes.
+        """
         self._must_confirm = False
         self._confirmed: dict[NodeId, bytes] = {}
-        """The latest digest of nodelist and quorum options that each node has announced."""
+        """The hash of each node's nodelist and quorum options, as last received from that node."""
         self._own_list_sent = False
-        """Whether this node's nodelist has been multicast in this ring, or is waiting for queue space."""
+        """Whether this node has multicast its nodelist, or is waiting to do so, since the last membership change."""
         self._unsent = False
         self._unsent_ring_list = False
         self._ring_list_adopted = False
@@ -163,7 +179,7 @@ class Nodelists:
     # --- announcements from other nodes
 
     def heard(self, sender: NodeId, data: bytes) -> None:
-        """Handle the nodelist that a known node appended to a join or merge detect."""
+        """Handle the nodelist that another node appended to a join or merge detect message."""
         if self._managed:
             return
         if self._raw.get(sender) == data and sender in self._announced and not self._differ():
@@ -196,7 +212,9 @@ class Nodelists:
             self._choose(at_once=self._ring.state is State.GATHER)
 
     def join_without_nodelist(self, sender: NodeId) -> None:
-        """Handle a join that carries no nodelist."""
+        """Record that `sender` does not exchange nodelists, because its join message had none. It probably runs
+        corosync.
+        """
         if not self._managed:
             self._unsupported.add(sender)
             self._forget([sender] if sender in self._announced else [])
@@ -248,18 +266,18 @@ class Nodelists:
         # Otherwise, options that relaxed quorum must end when the new options apply, and no earlier.
 
     def ring_begins(self, members: tuple[NodeId, ...]) -> None:
-        """Reset the record of which nodelists were exchanged in the ring, after a membership change.
+        """Restart the exchange of nodelists between members after a membership change.
 
-        The nodelists of members that have left now expire like those of any non-member, even if no synchronization
-        completes for a while.
+        The lists of departed members can expire from now on, even if the new ring is slow to synchronize.
         """
         self._members = tuple(member for member in self._members if member in members)
         self._member_lists = {}
         self._ring_list_adopted = self._unsent_ring_list = self._own_list_sent = False
 
     def synchronized(self, members: tuple[NodeId, ...]) -> None:
-        """Compare the members' nodelists after a new ring has synchronized and its quorum state is known. If they
-        differ, multicast this node's list and choose the active one again."""
+        """Compare the members' nodelists once a new ring has synchronized. If they differ, multicast this node's
+        list and decide again which list applies.
+        """
         self._members = members
         if not set(members).isdisjoint(self._excluded_by):
             self._excluded_by = ()
@@ -285,8 +303,9 @@ class Nodelists:
         self._update_agreement()
 
     def unlisted_votes(self, members: tuple[NodeId, ...]) -> int:
-        """Return the total votes of nodes that are missing from this node's file but could help form a majority
-        elsewhere. These are the unlisted ring `members`, and the nodes that only another member's file lists."""
+        """Return the total votes of nodes that are missing from this node's corosync.conf but are in the ring or in
+        another member's file. Those votes could help another partition reach a majority.
+        """
         own = {node.nodeid for node in self._configuration.nodes}
         if self._managed or not own:
             return 0
@@ -311,8 +330,9 @@ class Nodelists:
         return not (self._unsent or self._unsent_ring_list)
 
     def refused(self, nodeid: NodeId) -> None:
-        """Send the ring's nodelist to a known node whose packets are dropped because it is excluded, so that it stops
-        trying to join."""
+        """Answer a dropped packet from a node that the ring's nodelist omits: send it that nodelist, so that it
+        stops trying to join.
+        """
         now = self._context.now
         stated = self._announced.get(nodeid)
         if stated is not None and stated[0].transport != self._own.transport:
@@ -333,7 +353,9 @@ class Nodelists:
     # --- status
 
     def warnings(self) -> list[RingWarning]:
-        """Return warnings about excluded nodes and disabled quorum options."""
+        """Return status warnings about nodes whose nodelist or transport differs, and about quorum options that are
+        suspended until all nodes agree.
+        """
         found = [RingWarning("nodelist", (each.nodeid,), str(each)) for each in self._differences()]
         if self._excluded_by:
             found.append(kept_out_warning(self._context.nodeid, self._excluded_by))
@@ -353,7 +375,9 @@ class Nodelists:
 
     @property
     def _relaxing_option(self) -> str:
-        """The configured option that relaxes quorum and needs all nodes' agreement; "" if there is none."""
+        """The name of the configured option that allows quorum without a majority: "auto_tie_breaker", "two_node",
+        or "" for neither. It takes effect only if all nodes agree on it.
+        """
         quorum = self._configuration.quorum
         if quorum.tie_breaker is not TieBreaker.NONE:
             return "auto_tie_breaker"
@@ -365,11 +389,11 @@ class Nodelists:
 
     @property
     def waits_for(self) -> tuple[NodeId, ...]:
-        """The listed nodes that still have to confirm this node's nodelist and quorum options."""
+        """The nodes that have yet to confirm that they have the same nodelist and quorum options as this node."""
         return tuple(node.nodeid for node in self._configuration.nodes if self._must_confirm and not self._agrees(node))
 
     def other_transports(self) -> dict[NodeId, str]:
-        """Return the nodes that use a different transport, with its name."""
+        """Return {node id: transport name} for the nodes whose totem.transport differs from this node's."""
         return {
             nodeid: TRANSPORT_WORDS.get(nodelist.transport, "an unknown transport")
             for nodeid, (nodelist, _) in sorted(self._announced.items())
@@ -379,16 +403,21 @@ class Nodelists:
     # --- internals
 
     def _differ(self) -> bool:
-        """Return whether any active or announced nodelist or transport differs from this node's."""
+        """Return whether the ring or any other node uses a nodelist or transport different from this node's
+        corosync.conf.
+        """
         return self.in_force is not self._configuration or bool(self._differing)
 
     def _is_other(self, nodelist: Nodelist) -> bool:
-        """Return whether an announced nodelist has other nodes or another transport than this node's file. This is slow
-        in large clusters, so call it once per announcement."""
+        """Return whether a received nodelist differs from this node's corosync.conf in its nodes or transport. This
+        is slow in large clusters, so call it once per received list.
+        """
         return nodelist.transport != self._own.transport or nodelist.nodes != self._own.nodes
 
     def _announce(self) -> None:
-        """Multicast this node's nodelist. It takes effect locally at the same point in the total order."""
+        """Multicast this node's nodelist to the ring. Like the other members, this node acts on the list only when
+        it is delivered.
+        """
         if len(self._members) > 1:
             self._unsent = self._own_list_sent = True
             self.retry_pending()
@@ -431,8 +460,9 @@ class Nodelists:
             self._answer()
 
     def _adopt_ring_list(self, nodelist: Nodelist) -> None:
-        """Adopt the first active nodelist that a member multicasts in this ring. All members do so at the same point in
-        the total order, so they end up with the same list."""
+        """Adopt the nodelist that a member proposes for the whole ring, unless one was already adopted in this ring.
+        Total order ensures that all members adopt the same proposal.
+        """
         if not self._ring_list_adopted:
             self._ring_list_adopted = True
             self._ring_nodes = nodelist.nodes
@@ -444,7 +474,9 @@ class Nodelists:
         return bool(self._ring_nodes) and self._has_quorum()
 
     def _follow_members(self) -> None:
-        """Update a quorate ring's nodelist: add nodes that all members list, and drop those no other member lists."""
+        """Update the ring's agreed nodelist from the members' corosync.conf files. A node is added once all members
+        list it, and dropped once no member but itself lists it.
+        """
         ring = {node.nodeid: node for node in self._ring_nodes}
         lists = {member: self._member_lists.get(member) for member in self._members}
         stated = {node.nodeid: node for nodelist in lists.values() if nodelist is not None for node in nodelist.nodes}
@@ -491,7 +523,9 @@ class Nodelists:
             self._ring.show()
 
     def drop_removed_soon(self) -> None:
-        """After `REMOVAL_DELAY_S`, start ignoring the removed members and form a ring without them."""
+        """Schedule a new ring without the members that were removed from the nodelist. A short delay lets all
+        members learn of the removal first.
+        """
         self._context.timers.set(_TAKEN_OUT, self._context.now + REMOVAL_DELAY_S, self._drop_removed)
 
     def _drop_removed(self) -> None:
@@ -546,8 +580,11 @@ class Nodelists:
             self.apply(configuration, before, at_once=at_once)
 
     def apply(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
-        """Switch the packet filter, the transport and the ring from the nodelist of `before` to that of
-        `configuration`. Unless `at_once` is set, removed members' packets are accepted until the current ring ends."""
+        """Put the nodelist of `configuration` into effect in the packet filter, the transport and the ring.
+
+        `before` is the previous configuration. Packets from removed members are accepted until the current ring ends,
+        unless `at_once` is set.
+        """
         listed = {node.nodeid for node in configuration.nodes}
         removed = {node.nodeid for node in before.nodes} - listed
         added = listed - {node.nodeid for node in before.nodes}
@@ -619,7 +656,7 @@ class Nodelists:
         self._context.timers.set(_REPORT, self._context.now + REPORT_AFTER_S, self._report)
 
     def _report(self) -> None:
-        """Log each new difference between the files once, and log when they agree again."""
+        """Log each new difference between the members' nodelists once, and log when the nodelists match again."""
         found = self._differences()
         if found == self._reported:
             return
@@ -632,7 +669,9 @@ class Nodelists:
 
 
 def _stated_nodes(nodes: Iterable[NodeEntry]) -> tuple[StatedNode, ...]:
-    """Convert nodes to their announced form, with addresses normalized like those decoded from the wire."""
+    """Convert nodelist entries to the (id, votes, address) records that are sent to peers. Addresses are normalized,
+    so that the records can be compared with received ones.
+    """
     return tuple(
         stated_node(node.nodeid, node.quorum_votes, str(ip_address(node.address.partition("%")[0])))
         for node in sorted(nodes, key=lambda node: node.nodeid)
@@ -640,7 +679,7 @@ def _stated_nodes(nodes: Iterable[NodeEntry]) -> tuple[StatedNode, ...]:
 
 
 def _entry(node: StatedNode) -> NodeEntry:
-    """Return an entry for a node that is missing from this node's file."""
+    """Build a nodelist entry for a node that another node lists but the local corosync.conf does not."""
     return NodeEntry(-1, node.nodeid, None, (node.address,), node.address, node.votes)
 
 

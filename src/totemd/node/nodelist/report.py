@@ -28,7 +28,7 @@ class Difference:
     in_force: bool
 
     def __str__(self) -> str:
-        """Describe which files lack the node, the current effect, and the remedy."""
+        """Describe which members' nodelists lack the node, whether it may still be in the ring, and the remedy."""
         state = "it stays in the ring until all agree" if self.in_force else "it is excluded until all nodes list it"
         files = ", ".join(map(str, self.without))
         return (
@@ -42,8 +42,11 @@ def differences(
     ring: Collection[NodeId],
     in_force: Collection[NodeId],
 ) -> Iterator[Difference]:
-    """Yield a `Difference` for each node that some members' files do not list. `told` has the nodelists that members
-    have announced; the other members are assumed to list the nodes in `ring`."""
+    """Yield a `Difference` for each node that is missing from some member's nodelist.
+
+    `told` maps members to the nodelists that they have sent. A member that has sent none is assumed to have the ring's
+    agreed nodelist, `ring`.
+    """
     lists = {
         member: {node.nodeid for node in told[member].nodes} if member in told else set(ring) for member in members
     }
@@ -56,7 +59,9 @@ def differences(
 
 
 def kept_out_warning(nodeid: NodeId, listed: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning for a node that a quorate ring has excluded, to be shown on that node."""
+    """Return the warning that a quorate ring continues without this node, because some of its members do not list
+    this node.
+    """
     nodes = ", ".join(map(str, listed))
     text = f"the ring of node {nodes} continues without this node ({nodeid}), which some members do not list"
     return RingWarning("nodelist", (nodeid,), f"{text}; add it to the nodelist on all nodes, and reload")
@@ -75,16 +80,17 @@ def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
 
 
 def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that expected votes still include quorum device votes that were removed from this node's
-    configuration. The nodes in `waits_for` have not confirmed the change and may still count those votes.
+    """Return the warning that a removed quorum device still counts towards expected votes until the nodes in
+    `waits_for` have removed it too.
     """
     begin = "expected votes still include the removed quorum device votes until the configuration of"
     return _waiting(begin, waits_for, "has changed as well")
 
 
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that quorum needs one more vote, because the nodes in `waits_for` may have quorum through
-    auto_tie_breaker under the previous nodelist."""
+    """Return the warning that quorum needs one extra vote until the nodes in `waits_for` confirm the new nodelist.
+    With the old nodelist, auto_tie_breaker could give them quorum too.
+    """
     why = "with auto_tie_breaker, another partition may still have quorum under the previous nodelist"
     return _waiting("quorum needs one more vote until", waits_for, f"{_CONFIRMS}: {why}")
 

@@ -1,5 +1,6 @@
-"""The "nodelists" service (id 33). Besides nodelists it carries reload results, pause announcements and requests to
-readmit a quarantined node."""
+"""The service (id 33) through which members exchange their nodelists. It also carries reload results, announcements
+of planned pauses, and requests to readmit a quarantined node.
+"""
 
 from collections.abc import Callable, Mapping
 
@@ -20,7 +21,10 @@ class NodelistService:
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
         handler = self._handlers.get(function)
         if handler is None:
-            raise BadPacket("nodelists function unknown", f"{function} from node {sender}")
+            raise BadPacket(
+                "nodelists function unknown",
+                f"node {sender} sent the unknown message type {function} to the nodelists service",
+            )
         handler(sender, message)
 
     def membership_changed(self, change: RingMembership) -> None:

@@ -12,7 +12,7 @@ STARVED_S: Final = 0.002
 """Scheduling delay per wake-up that counts as CPU starvation. At this level it dominates message latency."""
 
 RECOVERED_S: Final = 0.001
-"""Scheduling delay below which a starved host counts as recovered."""
+"""Average scheduling delay per wake-up below which the host no longer counts as short of CPU time."""
 
 AVERAGE_SAMPLES: Final = 5
 """Approximate number of samples in the moving average of the scheduling delay."""
@@ -38,8 +38,9 @@ class CpuMonitor:
         )
 
     def warnings(self, me: NodeId) -> Iterator[RingWarning]:
-        """Yield a warning if the host has been short of CPU time for a sustained period. Its text is always the
-        same."""
+        """Yield a status warning if the host has been short of CPU time for a sustained period. Its text has no
+        measurements, so that it does not change.
+        """
         if self._starved_samples >= WARN_AFTER_SAMPLES:
             text = f"the host of node {me} is short of CPU time, which delays messages"
             yield RingWarning(PROCESSOR, (me,), f"{text}: reduce other load, or give the host more CPUs")

@@ -1,4 +1,6 @@
-"""Status fields for the failure timeout, the quorum lease and quarantine (protocol/, "Native socket")."""
+"""Builds the failure detector's part of the daemon's status: the failure timeout, the quorum lease, and the nodes
+quarantined for bad links (protocol/, "Native socket").
+"""
 
 from collections.abc import Collection, Iterator
 from math import ceil
@@ -16,13 +18,14 @@ from totemd.totem.detector.timing import failover_s
 from totemd.wire.heartbeat import Condition
 
 QUARANTINE: Final = "quarantine"
-"""The kind of the warning that names a quarantined node."""
+"""Identifier of the status warning that a node is quarantined: kept out of the ring because its links are bad."""
 _WHY_WITHHELD: Final = "after a restart or a change of rings, until earlier lease grants expire"
 
 
 def failure_timeout(core: Core) -> dict[str, object]:
-    """Return the status fields for the failure timeout: this node's value, the setting it comes from, and the value
-    that the ring uses."""
+    """Return the status fields for the time after which an unreachable node is declared failed: this node's value,
+    the setting it comes from, and the value that the ring uses.
+    """
     parameters, detector, members = core.parameters, core.detector, core.membership.memb
     without_lease = [
         nodeid
@@ -42,8 +45,9 @@ def failure_timeout(core: Core) -> dict[str, object]:
 
 
 def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object] | None:
-    """Return the status fields of the quorum lease: which members grant or withhold their votes for this node. Return
-    None if the ring has no lease."""
+    """Return the status fields of the quorum lease, under which a member's vote counts only while it keeps renewing
+    it. They list whose votes count and whose are withheld. Return None if the ring uses no lease.
+    """
     detector = core.detector
     members = detector.lease.members
     if not members:
@@ -57,8 +61,9 @@ def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object
 
 
 def missing_grants(core: Core, now: float) -> str | None:
-    """Return a text that explains which members' votes do not count under the quorum lease, and why; None if all
-    count."""
+    """Return a text that explains which members' votes do not count towards quorum because their lease is withheld
+    or has lapsed; None if all votes count.
+    """
     held, counted = core.detector.lease, core.detector.counted
     if counted is None or not held.members:
         return None
@@ -98,7 +103,7 @@ def quarantined(core: Core, now: float) -> list[dict[str, object]]:
 
 
 def excluded_by(core: Core, now: float) -> list[NodeId]:
-    """Return the nodes of another ring that keep this node in quarantine."""
+    """Return the nodes that refuse to let this node into their ring because they have quarantined it for bad links."""
     if admission.is_strict(core):
         # The minority objects to broken links too, but it is the side that is excluded.
         return []
@@ -137,12 +142,14 @@ def _evidence_text(nodeid: NodeId, case: Case) -> str:
 
 
 def cuts_of(core: Core, nodes: Collection[NodeId]) -> set[Cut]:
-    """Return the broken links that keep these running nodes out of the ring."""
+    """Return the broken (sender, receiver) paths because of which `nodes` are excluded from the ring."""
     return {cut for nodeid, case in core.detector.quarantine.cases.items() if nodeid in nodes for cut in case.cuts}
 
 
 def warnings(core: Core, now: float) -> Iterator[RingWarning]:
-    """Warn of broken links that keep nodes out, and of other reasons for a quarantine."""
+    """Yield a status warning for each node that is excluded from the ring because its links are broken, lossy or
+    otherwise unreliable.
+    """
     members, cases = core.membership.memb, core.detector.quarantine.cases
     present = [nodeid for nodeid, case in cases.items() if case.is_present(now)]
     here = (len(members), -min(members, default=0)) >= (len(present), -min(present, default=0))

@@ -7,12 +7,17 @@ from totemd.node.nodelist.report import RingWarning
 from totemd.totem.detector.blame import Cut
 
 DEAF = "deaf"
-"""The kind of the warning that an excluded node (named first) cannot receive packets from the other nodes named."""
+"""Identifier of the status warning that a node is excluded because it cannot receive from some peers. The warning
+lists that node first, then those peers.
+"""
 UNHEARD = "unheard"
-"""The kind of the warning that packets from an excluded node (named first) do not reach the other nodes named."""
+"""Identifier of the status warning that a node is excluded because its packets do not reach some peers. The warning
+lists that node first, then those peers.
+"""
 LATENT = "link"
-"""The kind of the warning that a member (named first) cannot receive packets from the other nodes named, although all
-of them are still in the ring."""
+"""Identifier of the status warning that a member cannot receive from some peers although the ring still works. The
+warning lists that member first, then those peers.
+"""
 
 LOOK_AT = "check the cables, switches and firewalls between them"
 
@@ -20,8 +25,12 @@ LOOK_AT = "check the cables, switches and firewalls between them"
 def link_warnings(
     me: NodeId, members: Collection[NodeId], cuts: Collection[Cut], *, here: bool
 ) -> Iterator[RingWarning]:
-    """Yield warnings for each node that broken links exclude from the ring, naming the nodes that it cannot receive
-    from or send to. `here` is true if this node's ring is the main one, not the excluded side."""
+    """Yield warnings for each node that is excluded from the ring by broken links, naming the peers that it cannot
+    receive from or send to.
+
+    If `here` is true, the excluded nodes are those outside `members`. Otherwise `members` are themselves the excluded
+    side.
+    """
     crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}
     for nodeid in sorted(outside):

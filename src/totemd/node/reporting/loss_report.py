@@ -7,25 +7,29 @@ from totemd.ids import NodeId
 from totemd.node.nodelist.report import RingWarning
 
 Way: TypeAlias = tuple[NodeId, NodeId]
-"""A (sender, receiver) pair."""
+"""One direction of the network path between two nodes, as (sender id, receiver id)."""
 
 LOSS: Final = "loss"
-"""The `kind` value of the status warning about high packet loss. The warning's first node is the suspect; with only
-two nodes, either may be at fault.
+"""Identifier of the status warning about high packet loss. The warning lists the likely faulty node first; if it
+lists only two nodes, either may be at fault.
 """
 
 WARNING_LOSS: Final = 0.1
-"""The fraction of lost packets that triggers a warning. A ring tolerates a tenth of this loss without noticeable
-effect."""
+"""The fraction of lost packets (10 %) at which a status warning appears. For comparison, 1 % has no noticeable
+effect on a ring.
+"""
 EVIDENCE_LOSS: Final = 0.05
-"""The smallest fraction of lost packets at which a path between two nodes counts as evidence when locating the faulty
-node."""
+"""The fraction of lost packets below which a path between two nodes is ignored when deciding which node causes the
+loss.
+"""
 
 LOOK_AT: Final = "check the cable, switch port and interface there (ip -s link)"
 
 
 def loss_warnings(losses: Mapping[Way, float]) -> list[RingWarning]:
-    """Return a warning for each node with high loss on several paths, then for the remaining lossy paths."""
+    """Return status warnings about high packet loss. Lossy paths that share a node are combined into one warning
+    that blames that node.
+    """
     left = {way: share for way, share in losses.items() if share >= EVIDENCE_LOSS}
     found = []
     while max(left.values(), default=0.0) >= WARNING_LOSS:

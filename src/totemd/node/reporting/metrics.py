@@ -1,4 +1,6 @@
-"""The table of a node's metrics, from which `stats`, `metrics` and the statistics map (cmap_keys(7)) are built."""
+"""Defines all metrics of a node. They feed the client requests `stats` and `metrics`, and the cmap statistics map
+(cmap_keys(7)).
+"""
 
 from collections.abc import Callable, Mapping
 from enum import Enum
@@ -18,7 +20,9 @@ from totemd.totem.core import State
 from totemd.totem.ring import Ring
 
 FIREWALL_GATHERS: Final = 3
-"""More consecutive failed gather rounds than this suggest a firewall or a dead interface."""
+"""Number of consecutive failed attempts to form a ring above which the statistic firewall_enabled_or_nic_failure is
+set.
+"""
 
 Value: TypeAlias = int | float | str | Mapping[str, int] | None
 
@@ -55,10 +59,10 @@ class MetricKind(Enum):
     """The type of a metric."""
 
     COUNTER = "counter"
-    """Starts at 0 when the daemon starts and only increases."""
+    """A metric that starts at 0 when the daemon starts and only increases."""
     GAUGE = "gauge"
     STATE = "state"
-    """A string value."""
+    """A metric whose value is the name of a state, such as "operational"."""
 
 
 @record
@@ -66,15 +70,16 @@ class Metric:
     """The definition of one metric."""
 
     name: str
-    """The name in `stats`, in the form section.name."""
+    """The metric's name as `totemctl stats` reports it, in the form section.name, such as ring.mcast_tx."""
     kind: MetricKind
     help: str
     read: Callable[[MetricInputs], Value]
     unit: str = ""
     """The unit of measurement; empty for plain counts."""
     by: str = ""
-    """The label name (such as "reason") of a metric with one value per label; empty for a single value. `read` then
-    returns a mapping."""
+    """The name of the label by which the metric is broken down, such as "reason"; empty if it has a single value. A
+    labelled metric is read as {label value: count}.
+    """
     key: str = ""
     """The metric's key in the cmap statistics map; empty if it has none. A metric with several labelled values appears
     there as their sum."""
@@ -87,7 +92,9 @@ _STATE: Final = MetricKind.STATE
 
 
 def _ring(name: str, text: str, *, mapped: bool = True) -> Metric:
-    """Define a metric for a `RingStats` counter. `mapped` means that corosync has it too, under stats.srp."""
+    """Define the metric for one of the ring protocol's counters. With `mapped`, it also appears in the cmap under
+    stats.srp, as in corosync.
+    """
     key = f"stats.srp.{name}" if mapped else ""
     return Metric(f"ring.{name}", _COUNTER, text, attrgetter(f"ring.stats.{name}"), key=key)
 
@@ -241,7 +248,7 @@ METRICS: Final = (
 
 
 def stats(node: MetricInputs) -> dict[str, object]:
-    """Return the reply to `stats`: all metrics, grouped by section."""
+    """Return the values of all metrics, grouped by section, for the client request `stats`."""
     found: dict[str, object] = {}
     for metric in METRICS:
         section, _, name = metric.name.partition(".")
@@ -259,7 +266,7 @@ def stats(node: MetricInputs) -> dict[str, object]:
 
 
 def described(node: MetricInputs) -> list[dict[str, object]]:
-    """Return the reply to `metrics`: each metric's value with its description."""
+    """Return each metric's value and description, for the client request `metrics`."""
     return [{**description(metric), "value": metric.read(node)} for metric in METRICS]
 
 
@@ -275,7 +282,7 @@ def description(metric: Metric) -> dict[str, object]:
 
 
 def flight_record(ring: Ring, clock_ahead_s: float) -> list[dict[str, object]]:
-    """Return the reply to `flight_record`: token visits in the last few minutes, oldest first."""
+    """Return per-second statistics of the token's arrivals at this node over the last few minutes, oldest first."""
     return [
         {
             "time": round(at + clock_ahead_s, 3),

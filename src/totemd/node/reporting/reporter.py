@@ -1,6 +1,7 @@
-"""Turns what happens on a node into history events (protocol/, chapter "History").
+"""Records what happens on a node in the cluster history, the cluster's event log (protocol/, chapter "History").
 
-An event that all members observe is recorded by only one: the lowest node id from the largest of the previous rings.
+An event that all members observe is recorded only by the member with the lowest id. After a merge, that member is
+chosen from the largest of the merged rings.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -31,13 +32,16 @@ if TYPE_CHECKING:
     from totemd.services.changes.service import ReplicatedConfiguration
 
 LINKS_S: Final = 1.0
-"""Link changes within this time form one event, because one cable can affect several nodes."""
+"""Time for which link up and down changes are collected into one history event, because one cable can affect the
+links to several nodes.
+"""
 
 CHECK_INTERVAL_S: Final = 5.0
-"""Interval between checks for warnings."""
+"""Interval at which a node checks for new and resolved status warnings, to record them in the cluster history."""
 TURN_S: Final = 0.25
-"""Time by which the members stagger their periodic warning checks, so that each has already received the previous
-member's history events and does not repeat them."""
+"""Delay between one member's periodic check for warnings and the next member's. It lets each see what the previous
+one recorded in the cluster history, and avoid duplicates.
+"""
 
 WARNINGS_MAX: Final = 1000
 """Maximum number of other nodes' active warnings that are remembered to avoid duplicate history events."""
@@ -47,7 +51,9 @@ _WARNINGS: Final = "history warnings"
 
 
 class Reporter:
-    """Records one node's events in the history."""
+    """Records this node's events, such as starts, membership changes and link failures, in the cluster's event
+    history.
+    """
 
     def __init__(
         self,
@@ -77,19 +83,25 @@ class Reporter:
         self._joined: set[NodeId] = set()
         self._cuts: list[tuple[NodeId, NodeId]] = []
         self._quorate = False
-        """The quorum state as last known to the history, for detecting a gain or loss of quorum."""
+        """Whether this node had quorum at the previous check. A change is recorded in the cluster history."""
         self._links: dict[tuple[NodeId, int], tuple[Link, bool]] = {}
-        """Links whose state change is not in the history yet, each with whether another link to the same node is up."""
+        """The links that went up or down and have yet to be recorded in the cluster history. Each has a flag that
+        says whether another link to the same peer is up.
+        """
         self._down: set[tuple[NodeId, int]] = set()
         """The links, as (node id, link number), whose latest event in the cluster history is "link down"."""
         self._file_is_refused = False
         """Whether the latest reload failed because the configuration file was rejected."""
         self._disk: dict[str, str] = {}
-        """Current disk problems, keyed by how they were detected."""
+        """The error texts of the current disk problems, by origin: "write" for a failed write, "room" for the
+        periodic disk check.
+        """
         self._warned: dict[object, RingWarning] = {}
-        """Active warnings that this node has recorded."""
+        """The unresolved status warnings that this node has recorded in the cluster history."""
         self._known_warnings: dict[object, NodeId] = {}
-        """The node that recorded each active warning."""
+        """For each unresolved warning in the cluster history, the node that recorded it. Used to avoid recording a
+        warning twice.
+        """
         self.history.watch(self)
 
     def _supports_history(self, nodeid: NodeId) -> bool:
@@ -98,8 +110,9 @@ class Reporter:
     def _note(
         self, what: str, kind: EventKind, text: str, nodes: Collection[NodeId], details: Mapping[str, object]
     ) -> None:
-        """Record a history event, rate-limited per subject (`what` and `nodes`). If the subject changes too often, only
-        its latest state is recorded."""
+        """Record an event in the cluster history, with rate limiting. If events on the same topic (`what`) and
+        `nodes` come too fast, only the latest is recorded, with a count.
+        """
         at = self.history.unix_time()
 
         def note(times: int) -> None:
@@ -111,8 +124,9 @@ class Reporter:
     # Startup and shutdown
 
     def started(self) -> None:
-        """Record the daemon's start in the history, preceded by a crash event if the previous incarnation recorded no
-        stop."""
+        """Record the daemon's start in the cluster history. If its previous run recorded no clean stop, first record
+        a crash.
+        """
         me, last = self._context.nodeid, self.history.last_own()
         before = self.history.last_own(EventKind.STARTED)
         machine = "unknown"
@@ -138,7 +152,9 @@ class Reporter:
     # The ring
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Accumulate a transitional or regular configuration, to be recorded after synchronization."""
+        """Remember which nodes joined or left, and why. The history event is recorded later, when the new ring has
+        synchronized.
+        """
         if self._cause is None:
             self._cause = change.cause
         self._left.update(zip(change.left, change.departures, strict=False))
@@ -205,8 +221,8 @@ class Reporter:
         self._note("quorum", EventKind.QUORUM_GAINED if self._quorate else EventKind.QUORUM_LOST, text, (), details)
 
     def pauses(self, nodeid: NodeId, seconds: int) -> None:
-        """Record in the history that this node has announced a planned stall, as for a VM snapshot. Other nodes
-        record their own announcements.
+        """Record in the cluster history that this node has announced a planned pause, as for a VM snapshot. Do
+        nothing if `nodeid` is another node, which records its own pauses.
         """
         if nodeid == self._context.nodeid:
             text = f"node {nodeid} announced a pause of up to {seconds} s"
@@ -215,7 +231,7 @@ class Reporter:
     # The configuration
 
     def configured(self, keys: Collection[str]) -> None:
-        """Record a newly active configuration. `keys` are the changed keys, including derived ones."""
+        """Record in the cluster history that a new configuration is active. `keys` are the cmap keys that changed."""
         context = self._context
         keys = [key for key in keys if not key.startswith("runtime.")]
         details: dict[str, object] = {"keys": sorted(keys), "version": context.configuration.config_version}
@@ -250,7 +266,9 @@ class Reporter:
             self._context.timers.set(_LINKS, self._context.now + LINKS_S, self._note_links)
 
     def _note_links(self) -> None:
-        """Record the queued link changes. A node that is down on all links is covered by the membership event."""
+        """Record the collected link up and down changes in the cluster history. The loss of the last link to a node
+        is skipped, because it is recorded as a membership change.
+        """
         changed, self._links = self._links, {}
         events: dict[tuple[EventKind, int, str], list[NodeId]] = {}
         for place, (link, has_other_link) in changed.items():
@@ -269,8 +287,9 @@ class Reporter:
     # The host
 
     def stalled(self, seconds: float, what: str, pressure: Mapping[str, float]) -> None:
-        """Record in the history that the daemon was stalled. `what` completes the sentence "the daemon ...", and
-        `pressure` gives the percentage of that time for which the host was short of each resource."""
+        """Record in the cluster history that the daemon was stalled. `what` is a verb phrase that describes the
+        stall, and `pressure` holds the host's pressure stall (PSI) percentages by resource.
+        """
         me = self._context.nodeid
         text = f"the daemon of node {me} {what} for {seconds:.1f} s"
         details = {"seconds": round(seconds, 3), "what": what, "pressure": pressure}
@@ -312,7 +331,7 @@ class Reporter:
         context.timers.set(_WARNINGS, context.now + CHECK_INTERVAL_S + TURN_S * turn, self._check_warnings)
 
     def _check_warnings(self) -> None:
-        """Record new warnings and those that have cleared."""
+        """Record in the cluster history which status warnings have appeared or been resolved since the last check."""
         context = self._context
         if self._ring.state is State.OPERATIONAL and not context.synchronizing:
             found = {_key(warning.kind, warning.nodes, warning.text): warning for warning in self._warnings()}
@@ -336,8 +355,9 @@ class Reporter:
 def history_warnings(
     context: NodeContext, status_warnings: Iterable[RingWarning], envelope: Envelope, mtu_exclusion: MtuExclusion
 ) -> Iterator[RingWarning]:
-    """Yield the warnings to record in the history: those of `status`, and the reasons why this node is rejected or
-    excluded. Links that are down are omitted, because they have their own events."""
+    """Yield the warnings to record in the cluster history: the status warnings, and any reasons why this node is
+    kept out of the ring. "Link down" warnings are omitted, because links have their own events.
+    """
     yield from (warning for warning in status_warnings if warning.kind != LINK_DOWN)
     me = context.nodeid
     for nodeid, verdict in sorted(envelope.refusals.items()):
@@ -351,6 +371,7 @@ def history_warnings(
 
 
 def _key(kind: str, nodes: tuple[NodeId, ...], text: str) -> object:
-    """Return a key that identifies the same warning on all nodes. It uses the text only if the warning names no nodes,
-    because the text may depend on the reporting node."""
+    """Return the key by which duplicates of a warning are recognized: its kind and the nodes concerned. The text
+    varies with the reporting node, so it is used only if the warning concerns no nodes.
+    """
     return (kind, tuple(sorted(nodes))) if nodes else (kind, text)

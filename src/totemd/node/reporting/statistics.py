@@ -16,7 +16,7 @@ QUEUE_PREFIX: Final = "stats.pg."
 PAUSES_PREFIX: Final = "stats.schedmiss."
 
 PAUSES_MAX: Final = 10
-"""Number of stalls to keep."""
+"""Number of the daemon's most recent scheduling stalls that are kept under stats.schedmiss in the cmap."""
 
 _UNMEASURED: Final = (
     *("stats.srp.mtt_rx_token", "stats.srp.avg_token_workload", "stats.srp.avg_backlog_calc"),
@@ -25,7 +25,7 @@ _UNMEASURED: Final = (
 
 
 class MetricsSource:
-    """Provides the node's metrics under one key prefix to the cmap statistics map."""
+    """Supplies one group of keys of the cmap statistics map, such as stats.srp.*, from the node's metrics."""
 
     def __init__(self, node: MetricInputs, prefix: str) -> None:
         self._node = node
@@ -64,7 +64,7 @@ class StallsSource:
         self._pauses: deque[tuple[int, float]] = deque(maxlen=PAUSES_MAX)
 
     def add(self, at_ms: int, late_ms: float) -> None:
-        """Record a stall that ended at `at_ms` (wall-clock time, if known)."""
+        """Record a scheduling stall of `late_ms` milliseconds that ended at the timestamp `at_ms`."""
         known = set(self.names())
         self._pauses.appendleft((at_ms, late_ms))
         self._statistics.came([name for name in self.names() if name not in known])
@@ -87,7 +87,9 @@ class StallsSource:
 
 
 def add_sources(statistics: Statistics, node: MetricInputs) -> StallsSource:
-    """Register the node's statistics sources, and return the one that records stalls."""
+    """Register the providers of the node's stats.* keys in the cmap. Return the provider of stats.schedmiss, to
+    which the caller reports scheduling stalls.
+    """
     pauses = StallsSource(statistics)
     statistics.add_source(RING_PREFIX, MetricsSource(node, RING_PREFIX), cleared_by="totem")
     statistics.add_source(QUEUE_PREFIX, MetricsSource(node, QUEUE_PREFIX), cleared_by="totem")

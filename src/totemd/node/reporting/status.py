@@ -1,4 +1,4 @@
-"""The replies to `status` and `nodes` (protocol/, chapter "Native socket")."""
+"""Builds the daemon's replies to the client requests `status` and `nodes` (protocol/, chapter "Native socket")."""
 
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Protocol
@@ -147,8 +147,8 @@ def status(node: StatusSources) -> dict[str, object]:
 
 
 def _lease_blocks_quorum(node: StatusSources) -> str | None:
-    """Return an explanation if enough votes are present for quorum, but some do not count because their members have
-    not granted this node a quorum lease; otherwise None.
+    """Return why this node lacks quorum although its ring has enough votes: some members' leases are withheld or
+    have lapsed. Return None if that is not the situation.
     """
     if node.votequorum is None or node.quorum.get_quorate() or not node.votequorum.electorate.quorate:
         return None
@@ -168,7 +168,7 @@ def warnings(node: WarningSources) -> Iterator[RingWarning]:
 
 
 def _link_warnings(node: WarningSources) -> Iterator[RingWarning]:
-    """Yield warnings about broken links that exclude nodes or may do so."""
+    """Yield warnings about bad links that keep a node out of the ring, or may do so at the next membership change."""
     core = node.ring.core
     yield from detector_report.warnings(core, node.now)
     yield from latent_warnings(core.detector.roll_call.cuts(node.now))
@@ -281,8 +281,11 @@ def summary(node: StatusSources) -> str:
 
 
 def nodes(node: StatusSources) -> list[dict[str, object]]:
-    """Return the reply to `nodes`: the nodelist and every node ever seen, ascending. A managed cluster shows only the
-    nodes that belong to it, so that an incomplete join leaves no trace."""
+    """Return the status of each node that is configured or has been seen, sorted by id.
+
+    A cluster managed with `totemctl cluster` omits nodes that are neither configured nor members, so that an aborted
+    join leaves no trace.
+    """
     members = node.membership.members if node.membership is not None else ()
     states = dict.fromkeys(members, "member")
     if node.votequorum is not None:

@@ -6,12 +6,15 @@ from totemd.ids import NodeId
 from totemd.node.nodelist.report import RingWarning
 
 SILENCE = "silence"
-"""The kind of the warning about members with different failure timeouts. The warning names the nodes with the longest
-timeout."""
+"""Identifier of the status warning that the members have different failure timeouts (totem.silence). The warning
+lists the nodes with the longest timeout.
+"""
 
 
 def failure_timeout_warnings(silences: Mapping[NodeId, float]) -> Iterator[RingWarning]:
-    """Warn if the members' failure timeouts, in seconds, differ. A 0 means that the ring has no failure detector."""
+    """Yield a warning if the members have different failure timeouts (`silences`, in seconds). Yield nothing if any
+    timeout is 0, which turns the ring's failure detector off.
+    """
     wanted = sorted(set(silences.values()))
     if len(wanted) < 2 or not wanted[0]:
         return
