@@ -162,10 +162,10 @@ __all__ = [
 ]
 
 _DEFINING_MODULES = ("errors", "records", "config_records", "metrics", "files", "_plans", "_async", "_files_async")
-"""The modules that define the exported names. Those that need anyio come last."""
+"""The submodules searched, in order, when a public name is lazily imported. Those that import anyio come last."""
 
 _BLOCKING_FILES_NAMES = ("Files", "Lock", "open_files")
-"""Names defined in `_files`, a module that async clients do not need to load."""
+"""The public names of the blocking shared-files client, listed separately so that async programs never import it."""
 
 
 def __getattr__(name: str) -> object:

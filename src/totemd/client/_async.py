@@ -49,7 +49,7 @@ C = TypeVar("C", bound="BaseClient")
 
 RECONNECT_DELAY_MIN_S = 0.1
 RECONNECT_DELAY_MAX_S = 5.0
-"""The delay between reconnection attempts doubles from the minimum up to this maximum."""
+"""The upper limit, in seconds, of the exponential backoff between attempts to reconnect to the daemon."""
 
 UNSUBSCRIBE_TIMEOUT_S = 2.0
 """Timeout for leaving a group at the end of its `async with` block."""
@@ -83,8 +83,7 @@ class Subscription(Generic[E]):
             self.put(event, EVENT_COST_BYTES)
 
     def put(self, event: Any, cost_bytes: int) -> None:
-        """Append an event to this subscription's queue, or pass it to the `listen` callback. Called by the
-        connection."""
+        """Queue a received event for the application, or pass it to the application's callback if one is registered."""
         if self._callback is not None:
             self._callback(event)
             return
@@ -173,11 +172,9 @@ class Group(Subscription[GroupEvent]):
     async def post(self, data: bytes, *, safe: bool = False) -> None:
         """Send `data` to all group members in total order, without waiting for the daemon to confirm that it is queued.
 
-        This gives much higher throughput than `multicast`. Posts are sent in order, ahead of any later request. The
-        call waits only while the daemon accepts no more posts.
-
-        Raises Refused if an earlier post was rejected; call `Client.settle` to confirm all posts. Unconfirmed posts are
-        lost if the connection is lost.
+        This gives much higher throughput than `multicast`. Messages are sent in order, ahead of any later request, and
+        the call waits only while the daemon cannot take more. Raises Refused if the daemon rejected an earlier message
+        sent this way. Messages may be lost with the connection until `Client.settle` has confirmed them.
         """
         await self._client.post(self, data, safe)
 
@@ -191,7 +188,7 @@ class Group(Subscription[GroupEvent]):
         return self._client.post_now(self, data, only)
 
     def track(self) -> AbstractAsyncContextManager[Subscription[TrackEvent]]:
-        """Deliver ring membership and quorum events through this group, in order with its messages.
+        """Add ring membership and quorum events to this process group's event stream, in order with its messages.
 
         These are the events of `Client.track`. Use as `async with group.track()`.
         """
@@ -232,14 +229,14 @@ class BaseClient:
         self._backlog = Backlog()
         self._connection: Connection | None = None
         self._posted_on: Connection | None = None
-        """The connection on which `Group.post` has sent multicasts whose acceptance the daemon has not confirmed
-        yet, if any.
+        """The connection that has carried multicasts which the daemon has not confirmed yet; None if all are
+        confirmed.
         """
         self._connection_changed = anyio.Event()
         self._failure: TotemdClientError | None = None
         self._subscriptions: set[Subscription[Any]] = set()
         self.welcome: Welcome
-        """The daemon's hello: version, nodeid, cluster_name and incarnation."""
+        """The daemon's handshake reply: its version, node id, cluster name, and an id that changes at each restart."""
 
     async def call(self, request: Request[T]) -> T:
         """Send a request and return its reply. While reconnecting, wait for the connection first."""
@@ -283,7 +280,7 @@ class BaseClient:
         connection.sinks.pop(subscription.id, None)
 
     async def _run(self, connection: Connection) -> None:
-        """Serve successive connections until the client is closed or fails permanently."""
+        """Run the connection's IO, reconnecting if that is enabled, until the client is closed or fails permanently."""
         failure: TotemdClientError = ConnectionLost("this client was closed")
         try:
             while True:
@@ -313,7 +310,7 @@ class BaseClient:
             connection.close()
 
     async def _resubscribe(self, connection: Connection) -> None:
-        """Renew all subscriptions on a new connection, then let requests through."""
+        """Renew all subscriptions after a reconnect, then make the new connection available to waiting requests."""
         for subscription in tuple(self._subscriptions):
             try:
                 await connection.persist(subscription.begin, subscription)
@@ -460,7 +457,7 @@ class Client(BaseClient):
         return self._subscribed(Subscription[CmapEvent](self._backlog, begin))
 
     def history_track(self) -> AbstractAsyncContextManager[Subscription[WatchEvent]]:
-        """Subscribe to the cluster history: `async with client.history_track() as events`.
+        """Subscribe to new events in the cluster history: `async with client.history_track() as events`.
 
         A node that rejoins contributes the events it recorded while it was away, so timestamps do not always increase.
         """
@@ -486,7 +483,7 @@ async def open_client(
 
 @asynccontextmanager
 async def connected(client: C) -> AsyncIterator[C]:
-    """Connect the client and serve its connection until the `async with` block ends."""
+    """Connect the client, and run its socket IO in a background task until the `async with` block ends."""
     connection = await open_connection(client._path, client._name, client._backlog, client.end)
     client.welcome = connection.welcome
     client._set_connection(connection)

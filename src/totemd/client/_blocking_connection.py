@@ -36,14 +36,15 @@ READY_POLL_S = 1.0
 """Seconds after which a request that the daemon rejected as busy is retried, even if no "ready" event has arrived."""
 
 _RECEIVE_SIZE_BYTES = 120 * 1024
-"""The most bytes read from the socket at once.
+"""The maximum number of bytes read from the socket at once.
 
-With a larger buffer, the C library would request memory from the kernel on every call, however little arrives.
+It is below malloc's mmap threshold: a larger buffer would be requested from the kernel on every read, however little
+data arrives.
 """
 
 
 def open_socket(where: str, end: ServerInfo, timeout_s: float) -> socket.socket:
-    """Return a connected socket, before the hello exchange. Raises CannotConnect."""
+    """Connect to the server's Unix socket and return it, without doing the protocol handshake. Raises CannotConnect."""
     connection = new_socket(end.buffer_bytes)
     connection.settimeout(timeout_s)
     try:
@@ -84,7 +85,7 @@ class Subscription(Closing, Generic[E]):
         self._first = first
         self._end = end
         self._queue: deque[tuple[Any, int, int]] = deque()
-        """Queued events, each with its size in bytes and its arrival number across all subscriptions."""
+        """The events that the application has not read yet, as (event, size in bytes, client-wide sequence number)."""
         self._refusal: Refused | None = None
         """The error with which the daemon rejected renewing this subscription after a reconnect."""
         self.id = 0
@@ -105,8 +106,11 @@ class Subscription(Closing, Generic[E]):
 
     @property
     def _arrival_order(self) -> int:
-        """The position of this subscription's next event in the arrival order of all subscriptions. An error sorts
-        last."""
+        """The sort key for finding the subscription with the oldest unread event: that event's client-wide sequence
+        number.
+
+        A subscription that has only an error to report sorts last.
+        """
         return self._queue[0][2] if self._queue else self._client._arrived + 1
 
     def _take(self) -> Any:
@@ -165,10 +169,10 @@ class BlockingConnection(Closing):
         """The number of events received so far."""
         self._ready = False
         self._refused: Refused | None = None
-        """The error with which the daemon rejected an earlier `post` (an unconfirmed multicast), until it is raised."""
+        """The error with which the daemon rejected a fire-and-forget multicast, or None. A later call raises it."""
         self._posted_on: ClientProtocol | None = None
-        """The connection on which multicasts were sent without waiting for a reply, until the daemon confirms that
-        it has accepted them; otherwise None.
+        """The connection that has carried multicasts which the daemon has not confirmed yet; None if all are
+        confirmed.
         """
         self._poll: select.epoll | None = None
         """An epoll object that watches the current socket, for callers that use `select`."""
@@ -179,7 +183,7 @@ class BlockingConnection(Closing):
         self.welcome: Welcome = protocol.welcome
 
     def _use(self, connection: socket.socket, protocol: ClientProtocol) -> None:
-        """Switch to a new connection and send the hello."""
+        """Adopt a newly connected socket and send the client's handshake message on it."""
         self._socket = connection
         self._protocol = protocol
         self._failure: TotemdClientError | None = None
@@ -269,7 +273,10 @@ class BlockingConnection(Closing):
             self._wait_for_events(lambda: self._ready, remaining_s)
 
     def _push(self, frame: bytes, timeout_s: float | None) -> None:
-        """Send a frame, reading while the socket is full. Raise TryAgain if nothing was sent within `timeout_s`."""
+        """Send an encoded request. Raise TryAgain if the socket accepts none of it within `timeout_s`.
+
+        Incoming data is still read while the socket's send buffer is full.
+        """
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         self._socket.settimeout(0.0)
         rest = memoryview(frame)
@@ -278,7 +285,7 @@ class BlockingConnection(Closing):
                 rest = rest[self._socket.send(rest) :]
             except BlockingIOError:
                 if deadline is not None and time.monotonic() >= deadline and len(rest) == len(frame):
-                    raise TryAgain("try_again", "the daemon is not accepting more messages for now") from None
+                    raise TryAgain("try_again", "the message was not sent: the daemon is busy; retry later") from None
                 self._wait_writable(None if len(rest) < len(frame) else deadline)
             except OSError:
                 raise self._end() from None
@@ -316,7 +323,9 @@ class BlockingConnection(Closing):
             raise self._end() from None
 
     def _end(self) -> TotemdClientError:
-        """Fail the connection after a write error, first reading the daemon's reason for closing, if it sent one."""
+        """Mark the connection as failed after a write error. First read any pending data, which may say why the
+        daemon closed it.
+        """
         self._wait(lambda: False, self._timeout_s)
         return self._fail(self._protocol.ended())
 

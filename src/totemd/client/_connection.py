@@ -1,11 +1,10 @@
-"""One connection of the async client, from the hello until it closes.
+"""One connection of the async client, with a task that writes requests and a task that reads replies and events.
 
-    callers -> call() -> outbox -> write task -> socket
-    socket -> read task -> replies to callers, events to subscriptions' queues
+The read task pauses while the application has too many unread events. Output then piles up in the daemon, which
+eventually disconnects the client and says why.
 
-The read task pauses while too many events are queued and no caller awaits a reply. The daemon's bounded backlog then
-fills up, and the daemon disconnects the client with a reason. While a reply is awaited, the task keeps reading:
-otherwise a member that answers each event with a multicast would wait for a reply stuck behind its own events.
+The read task never pauses while a caller awaits a reply. Otherwise an application that answers each event with a
+multicast would deadlock, because the reply is behind the unread events.
 """
 
 from collections.abc import Iterator
@@ -37,7 +36,7 @@ from totemd.client.requests import Request
 T = TypeVar("T")
 
 HELLO_TIMEOUT_S = 10.0
-"""How long the daemon may take to answer our hello."""
+"""Seconds to wait for the daemon's handshake reply when connecting."""
 
 READY_POLL_S = 1.0
 """Seconds after which a request that the daemon rejected as busy is retried, even if no "ready" event has arrived."""
@@ -49,7 +48,9 @@ _RECEIVE_SIZE_BYTES = 262_144
 
 
 class Backlog:
-    """The total size of one client's event queues, with a wake-up for the read task when it shrinks."""
+    """Counts the bytes of events that the application has not read, so that socket reads can pause while there are
+    too many.
+    """
 
     def __init__(self) -> None:
         self.queued_bytes = 0
@@ -92,7 +93,9 @@ class Sink(Protocol):
 
 
 class _Waiter:
-    """A caller that awaits a reply. A wake-up without a reply means that the connection has failed."""
+    """The slot in which a task waits for its request's reply. If the connection fails, the task is woken without a
+    reply.
+    """
 
     __slots__ = ("done", "reply")
 
@@ -102,22 +105,24 @@ class _Waiter:
 
 
 class Connection:
-    """A connection created by `open_connection`. `run` must be running for `call` to return."""
+    """The async client's connection to the daemon. Requests complete only while a task is executing its `run`
+    method.
+    """
 
     def __init__(self, stream: LocalStream, protocol: ClientProtocol, welcome: Welcome, backlog: Backlog) -> None:
         self.welcome = welcome
         self.failure: TotemdClientError | None = None
         self.sinks: dict[int, Sink] = {}
         self.ready = anyio.Event()
-        """An event that is set when the daemon next signals that requests it has rejected as busy may be retried.
+        """An event that is set when the daemon signals that requests rejected as busy may be retried.
 
-        Read this attribute before sending a request, and wait on it afterwards.
+        The event object is replaced after each signal. To miss none, take a reference to it before sending the request.
         """
         self._stream = stream
         self._protocol = protocol
         self._backlog = backlog
         self.refused: Refused | None = None
-        """The error with which the daemon rejected an earlier `post` (an unconfirmed multicast), until it is raised."""
+        """The error with which the daemon rejected a fire-and-forget multicast, or None. A later call raises it."""
         self._waiters: dict[int, _Waiter] = {}
         self._reads_required = 0
         self._outbox: list[bytes] = []
@@ -193,8 +198,8 @@ class Connection:
     def post_now(self, request: Request[None]) -> bool:
         """Send a request that expects no reply, without waiting, and return whether it was sent.
 
-        Nothing is sent if the socket is busy, the connection has failed, or the rejection of an earlier request has yet
-        to be raised.
+        Nothing is sent if the socket is busy, the connection has failed, or an earlier request's error has not been
+        reported to the application yet.
         """
         if self._outbox or self._is_sending or self.failure is not None or self.refused is not None:
             return False
@@ -207,17 +212,18 @@ class Connection:
 
     @property
     def may_post(self) -> bool:
-        """Whether the daemon supports multicasts without a reply."""
+        """Whether the daemon lets clients send multicasts without getting a confirmation for each one."""
         return self._protocol.may_post
 
     @property
     def may_whisper(self) -> bool:
-        """Whether the daemon supports unordered unicast."""
+        """Whether the daemon can send a process group message to a single node, outside the total order."""
         return self._protocol.may_whisper
 
     def raise_rejected_post(self) -> None:
-        """Raise Refused if the daemon has rejected an earlier `post` (an unconfirmed multicast). Each error is raised
-        once."""
+        """Raise Refused if the daemon has rejected a multicast sent without waiting for a reply. Each error is
+        raised once.
+        """
         refused, self.refused = self.refused, None
         if refused is not None:
             raise refused
@@ -239,7 +245,9 @@ class Connection:
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """Keep reading the socket during this block, even if events pile up."""
+        """Return a context manager within which the socket is read even if the application has too many unread
+        events.
+        """
         self._reads_required += 1
         self._backlog.ring()
         try:
@@ -324,12 +332,14 @@ async def _hello(stream: LocalStream, protocol: ClientProtocol) -> Welcome:
         if isinstance(incoming, Welcome):
             return incoming
         if incoming is not None:
-            raise ProtocolError(f"{protocol.end.called} sent a frame before its hello")
+            raise ProtocolError(f"{protocol.end.called} sent a message before completing the handshake")
         await _receive(stream, protocol)
 
 
 async def _receive(stream: LocalStream, protocol: ClientProtocol) -> None:
-    """Feed the next chunk from the socket to the protocol. Raise ConnectionLost at the end of the stream."""
+    """Read once from the socket and pass the data to the protocol decoder. Raise ConnectionLost at the end of the
+    stream.
+    """
     try:
         data = await stream.receive(_RECEIVE_SIZE_BYTES)
     except OSError as error:

@@ -24,9 +24,10 @@ REQUIRED: Final = "required"
 
 
 class IfEmpty:
-    """An `Annotated` marker with the value of a field whose key is missing, nil, "" or an empty map.
+    """An `Annotated` marker that gives a record field a fallback value, used if the daemon omits it or sends it empty.
 
-    Unlike a default, it does not make the argument of the record's constructor optional.
+    Empty means nil, "" or an empty map. Unlike a dataclass default, the marker leaves the constructor argument
+    required.
     """
 
     def __init__(self, value: object) -> None:
@@ -55,7 +56,9 @@ def decode_list(kind: type[T], reply: object, key: str) -> tuple[T, ...]:
 
 
 def expect_map(value: object, where: str) -> dict[str, Any]:
-    """Return `value` if it is a map. Otherwise raise a ProtocolError that calls the value `where`."""
+    """Return a received `value` if it is a dict; otherwise raise ProtocolError. `where` names the value in the
+    error.
+    """
     if not isinstance(value, dict):
         raise _mismatch(where, "a map", value)
     return value
@@ -73,7 +76,9 @@ def _field_decoders(kind: type, skipped: tuple[str, ...]) -> list[tuple[str, obj
 
 
 def _decoder(hint: Any, where: str) -> _Decoder:
-    """Return a function that checks a received value and converts it to the type `hint`. Its errors name `where`."""
+    """Return a function that checks a received value and converts it to the type `hint`. `where` is the field name
+    to use in error messages.
+    """
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is Annotated:
         if arguments[1] == REQUIRED:

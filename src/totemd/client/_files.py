@@ -1,4 +1,4 @@
-"""The blocking client for the shared files."""
+"""The blocking client for the shared files, the cluster's replicated file system."""
 
 import os
 import signal
@@ -51,8 +51,10 @@ def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = 
 
 
 def run_plan(plan: Plan[T], call: Callable[[Request[Any]], Any], sleep: Callable[[float], object] = time.sleep) -> T:
-    """Run a multi-request operation from `_plans`: send each request or sleep each delay it yields, and return its
-    result."""
+    """Run an operation that needs several requests, such as a paged listing, and return its result.
+
+    `plan` is a generator that yields either a request to send or a number of seconds to sleep.
+    """
     try:
         step = next(plan)
         while True:
@@ -140,7 +142,10 @@ class Files(Closing):
         return run_plan(_plans.entries(path, whole=whole), self.call)
 
     def copy(self) -> Iterator[FileEntry]:
-        """Yield a consistent snapshot of all entries, with file contents, parents before children. Requires root."""
+        """Yield a consistent snapshot of all shared files (with content), directories and links. Requires root.
+
+        Each directory comes before the entries in it.
+        """
         found: dict[int, tuple[FileEntry, int]] = {}
         more = True
         while more:
@@ -161,9 +166,9 @@ class Files(Closing):
             begin, more = False, contents.more
 
     def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
-        """Return the old versions that the entries at or below `path` had at the wall-clock time `time_ns`.
+        """Return the versions of the files at or below `path` that were current at the wall-clock time `time_ns`.
 
-        Only entries that have since changed or been removed are included. Requires root.
+        Only files, directories and links that have since changed or been removed are included. Requires root.
         """
         return run_plan(_plans.old_at(path, time_ns), self.call)
 
@@ -193,7 +198,9 @@ class Files(Closing):
 
 
 def _find_path(ident: int, found: Mapping[int, tuple[FileEntry, int]], paths: dict[int, str]) -> None:
-    """Add the paths of an entry and of all its ancestors to `paths`."""
+    """Compute the full paths of the file with the id `ident` and of its parent directories, and store them in
+    `paths`.
+    """
     ancestors = []
     while ident in found and ident not in paths:
         ancestors.append(ident)
@@ -214,7 +221,9 @@ class Watch(Closing):
 
     def __init__(self, connect: Open, path: str, since: int | None) -> None:
         self.version = since
-        """The version of the last change delivered. Pass it as `since` to resume in another watch."""
+        """The shared files' version after the last change returned. Pass it as `since` to resume from there in a new
+        watch.
+        """
         self._connect = connect
         self._path = path
         self._connection: BlockingConnection | None = None
@@ -320,4 +329,4 @@ class Lock:
 
 
 class _Ended(Exception):
-    """Raised in the renewal thread when the `with` block has ended."""
+    """Raised inside the thread that renews a lock's lease, to stop it when the application releases the lock."""

@@ -38,8 +38,9 @@ class Watch(Subscription[FileChange]):
         self._path = path
 
     def begun(self, value: object) -> None:
-        """Record the version in the reply to the watch request, to resume from after a reconnect. Called by the
-        connection."""
+        """Remember the shared files' version at which the watch started, so that it can resume there after a
+        reconnect.
+        """
         # Any missed changes arrived before this reply.
         self._resume_from(self.begin.decode(value))
 
@@ -69,8 +70,10 @@ class AsyncFiles(BaseClient):
         raise ConnectionLost(f"{self.end.called} did not answer {request.do!r} within {reply_timeout_s(request):g} s")
 
     async def _run_plan(self, plan: Plan[T]) -> T:
-        """Run a multi-request operation from `_plans`: send each request or sleep each delay it yields, and return its
-        result."""
+        """Run an operation that needs several requests, such as a paged listing, and return its result.
+
+        `plan` is a generator that yields either a request to send or a number of seconds to sleep.
+        """
         try:
             step = next(plan)
             while True:
@@ -113,9 +116,9 @@ class AsyncFiles(BaseClient):
         return await self._run_plan(_plans.entries(path, whole=whole))
 
     async def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
-        """Return the old versions that the entries at or below `path` had at the wall-clock time `time_ns`.
+        """Return the versions of the files at or below `path` that were current at the wall-clock time `time_ns`.
 
-        Only entries that have since changed or been removed are included. Requires root.
+        Only files, directories and links that have since changed or been removed are included. Requires root.
         """
         return await self._run_plan(_plans.old_at(path, time_ns))
 

@@ -40,7 +40,10 @@ def answered(make: Callable[P, Request[T]], *, timeout_s: float | None = None) -
 
 
 def _describe(method: Callable[..., Any], make: Callable[..., Request[Any]]) -> None:
-    """Give `method` the name, docstring and parameters of `make`, and the reply's type as its return type."""
+    """Copy the name, docstring and parameters of the request builder `make` to the client method that wraps it.
+
+    The method's return type becomes the type of the request's reply.
+    """
     update_wrapper(method, make)
     made = signature(make)
     (answer,) = get_args(made.return_annotation)

@@ -1,7 +1,7 @@
-"""Operations that take several requests, without IO, shared by the async and blocking clients.
+"""Shared-files operations that take several requests, written without IO so that async and blocking clients share them.
 
-A plan is a generator. It yields a request or a number of seconds to sleep, and the caller sends the reply back or
-throws the error in.
+Each operation is a generator (a plan) that yields a request to send or a number of seconds to sleep. The client resumes
+the generator with the reply, or throws the request's exception into it.
 """
 
 import time
@@ -25,7 +25,7 @@ RELEASE_TIMEOUT_S: Final = 2.0
 """Timeout for releasing a lock."""
 
 RETRY_DELAY_S: Final = 0.5
-"""Retry delay after a transient error."""
+"""Seconds to wait before retrying a lock request or a file watch after a transient error."""
 
 TRANSIENT_CODES: Final = frozenset({"locked", "busy", "no_quorum", "open"})
 """The error codes after which acquiring or renewing a lock is retried, because they are transient."""
@@ -56,7 +56,7 @@ def entries(path: str | int, *, whole: bool) -> Plan[tuple[FileEntry, ...]]:
 
 
 def old_at(path: str, time_ns: int) -> Plan[tuple[OldVersion, ...]]:
-    """Fetch all pages of the shared files' old versions at or below `path` that were current at the time `time_ns`."""
+    """Fetch all pages of the file versions at or below `path` that were current at `time_ns` and are now outdated."""
     found: list[OldVersion] = []
     after, more = "", True
     while more:
@@ -90,10 +90,10 @@ def clock() -> float:
 
 
 class Lease:
-    """A held lock and the time `until` which it is guaranteed to belong to this client.
+    """A cluster lock that this client holds. It is guaranteed to stay held up to the time `until`.
 
-    The lease counts from just before the last confirmed renewal was sent. `token` is the fencing token: it is larger
-    than that of every earlier holder.
+    That time is one lease period after the last successful renewal request was sent. `token` is the fencing token,
+    which is larger than that of every earlier holder.
     """
 
     def __init__(self, name: str, token: int, lease_s: float, sent_at: float) -> None:

@@ -1,8 +1,7 @@
 """The blocking client that reconnects after losing its connection.
 
-There is no background thread. Each call works on reconnecting for as long as its timeout allows, and the next call
-resumes from there. The remaining steps follow from the state: there is no connection, or the daemon's hello has not
-arrived, or subscriptions still have ids from an earlier connection.
+Reconnecting has three steps: open the socket, wait for the daemon's handshake, and renew the subscriptions. There is no
+background thread: each call by the application works on these steps until its timeout, and the next call continues.
 """
 
 import os
@@ -21,7 +20,7 @@ T = TypeVar("T")
 
 DELAY_MIN_S: Final = 0.1
 DELAY_MAX_S: Final = 2.0
-"""The delay between reconnection attempts doubles from the minimum up to this maximum."""
+"""The upper limit, in seconds, of the exponential backoff between attempts to reconnect to the daemon."""
 
 
 class ReconnectingConnection(BlockingConnection):
@@ -32,7 +31,7 @@ class ReconnectingConnection(BlockingConnection):
     _delay_s = DELAY_MIN_S
     _next_attempt = 0.0
     _lost: TotemdClientError | None = None
-    """The error that ended the last established connection, until recovery is complete."""
+    """The error that ended the previous connection. Reset to None once the client has reconnected and resubscribed."""
     _reconnect_error: TotemdClientError | None = None
     """The error of the latest failed reconnection attempt."""
 
@@ -119,7 +118,9 @@ class ReconnectingConnection(BlockingConnection):
         return True
 
     def _await_hello(self, deadline: float | None) -> bool:
-        """Wait for the daemon's hello, then send DaemonRestarted to all subscriptions."""
+        """Wait for the daemon's handshake after a reconnect, then queue a DaemonRestarted event in every
+        subscription.
+        """
         if not self._wait(lambda: self._protocol.welcome is not None, _left_s(deadline), at_least_once=True):
             return False
         welcome = self._protocol.welcome

@@ -64,7 +64,9 @@ ANSWER_TIMEOUT_S = 10.0
 """Default timeout for the daemon's reply. A healthy daemon replies within milliseconds."""
 
 CHANGE_TIMEOUT_S = 180.0
-"""Timeout for configuration changes, which wait for earlier changes and for all nodes."""
+"""Seconds to wait for a configuration change. This is long because a change waits for earlier ones and for all
+nodes.
+"""
 
 
 def connect(
@@ -111,11 +113,10 @@ class BlockingGroup(Subscription[Delivered | MembersChanged]):
     def post(self, data: bytes, *, safe: bool = False, timeout_s: float | None = None) -> None:
         """Send `data` to all group members in total order, without waiting for the daemon to confirm that it is queued.
 
-        This gives much higher throughput than `multicast`. Posts are sent in order, ahead of any later request. The
-        call blocks only while the daemon accepts no more posts, and raises TryAgain, with nothing sent, after
-        `timeout_s`.
-
-        Raises Refused if an earlier post was rejected; call `BlockingClient.settle` to confirm all posts.
+        This gives much higher throughput than `multicast`. Messages are sent in order, ahead of any later request. The
+        call blocks only while the daemon cannot take more; after `timeout_s` it raises TryAgain without sending. Raises
+        Refused if the daemon rejected an earlier message sent this way. Call `BlockingClient.settle` to check that all
+        messages were accepted.
         """
         client = self._client
         client._raise_rejected_post()
@@ -190,7 +191,9 @@ class BlockingClient(BlockingConnection):
         try:
             self._push(frame, timeout_s)
             if not self._wait(lambda: request_id in self._replies, timeout_s):
-                raise TryAgain("try_again", "the daemon has not queued all messages yet")
+                raise TryAgain(
+                    "try_again", "timed out waiting for the daemon to accept all sent messages; they are still pending"
+                )
             del self._replies[request_id]
         except TryAgain:
             self._posted_on = posted_on
@@ -256,7 +259,7 @@ class BlockingClient(BlockingConnection):
         return subscription
 
     def history_track(self) -> Subscription[HistoryEvent]:
-        """Subscribe to the cluster history.
+        """Subscribe to new events in the cluster history.
 
         A node that rejoins contributes the events it recorded while it was away, so timestamps do not always increase.
         """

@@ -27,8 +27,9 @@ class ChangeProgress:
     waiting: tuple[NodeId, ...]
     refused: tuple[NodeReason, ...]
     unable: tuple[NodeReason, ...] = ()
-    """Nodes that cannot write the configuration change to disk. They have no vote on changes until they have written
-    it.
+    """The nodes that failed to write this configuration change to disk, each with its reason.
+
+    Until they have written it, they take no part in accepting or rejecting configuration changes.
     """
 
 
@@ -48,10 +49,10 @@ class ConfigurationVersion:
     committed_version: int
     """The latest configuration version that the cluster has committed.
 
-    It is higher than the active version while this node has rolled back on its own.
+    It is higher than the version in use here if this node has automatically reverted a change after losing quorum.
     """
     confirmed: bool
-    """Whether the cluster has had quorum with the latest configuration version active."""
+    """Whether the latest configuration version has proven to work: the cluster has had quorum while running it."""
     file: str
     """The path of this node's corosync.conf."""
     edited: bool
@@ -62,14 +63,19 @@ class ConfigurationVersion:
 
 @record
 class ChangeOutcome:
-    """The result of a proposed change. If it is not `accepted`, see `why` and each node's entry in `reasons`."""
+    """The result of a proposed configuration change.
+
+    If the change was not `accepted`, `why` has the general reason and `reasons` has the objections of individual nodes.
+    """
 
     accepted: bool
     version: int
     reasons: tuple[NodeReason, ...]
     why: str
     undecided: bool
-    """True if the change may still take effect. The configuration history will show the result."""
+    """True if it is not yet known whether the configuration change will take effect. The configuration history will
+    tell.
+    """
     quorate: bool
     """False if the change was rejected for lack of quorum."""
     after_restart: tuple[str, ...] = ()
@@ -95,7 +101,7 @@ class HistoryEntry:
     reasons: tuple[NodeReason, ...]
     has_text: bool
     why: str = ""
-    """The reason why the change was not applied, if no node gave one."""
+    """Why the configuration change was not applied, when the cause was something other than a node's objection."""
 
 
 def decode_version(value: object) -> ConfigurationVersion:

@@ -71,7 +71,7 @@ class LockLost(TotemdClientError):
 
 
 def refusal(code: str, message: str, change: object = None) -> Refused:
-    """Return the exception for an error reply."""
+    """Convert the server's error reply to the matching exception: Undecided, TryAgain or plain Refused."""
     if isinstance(change, str):
         return Undecided(code, message, change)
     return TryAgain(code, message) if code == "try_again" else Refused(code, message)

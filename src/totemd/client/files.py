@@ -1,4 +1,4 @@
-r"""The requests to the shared files and their reply records, as `requests` defines those to the daemon.
+r"""The requests that clients can send to totemd-files, the server of the shared files, and their reply records.
 
 Use `totemd.client.open_files` in scripts, and `open_files_async` with asyncio or trio:
 
@@ -45,12 +45,12 @@ It is long because totemd-files may first have to write its history to disk, for
 """
 
 VERIFY_S: Final = 300.0
-"""Timeout for the replicas to verify all their data."""
+"""Seconds to wait for all replicas of the shared files to check the integrity of their data."""
 
 
 @record
 class FileEntry:
-    """A file, directory or symbolic link, according to `kind`.
+    """A file, directory or symbolic link in the shared files; `kind` says which.
 
     `version` is the version of the entry's last change. `data` is None if only the metadata was requested.
     """
@@ -82,7 +82,9 @@ class Part:
 
 @record
 class Contents:
-    """One page of file contents from a snapshot of the tree, keyed by each file's permanent id (`FileEntry.ident`)."""
+    """One page of file contents from a snapshot of the shared files, keyed by file id (comparable to an inode
+    number).
+    """
 
     by_ident: Mapping[int, bytes]
     more: bool
@@ -90,10 +92,11 @@ class Contents:
 
 @record
 class FileChange:
-    """A change to `path`, as reported by a watch.
+    """A change to the shared file or directory at `path`, as reported to a client that watches for changes.
 
-    `what` is put, directory, link, removed, renamed (`to` is the new path), rights or all. The value `all` means that
-    the individual changes are no longer available, or not to this client: read everything again.
+    `what` is "put" (file written), "directory" or "link" (created), "removed", "renamed" (`to` is the new path),
+    "rights" (mode or ownership changed) or "all". "all" means that the individual changes cannot be reported, so the
+    client must read everything again.
     """
 
     version: int
@@ -119,7 +122,10 @@ class OldVersion:
 
 @record
 class OldPart:
-    """One page of a list of earlier file versions. If `more` is true, request the next page with the path `after`."""
+    """One page of a list of earlier file versions.
+
+    `more` is true if another page follows. `after` is the cursor to pass in the request for that next page.
+    """
 
     versions: tuple[OldVersion, ...]
     after: str
@@ -128,10 +134,10 @@ class OldPart:
 
 @record
 class PastEntry:
-    """The state of a file, directory or link before it was modified by the change with the version `until_version`.
+    """A record in the shared files' history: an earlier state of one file, directory or link.
 
-    `ident` is the entry's permanent id, and `parent` is that of its directory. If the entry still has this content,
-    `same_as` is its current version, otherwise 0.
+    `until_version` is the version of the change that ended this state. `ident` is the file's permanent id, and `parent`
+    is the id of its directory. `same_as` is the file's current version if its content is still the same, otherwise 0.
     """
 
     number: int
@@ -150,10 +156,10 @@ class PastEntry:
 
 @record
 class HistoryGap:
-    """A period for which this node's file history lacks the individual changes. `version` is the version at its end.
+    """A period that is missing from this node's history of changes to the shared files.
 
-    `reason` is away (the replica missed the changes), unrecorded (an earlier release was running), pruned (the records
-    were dropped), or clock (the clock was set back).
+    `version` is the files' version at the end of the period. `reason` is "away" (this replica missed the changes),
+    "unrecorded" (an older totemd was running), "pruned" (the records were deleted) or "clock" (the clock was set back).
     """
 
     reason: str
@@ -164,10 +170,10 @@ class HistoryGap:
 
 @record
 class HistoryPart:
-    """One page of the former states of the files that have changed since a given time.
+    """One page of the reply to a history query: the earlier states of the shared files that changed after a given time.
 
-    `after` is the cursor for the next page, or 0 on the last page. In the first page, `version` identifies the last
-    change known to have been applied by that time.
+    `after` is the cursor for the next page, or 0 on the last page. On the first page, `version` is the latest version
+    that the shared files are known to have reached by the queried time.
     """
 
     entries: tuple[PastEntry, ...]
@@ -178,10 +184,10 @@ class HistoryPart:
 
 @record
 class ChangeState:
-    """The outcome of a write.
+    """The outcome of a write to the shared files, as looked up after the write timed out.
 
-    `state` is done, refused (`code` gives the reason), not_done or unknown. An unknown write is either too old to look
-    up or still in progress.
+    `state` is "done", "refused" (`code` gives the reason), "not_done" (never applied) or "unknown" (still in progress,
+    or too old to look up).
     """
 
     state: str
@@ -202,7 +208,7 @@ class HeldLock:
 
 @record
 class VerifiedCopy:
-    """The result of one replica's self-check.
+    """The result of an integrity check of one node's replica of the shared files.
 
     `problem` is empty if the replica is intact in memory and on disk, possibly after repair. `mended` is the number of
     repaired entries.
@@ -235,7 +241,9 @@ class LockPart:
 
 
 def _record(record_class: type[T], value: object) -> T:
-    """Build a record from a map. Raise ProtocolError if required fields are missing."""
+    """Build a `record_class` instance from a map that totemd-files sent. Raise ProtocolError if a required field is
+    missing.
+    """
     fields = records.as_map(value)
     names: Any = record_class
     try:
@@ -289,14 +297,14 @@ def status() -> Request[dict[str, Any]]:
 
 
 def stat(path: str | int) -> Request[FileEntry]:
-    """Return an entry's metadata, without its content."""
+    """Return the metadata of a file, directory or link, without its content."""
     return Request("files_stat", {"path": path}, _entry)
 
 
 def stat_to_write(path: str | int) -> Request[tuple[FileEntry, int | None]]:
-    """Return an entry's metadata and the maximum file size.
+    """Return a file's metadata and the maximum size that it may be given, for a caller that is about to write it.
 
-    The size is None if the store is read-only; `status` gives the reason.
+    The maximum is None if the shared files are currently read-only; the `status` request gives the reason.
     """
     return Request("files_stat", {"path": path}, lambda value: (_entry(value), records.as_map(value).get("file_bytes")))
 
@@ -316,10 +324,10 @@ def entries(path: str | int = "/", *, whole: bool = False, after: str = "") -> R
 
 
 def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], ...], bool]]:
-    """Return the next page of a snapshot of all entries, and whether more pages follow.
+    """Return one page of file metadata from a snapshot of the shared files, and whether more pages follow.
 
-    `begin` takes a new snapshot. Each entry is paired with its parent directory's id (`ident`), and its `path` holds
-    only its name.
+    With `begin`, take a new snapshot and return its first page. Each item is (entry, id of its parent directory). An
+    entry's `path` holds only the base name.
     """
 
     def decode(value: object) -> tuple[tuple[tuple[FileEntry, int], ...], bool]:
@@ -342,7 +350,7 @@ def copy_contents(*, begin: bool) -> Request[Contents]:
 def change(
     steps: Sequence[Mapping[str, object]], *, timeout_s: float = TIMEOUT_S, caller: Sequence[str] = ()
 ) -> Request[int]:
-    """Apply several steps atomically and return the version of the last step.
+    """Apply several file operations (steps) atomically, and return the shared files' version after the last one.
 
     Each step is a map, for example:
 
@@ -357,7 +365,9 @@ def change(
     that user.
     """
     if len(steps) > FILES_STEPS_MAX:
-        raise Refused("too_big", f"a change has at most {FILES_STEPS_MAX} steps, not {len(steps)}: split it")
+        raise Refused(
+            "too_big", f"an atomic file change may have at most {FILES_STEPS_MAX} steps, not {len(steps)}: split it"
+        )
     wanted = {"steps": [dict(step) for step in steps], "timeout_s": timeout_s, "caller": list(caller) or None}
     return Request("files_change", wanted, _version)
 
@@ -397,7 +407,7 @@ def rename(path: str, to: str, *, replaces: bool = True) -> Request[int]:
 def set_rights(
     path: str, *, mode: int | None = None, owner: str | None = None, group: str | None = None
 ) -> Request[int]:
-    """Change an entry's mode, owner or group."""
+    """Change the mode, owner or group of a file or directory."""
     return change([{"do": "rights", "path": path, "mode": mode, "owner": owner, "group": group}])
 
 
@@ -407,7 +417,9 @@ def barrier(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
 
 
 def outcome(change: str, *, timeout_s: float = TIMEOUT_S) -> Request[ChangeState]:
-    """Return the outcome of a write that raised `Undecided`. `change` is that exception's `change` attribute."""
+    """Find out whether a write that timed out was applied. `change` is the write's id, from its `Undecided`
+    exception.
+    """
     return Request("files_outcome", {"name": change, "timeout_s": timeout_s}, lambda value: _record(ChangeState, value))
 
 
@@ -428,9 +440,10 @@ def old_versions(path: str) -> Request[tuple[OldVersion, ...]]:
 
 
 def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
-    """Return one page of the old versions that the entries at or below `path` had at the wall-clock time `time_ns`.
+    """Return one page of the file versions at or below `path` that were current at the wall-clock time `time_ns`.
 
-    Only entries that have since changed or been removed are included. The page starts after the path `after`.
+    Only files, directories and links that have since changed or been removed are included. `after` is the cursor from
+    the previous page.
     """
 
     def decode(value: object) -> OldPart:
@@ -447,9 +460,10 @@ def old_content(path: str, version: int) -> Request[bytes]:
 
 
 def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Request[HistoryPart]:
-    """Return one page of the former states of the entries that have changed since `time_ns`, by this node's clock.
+    """Return one page of the earlier states of all shared files that have changed since `time_ns`, by this node's
+    clock.
 
-    The first record for each entry id (`ident`) describes the entry as it was at that time.
+    A file that changed several times has several records. Its first record describes it as it was at `time_ns`.
     """
 
     def decode(value: object) -> HistoryPart:
@@ -460,9 +474,9 @@ def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Re
 
 
 def history_contents(wanted: Sequence[PastEntry]) -> Request[tuple[bytes | None, ...]]:
-    """Return the contents or link targets of up to 1000 entries from `history`.
+    """Return the old file contents or link targets for up to 1000 records of the file history, in the order given.
 
-    The reply covers as many leading entries as fit. An item is None if its content is no longer kept.
+    The result is cut short if they do not all fit into one reply. An item is None if its content is no longer kept.
     """
     pairs = [[entry.number, entry.version] for entry in wanted]
     return Request("files_history_get", {"records": pairs}, lambda value: tuple(_field(value, "contents")))
@@ -471,7 +485,7 @@ def history_contents(wanted: Sequence[PastEntry]) -> Request[tuple[bytes | None,
 def set_limits(
     *, file_bytes: int | None = None, total_bytes: int | None = None, entries: int | None = None
 ) -> Request[None]:
-    """Set the maximum file size, total size and number of entries. None leaves a limit unchanged."""
+    """Set the shared files' limits on file size, total size and number of entries. None leaves a limit unchanged."""
     wanted = {"file_bytes": file_bytes, "total_bytes": total_bytes, "entries": entries}
     return Request("files_limits", wanted, records.nothing)
 
@@ -482,7 +496,7 @@ def forget(nodeid: int) -> Request[None]:
 
 
 def go_on(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
-    """Resume writes with only the online replicas, although they are not a majority. Return the current version.
+    """Force the shared files to accept writes without a majority of replicas online. Return the files' current version.
 
     The other replicas are given up, along with any writes that only they had. The request is rejected if a majority is
     online.
@@ -518,7 +532,10 @@ def values() -> Request[dict[int, dict[str, bytes]]]:
 
 
 def set_value(name: str, value: bytes | None) -> Request[None]:
-    """Publish a named value for this node to all nodes, until its totemd-files exits. None removes the value."""
+    """Publish a key-value pair from this node, readable on all nodes. A `value` of None removes the key.
+
+    The pair lasts until this node's totemd-files exits.
+    """
     return Request("files_set_value", {"name": name, "value": value}, records.nothing)
 
 

@@ -21,13 +21,13 @@ class Metric:
     unit: str
     """The unit: "ms", "s" or "bytes". Empty for plain counts."""
     by: str
-    """The name of the label that distinguishes the metric's values, if it has several; otherwise empty."""
+    """The name of the Prometheus-style label by which this metric is broken down. Empty if it has a single value."""
     value: int | float | str | Mapping[str, int | float] | None
     """The current value, or None if the daemon has none at the moment."""
 
 
 def decode_metrics(value: object) -> tuple[Metric, ...]:
-    """Decode the reply to `metrics`."""
+    """Decode the daemon's reply to a `metrics` request into `Metric` records."""
     return tuple(_metric(found) for found in records.items(value, "metrics"))
 
 

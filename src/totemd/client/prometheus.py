@@ -21,7 +21,7 @@ from totemd.client.records import Member, Node, NodeLink, Status
 from totemd.record import record
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
-"""The HTTP Content-Type for the result of `text`."""
+"""The HTTP Content-Type of the Prometheus text format."""
 
 Sample: TypeAlias = tuple[tuple[str, ...], float]
 """One Prometheus sample: its label values, and its numeric value."""
@@ -42,7 +42,7 @@ class Family:
 
 
 def text(status: Status | None, metrics: Iterable[Metric] = (), nodes: Sequence[Node] = ()) -> bytes:
-    """Render the replies to `status`, `metrics` and `nodes` as UTF-8 text.
+    """Render a node's status, metrics and node list in the Prometheus text format, as UTF-8.
 
     If the daemon did not reply, pass None for `status`: the result then contains only `totemd_up 0`.
     """
@@ -90,7 +90,10 @@ def name_of(metric: Metric) -> str:
 
 
 def labels_of(metric: Metric) -> tuple[str, ...]:
-    """Return the label names. A state becomes a label, as in `totemd_ring_state{state="operational"} 1`."""
+    """Return a metric's Prometheus label names.
+
+    A metric whose value is a string exports it as a label, as in `totemd_ring_state{state="operational"} 1`.
+    """
     if metric.kind == "state":
         return (metric.name.rpartition(".")[2],)
     return (metric.by,) if metric.by else ()
@@ -140,7 +143,7 @@ def _rings(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
 
 
 def _links_of(member: Member) -> Sequence[NodeLink]:
-    """Return a member's links. A single unmonitored link counts as up while its node is a member."""
+    """Return a ring member's links. If its transport does not monitor links, return one link that is marked as up."""
     return member.links or (NodeLink(0, member.address, up=True),)
 
 

@@ -1,10 +1,7 @@
-"""The client side of the native socket protocol, without IO (protocol/, chapter "native socket").
+"""The client side of totemd's own socket protocol, without IO (protocol/, chapter "Native socket").
 
-    caller -> request() -> bytes for the socket
-    bytes from the socket -> append() -> take() -> Welcome | Reply | Pushed | Ready | None (no whole frame yet)
-    the socket ended -> ended() -> the exception that says why
-
-One `ClientProtocol` serves one connection. The async and blocking clients drive the same class.
+`ClientProtocol` encodes requests, decodes received bytes into replies and events, and builds the exception that says
+why a connection ended. One instance serves one connection. The async and the blocking client both use it.
 """
 
 import os
@@ -25,10 +22,12 @@ POST: Final = 0
 """The id shared by all requests that expect no reply."""
 
 QUIET: Final = "quiet"
-"""The feature name for multicasts without a reply."""
+"""The feature name with which the daemon announces that clients may send multicasts without getting a reply to each."""
 
 WHISPER: Final = "whisper"
-"""The feature name for unordered unicast to one node."""
+"""The feature name with which the daemon announces that it can send a group message to one node, outside the total
+order.
+"""
 
 
 @record
@@ -68,7 +67,7 @@ It is reached if an application keeps awaiting replies without consuming its eve
 """
 
 EVENT_COST_BYTES: Final = 256
-"""Approximate memory overhead of a queued event, beyond its frame."""
+"""The estimated memory in bytes that a queued event takes in addition to its encoded size."""
 
 
 @record
@@ -82,7 +81,7 @@ class Reply:
 
 @record
 class Pushed:
-    """An event for the subscription created by request `of`. `cost_bytes` is its memory use while queued."""
+    """An event from the daemon. `of` is its subscription's id, and `cost_bytes` is the memory it takes while queued."""
 
     of: int
     event: object
@@ -91,14 +90,14 @@ class Pushed:
 
 @record
 class Ready:
-    """The notice that requests rejected with try_again may be retried."""
+    """The daemon's notice that it is no longer busy, so that requests rejected with try_again may be retried."""
 
 
 Incoming: TypeAlias = Welcome | Reply | Pushed | Ready
 
 
 def socket_path(path: str | os.PathLike[str] | None, end: ServerInfo = TOTEMD) -> str:
-    """Return `path` if given, else the path from the environment, else the default."""
+    """Return the server's socket path: `path` if given, else the environment variable's value, else the default."""
     return os.fspath(path) if path is not None else os.environ.get(end.variable) or end.socket
 
 
@@ -115,7 +114,9 @@ class ClientProtocol:
         self.welcome: Welcome | None = None
 
     def successor(self) -> "ClientProtocol":
-        """Return the protocol state for the next connection, which never reuses a request id."""
+        """Return a fresh protocol state for a reconnect. Its request ids continue from this connection's, so none is
+        reused.
+        """
         return ClientProtocol(self._name, self.end, self._next_id)
 
     @property
@@ -124,11 +125,13 @@ class ClientProtocol:
         return self._closing_reason is not None
 
     def hello(self) -> bytes:
-        """Return the bytes that open the connection."""
+        """Return the encoded handshake message that a client sends first, with its protocol version and name."""
         return encode_frame({"hello": {"protocol": PROTOCOL_VERSION, "client": self._name}})
 
     def request(self, request: Request[Any]) -> tuple[int, bytes]:
-        """Return a new request id and the bytes to send. Raise Refused (too_big) if the request exceeds a frame."""
+        """Assign an id to a request and encode it; return (id, bytes). Raise Refused (too_big) if the request is too
+        large.
+        """
         request_id = self._next_id
         self._next_id += 1
         return request_id, _encode(request_id, request)
@@ -140,12 +143,12 @@ class ClientProtocol:
 
     @property
     def may_post(self) -> bool:
-        """Whether the daemon supports multicasts without a reply."""
+        """Whether the daemon lets clients send multicasts without getting a confirmation for each one."""
         return self.welcome is not None and QUIET in self.welcome.features
 
     @property
     def may_whisper(self) -> bool:
-        """Whether the daemon supports unordered unicast."""
+        """Whether the daemon can send a process group message to a single node, outside the total order."""
         return self.welcome is not None and WHISPER in self.welcome.features
 
     def append(self, data: bytes) -> None:
@@ -214,7 +217,7 @@ class ClientProtocol:
             return None
         of = frame.get("of")
         if not isinstance(of, int):
-            raise ProtocolError(f"event {name!r} does not identify its subscription")
+            raise ProtocolError(f"invalid message from the server: event {name!r} has no subscription id")
         return Pushed(of, event, size_bytes + EVENT_COST_BYTES)
 
 
@@ -235,12 +238,12 @@ def _error(value: object) -> Refused:
 
 
 def too_many_events() -> ConnectionLost:
-    """Return the error for a client that lets events pile up while it awaits replies."""
+    """Return the error that ends a connection because the application has left too many events unread."""
     return ConnectionLost(f"events were not read: more than {QUEUED_BYTES_MAX} bytes were queued in this client")
 
 
 def why_not_connected(path: str, error: OSError, end: ServerInfo = TOTEMD) -> str:
-    """Return a one-line message for the user: which socket, what is wrong, and what to do."""
+    """Explain a failed connection attempt in one line for the user: which socket, what is wrong, and what to do."""
     if isinstance(error, FileNotFoundError):
         return (
             f"no {end.program} at {path}: there is no such socket. "

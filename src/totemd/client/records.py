@@ -17,7 +17,9 @@ Scalar: TypeAlias = "int | float | str | bytes"
 
 @record
 class Welcome:
-    """The daemon's hello. `incarnation` is a random id that changes on every start of the daemon."""
+    """The daemon's handshake reply to a new client. `incarnation` is a random id that changes on every start of the
+    daemon.
+    """
 
     version: str
     nodeid: NodeId
@@ -32,7 +34,7 @@ class Welcome:
 
 @record
 class NodeLink:
-    """A monitored link to a node. For the local node, the record describes the local end of the link."""
+    """The status of one network link to a node. For the local node, it describes this node's own end of the link."""
 
     number: int
     address: str
@@ -41,7 +43,9 @@ class NodeLink:
     """The reason why the link is down."""
     latency_ms: float | None = None
     mtu_bytes: int | None = None
-    """The MTU for whole packets, as on a network interface. None if the link is down, and for the local end."""
+    """The link's MTU in bytes, including packet headers. None if the link is down, and in the local node's own
+    entry.
+    """
     loss_percent: float | None = None
     """The percentage of roughly the last hundred pings that went unanswered."""
     heard_ago_s: float | None = None
@@ -62,7 +66,7 @@ class Hearing:
     """The percentage of packets lost from this node to the other member."""
     heard_ago_s: float
     asked_again: int
-    """The number of retransmissions that the other member has requested since it started."""
+    """The number of message retransmissions that the remote node has requested since its daemon started."""
 
 
 @record
@@ -82,7 +86,7 @@ class Member:
     None for the local node, for non-members, and if any node of the ring runs corosync or an older totemd.
     """
     version: Annotated[str | None, IfEmpty(None)] = None
-    """The member's totemd version. None: unknown, because it runs corosync or a totemd that announces none."""
+    """The totemd version that this member runs. None if it runs corosync or does not announce its version."""
 
 
 @record
@@ -113,15 +117,15 @@ class Votes:
 
 @record
 class ForcedVotes:
-    """The expected votes forced by an administrator, and the configured number."""
+    """An administrator's override of the expected votes: the forced value, the configured value and the time left."""
 
     votes: int
     configured: int
     seconds_left: float
     timed: bool = True
-    """Whether the forced expected votes have a time limit.
+    """Whether this override of the expected votes expires by itself.
 
-    False if they were set by `totemctl expected` or corosync-quorumtool; `seconds_left` is then 0.
+    Overrides set with `totemctl expected` or corosync-quorumtool do not, and report 0 seconds left.
     """
 
 
@@ -149,13 +153,14 @@ class ConfigurationInForce:
     sealed: Annotated[str | None, IfEmpty(None)]
     """The cipher suite that protects packets (totemd's own or knet's), or None if they are unencrypted."""
     joining: tuple[NodeId, ...]
-    """Nodes that are listed without votes because they have not finished joining."""
+    """The nodes that are still being added to the cluster: they are in the nodelist but have no votes yet."""
     removed: tuple[RemovedNode, ...]
     after_restart: tuple[str, ...] = ()
-    """Keys whose values in the file take effect only when the daemon is restarted."""
+    """The settings that were changed in corosync.conf but take effect only when the daemon is restarted."""
     all_at_once: tuple[str, ...] = ()
-    """The changed keys in `after_restart` that must take effect on all nodes at once: stop every daemon, then start
-    them."""
+    """The changed settings that need a full cluster restart, not a rolling one: stop every daemon, then start them
+    all.
+    """
 
 
 @record
@@ -170,7 +175,9 @@ class Refusal:
 
 @record
 class ClusterWarning:
-    """A problem in a working ring: a machine-readable kind, the affected nodes, and a text with the remedy."""
+    """A warning about a problem in a running cluster: its kind, the affected nodes, and a text that says how to fix
+    it.
+    """
 
     kind: str
     """The kind of warning, such as "nodelist", "transport" or "options". More values may be added."""
@@ -195,46 +202,68 @@ class FailureTimeout:
     """How long a host may be unreachable before the others go on without it."""
 
     seconds: float
-    """This node's own failure timeout, in seconds. 0 means that the failure detector and the quorum lease are off."""
-    source: str
-    """Where the failure timeout comes from: the `silence` or `token` setting, or a default for managed clusters.
+    """This node's setting for how long a host may be unreachable before it is declared failed, in seconds.
 
-    The values are "silence", "token", "managed" and "managed_guest". More may be added.
+    0 turns off totemd's failure detector and its quorum lease (the time limit on counting another member's vote).
+    """
+    source: str
+    """Where this node's failure timeout comes from. More values may be added.
+
+    "silence" and "token" name the corosync.conf option that determined it. "managed" is the default for clusters whose
+    configuration totemd replicates, and "managed_guest" is that default in a virtual machine.
     """
     ring_seconds: float | None
-    """The failure timeout in effect, which is the longest among the members. None if the ring has no quorum lease."""
+    """The failure timeout that the ring uses, in seconds: the longest of its members' settings.
+
+    None if the ring runs without quorum leases (the time limit on counting another member's vote).
+    """
     failover_seconds: float
     """The time from a host failure until the other nodes start to install a ring without that host."""
     without_lease: tuple[NodeId, ...]
-    """Members that do not take part in the quorum lease: they run corosync or an older totemd, or have `silence: 0`."""
+    """The members that do not use quorum leases (time-limited promises not to vote in another partition).
+
+    They run corosync or an older totemd, or have turned leases off with `silence: 0`.
+    """
 
 
 @record
 class QuorumLease:
-    """The state of the quorum lease: a member's vote counts on this node only while that member keeps renewing a
-    time-limited promise not to vote in a ring without this node.
+    """The state of this node's quorum lease, which keeps two partitions from having quorum at the same time.
+
+    Each member regularly promises, for a limited time, not to vote in a ring without this node. This node counts a
+    member's vote only while that promise is valid.
     """
 
     granted_by: tuple[NodeId, ...]
     withheld_by: tuple[NodeId, ...]
-    """Members whose votes do not count yet, because they promised them to nodes outside this ring and those promises
-    have not expired.
+    """The members whose votes do not count for quorum yet, because nodes outside this ring may still be counting
+    them.
     """
     own_vote_in_s: float
-    """Seconds until this node's own vote counts again. It is withheld while still promised to nodes outside the
-    ring."""
+    """Seconds until this node's vote counts for quorum again. Until then, nodes outside the ring may still be
+    counting it.
+    """
     blocks_quorum: str = ""
-    """Why the ring has no quorum although enough votes are present; empty unless the lease is the reason."""
+    """A message that explains why a ring with enough votes still has no quorum.
+
+    It is empty unless the cause is the quorum lease, under which a member's vote counts only while the member keeps
+    renewing it.
+    """
 
 
 @record
 class QuarantinedNode:
-    """A node that is excluded from the ring until its links have passed a probation period."""
+    """A node that is excluded from the ring for network faults, until its links have stayed healthy for a test
+    period.
+    """
 
     nodeid: NodeId
     reason: str
-    """Why the node was quarantined: "silent", "flapping", "loss", "delay", "mtu", "unicast" or "cut". More may be
-    added."""
+    """The network fault for which the node is temporarily excluded from the ring. More values may be added.
+
+    The values are "silent" (unreachable), "flapping", "loss", "delay", "mtu" (large packets are lost), "unicast"
+    (unicast packets are lost) and "cut" (no connectivity to some members).
+    """
     evidence: str
     """The measurements that led to the quarantine, as human-readable text."""
     strikes: int
@@ -242,8 +271,7 @@ class QuarantinedNode:
     eviction."""
     since_s: float
     state: str
-    """The phase of the quarantine: "waiting" for the next attempt, or "probation" while the node's links are being
-    tested."""
+    """The phase of the node's quarantine: "waiting" until its links are next tested, or "probation" during the test."""
     next_attempt_in_s: float
     probation_s: float
     """How long the node's links must stay healthy before it is readmitted."""
@@ -281,13 +309,13 @@ class Status:
     syncing: Annotated[bool, IfEmpty(False)]
     provider: Annotated[str | None, IfEmpty(None)]
     quorate: bool
-    votes: Annotated[Votes, IfEmpty(Votes(0, 0, 0, 0))]
-    """The vote counts; all 0 without a quorum provider, in which case older daemons send nil."""
+    votes: Annotated[Votes, IfEmpty(Votes(0, 0, 0, 0))]  # older daemons send nil without a quorum provider
+    """The expected, highest expected, total and quorum vote counts. All are 0 if no quorum provider is configured."""
     flags: tuple[str, ...]
     members: tuple[Member, ...]
     last_change: LastChange | None
     forced: ForcedVotes | None = None
-    """The forced expected votes, or None if they are not forced."""
+    """An administrator's override of the expected votes, or None if there is none."""
     configuration: ConfigurationInForce | None = None
     """The active configuration. None if the daemon is too old to report it."""
     refused_by: tuple[Refusal, ...] = ()
@@ -295,10 +323,12 @@ class Status:
     kept_out: KeptOut | None = None
     """The reason why this node excludes itself from the ring, or None if it takes part."""
     failure_timeout: FailureTimeout | None = None
-    """The failure timeout. None if the daemon is too old to report it."""
+    """How long a host may be unreachable before it is declared failed. None if the daemon is too old to report this."""
     lease: QuorumLease | None = None
-    """The state of the quorum lease, which determines whose votes this node may count. None if the ring uses no
-    lease."""
+    """The state of the quorum lease, under which a member's vote counts only while the member keeps renewing it.
+
+    None if the ring does not use quorum leases.
+    """
     quarantined: tuple[QuarantinedNode, ...] = ()
     excluded_by: tuple[NodeId, ...] = ()
     """Nodes that have quarantined this node, that is, temporarily refuse to let it rejoin their ring."""
@@ -312,10 +342,10 @@ class Status:
 
 @record
 class Membership:
-    """A ring configuration change.
+    """An event that reports a change of the ring's membership.
 
-    `kind` is "regular", or "transitional" for the members that move to the next ring together. Older daemons report no
-    `cause`.
+    `kind` is "regular" or "transitional". A transitional membership lists only the nodes that move from the old ring to
+    the new one together. `cause` is None if the daemon is too old to report it.
     """
 
     kind: Annotated[str, IfEmpty("regular")]
@@ -329,7 +359,7 @@ class Membership:
 
 @record
 class NodeState:
-    """A node as votequorum sees it."""
+    """A node's id and its votequorum state: "member", "dead" or "leaving"."""
 
     nodeid: NodeId
     state: str
@@ -350,24 +380,28 @@ class QuorumStatus:
 
 @record
 class Reloaded:
-    """The other members' responses to a reload that succeeded on this node."""
+    """The result of a cluster-wide configuration reload that succeeded here: which other nodes refused or did not
+    answer.
+    """
 
     refused: tuple[tuple[NodeId, str], ...]
     """The nodes that rejected their configuration file, each with its reason."""
     silent: tuple[NodeId, ...]
-    """The nodes that did not respond."""
+    """The nodes that did not report a result for the configuration reload."""
 
 
 @record
 class ExpectedVotes:
-    """The number of expected votes changed."""
+    """An event that reports a new value of the cluster's expected votes."""
 
     expected_votes: int
 
 
 @record
 class Synchronized:
-    """All members of `ring` have synchronized their services, and multicasts resume."""
+    """An event that reports that all members of the new `ring` have synchronized their services, so multicasts
+    resume.
+    """
 
     ring: RingId
 
@@ -382,7 +416,9 @@ class GroupMember:
 
 @record
 class GroupChange:
-    """A process that joined or left; `reason` is "join", "leave", "nodedown", "nodeup" or "procdown"."""
+    """A process that joined or left a process group; `reason` is "join", "leave", "nodedown", "nodeup" or
+    "procdown".
+    """
 
     nodeid: NodeId
     pid: int
@@ -401,7 +437,7 @@ class Delivered:
 
 @record
 class Whispered:
-    """An unordered unicast message, delivered only to the group members on this node."""
+    """A process group message that was sent only to the members on this node, outside the total order."""
 
     group: bytes
     nodeid: NodeId
@@ -448,7 +484,9 @@ class CmapChanged:
 
 @record
 class HistoryEvent:
-    """An event in the cluster history, recorded by `node` with that node's sequence `number`."""
+    """An event in the cluster history. `node` is the node that recorded it, and `number` is its sequence number
+    there.
+    """
 
     node: NodeId
     number: int
@@ -467,9 +505,11 @@ class HistoryEvent:
 
 @record
 class DaemonRestarted:
-    """The connection was lost for `reason` and has been re-established. Events may have been missed in between.
+    """An event that reports that the client lost its connection for `reason` and has reconnected. Events may be
+    missing.
 
-    If `incarnation` differs from `previous`, the daemon restarted. Otherwise only this connection was closed.
+    `previous` and `incarnation` identify the daemon process before and after. If they are equal, the daemon did not
+    restart and only this connection was closed.
     """
 
     incarnation: str
@@ -555,7 +595,9 @@ def decode_events(value: object) -> tuple[HistoryEvent, ...]:
 
 
 def decode_current(value: object) -> tuple[Membership | QuorumStatus, ...]:
-    """Decode the reply to `track`: the state at the time of subscribing, expressed as events."""
+    """Decode the initial membership and quorum state that the daemon sends to a new subscriber, and return it as
+    events.
+    """
     current = decode(_TrackReply, value)
     return tuple(event for event in (current.membership, current.quorum) if event is not None)
 
@@ -600,13 +642,17 @@ _EVENTS: dict[str, Callable[[object], "Event"]] = {
 
 
 def decode_event(name: str, data: object) -> Event | None:
-    """Decode the event `name`. Return None if this version does not know the name."""
+    """Decode an event from the daemon into its record. Return None if this library does not know the event type
+    `name`.
+    """
     decoder = _EVENTS.get(name)
     return decoder(data) if decoder else None
 
 
 def decode_reloaded(value: object) -> Reloaded:
-    """Decode the reply to `reload`. Daemons of version 0.1.0 do not report on the other members."""
+    """Decode the result of a configuration reload. Its node lists are empty if the daemon (0.1.0) does not report
+    them.
+    """
     refusals = decode_list(Refusal, value, "refused")
     return decode(Reloaded, value, refused=tuple((refusal.nodeid, refusal.reason) for refusal in refusals))
 

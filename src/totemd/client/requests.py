@@ -26,7 +26,10 @@ T = TypeVar("T")
 
 
 class Request(Generic[T]):
-    """A request named `do` with its `arguments`. `decode` converts the reply to a T or raises ProtocolError."""
+    """A request to the server: the operation's name (`do`), its `arguments`, and the function that decodes its reply.
+
+    `decode` raises ProtocolError if the reply is malformed.
+    """
 
     __slots__ = ("arguments", "decode", "do")
 
@@ -95,7 +98,9 @@ def expected(votes: int) -> Request[None]:
 
 
 def force_expected(votes: int, seconds: int, *, yes: bool) -> Request[None]:
-    """Force the expected votes on all members for `seconds`. A value below the configured one requires `yes`."""
+    """Override the expected votes on all members for `seconds`. Pass `yes` to confirm a value below the configured
+    one.
+    """
     return Request("force_expected", {"votes": votes, "seconds": seconds, "yes": yes}, records.nothing)
 
 
@@ -152,7 +157,10 @@ def cpg_groups() -> Request[tuple[GroupInfo, ...]]:
 
 
 def _of_map(arguments: dict[str, object], map_name: str) -> dict[str, object]:
-    """Add the map name to `arguments`, omitting the default map because older daemons support no other."""
+    """Add the map name (such as "stats") to a cmap request's `arguments`.
+
+    The default map, "icmap", is not named, because older daemons do not accept the argument.
+    """
     return arguments if map_name == "icmap" else {**arguments, "map": map_name}
 
 
@@ -202,9 +210,9 @@ def shutdown() -> Request[None]:
 
 
 def pause(seconds: int) -> Request[None]:
-    """Announce that this host is about to be paused.
+    """Announce that this host is about to be paused, for example for a virtual machine snapshot.
 
-    The other members wait for this node for `seconds`, counted from the reply.
+    The other members do not declare this node failed for `seconds`, counted from when this call returns.
     """
     return Request("pause", {"seconds": seconds}, records.nothing)
 
@@ -218,11 +226,12 @@ def presence_watch(timeout_s: float) -> Request[None]:
 
 
 def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]]:
-    """Tell the daemon that this process is alive, which restarts the timeout set with `presence_watch`.
+    """Tell the daemon that this process (totemd-files) is alive, and ask whether a majority still counts it as a
+    member.
 
-    Returns a pair. The first item, the term, is a number that changes whenever this node has been without quorum lease
-    grants from a majority; it is 0 if the daemon cannot confirm that the process is present in a majority now. The
-    second lists the nodes that currently grant the lease.
+    This restarts the timeout set with `presence_watch`. Returns (term, nodes). `term` is a number that stays the same
+    as long as this node has a majority's support without a break; it is 0 if membership cannot be confirmed now.
+    `nodes` are the nodes that currently give that support, through a quorum lease.
     """
 
     def decode(value: object) -> tuple[int, tuple[NodeId, ...]]:
@@ -233,7 +242,9 @@ def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]
 
 
 def readmit(nodeid: NodeId) -> Request[None]:
-    """Let a quarantined node skip the rest of its waiting time, on all members. Its links must still pass probation.
+    """Let a node that was quarantined for network faults try to rejoin now. Its links must still prove healthy.
+
+    The request ends the node's waiting time on all members.
 
     Raises Refused ("not_exist") if the node is not quarantined.
     """
@@ -263,7 +274,7 @@ def cluster_tickets() -> Request[dict[str, Any]]:
 
 
 def cluster_revoke(ticket: str) -> Request[dict[str, Any]]:
-    """Revoke one of this node's join tickets by id, or every open ticket with "all". Returns a map with `tickets`."""
+    """Revoke one of this node's join tickets by id, or every unused ticket with "all". Returns a map with `tickets`."""
     return Request("cluster_revoke", {"ticket": ticket}, records.as_map)
 
 
@@ -308,22 +319,24 @@ def config_validate(text: str) -> Request[ChangeOutcome]:
 def config_propose(
     text: str, *, base_version: int | None = None, what: str = "", rollback_after_s: int | None = None
 ) -> Request[ChangeOutcome]:
-    """Propose `text` as the cluster's next configuration. Returns when it is active on this node or was rejected.
+    """Propose `text` as the cluster's next configuration. Wait until it is active on this node or rejected.
 
-    `base_version` is the version that the text was derived from; None means the active one. If the cluster then has no
-    quorum for `rollback_after_s` seconds (default 30), nodes roll back on their own where that is safe.
+    `base_version` is the version that the text was derived from; None means the active one. If the change leaves the
+    cluster without quorum for `rollback_after_s` seconds (default 30), nodes roll back on their own where that is safe.
     """
     arguments = {"text": text, "base_version": base_version, "what": what, "rollback_after_s": rollback_after_s}
     return Request("config_propose", arguments, config_records.decode_outcome)
 
 
 def config_rollback(version: int | None = None) -> Request[ChangeOutcome]:
-    """Propose the text of an earlier version, by default the previous one, as the next version."""
+    """Restore an earlier `version` of the cluster's configuration (default: the previous one) by proposing it as a
+    new version.
+    """
     return Request("config_rollback", {"version": version}, config_records.decode_outcome)
 
 
 def config_rotate_key() -> Request[ChangeOutcome]:
-    """Switch the ring to a new encryption key, which every node receives with the change. No message is lost."""
+    """Switch the ring to a new encryption key, which is distributed to all nodes automatically. No message is lost."""
     return Request("config_rotate_key", {}, config_records.decode_outcome)
 
 
@@ -351,7 +364,7 @@ def _joined(words: object) -> str:
 def history_note(kind: str, text: str) -> Request[None]:
     """Add an event to the cluster history, on behalf of one of totemd's own services.
 
-    `text` completes a sentence that starts with "node N".
+    The daemon prefixes `text` with "node N", where N is this node's id.
     """
     return Request("history_note", {"kind": str(kind), "text": text}, records.nothing)
 

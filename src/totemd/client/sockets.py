@@ -4,7 +4,9 @@ import socket
 
 
 def new_socket(buffer_bytes: int) -> socket.socket:
-    """Return an unconnected socket with the given send buffer size, capped by the host's limit. 0 keeps the default."""
+    """Return an unconnected Unix socket with a send buffer of `buffer_bytes` (0: default), capped by the kernel's
+    limit.
+    """
     made = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     if buffer_bytes:
         made.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, buffer_bytes)

@@ -78,7 +78,7 @@ def test_a_request_without_an_id_is_no_frame(ident: object) -> None:
     client.send({"id": ident, "do": "ping"})
     (answer,) = client.take()
     assert answer["error"]["code"] == "bad_frame"
-    assert 'needs an "id", an integer from 0' in answer["error"]["message"]
+    assert 'needs an "id" that is an integer from 0' in answer["error"]["message"]
     assert client.session.closing
 
 

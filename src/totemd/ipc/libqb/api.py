@@ -1,8 +1,8 @@
-"""The interface between a libqb connection and the front end of its service.
+"""The interfaces between a libqb client connection and the request handler of its service (cpg, cmap and so on).
 
 A connection belongs to one service and one client. It validates the common request header, passes the request to the
-front end, and carries responses and events to the client. The front end knows the service's messages, and nothing of
-ring buffers, sockets or flow control.
+handler, and carries responses and events to the client. The handler (called a front end) knows the service's messages,
+and nothing of ring buffers, sockets or flow control.
 """
 
 from collections.abc import Callable, Sequence
@@ -26,8 +26,9 @@ class Port(Protocol):
         """Whether the client has read-only access."""
 
     def respond(self, message: bytes) -> None:
-        """Send the response to a request for which `Front.handle` returned None. Do nothing if the client has
-        disconnected."""
+        """Send the client a response that its request's handler had deferred. Do nothing if the client has
+        disconnected.
+        """
 
     def send_event(self, message: bytes) -> None:
         """Send an event to the client, after all earlier ones. A client that leaves too much unread is disconnected."""
@@ -43,10 +44,11 @@ class Front(Protocol):
     """
 
     def handle(self, function: int, message: bytes) -> bytes | None:
-        """Serve a request and return the response; None if there is none, or it is deferred to `Port.respond`.
+        """Serve one libqb request and return the response. Return None if the response is sent later or none is needed.
 
-        `message` includes the header, whose size field and id (`function`) are already validated. A request that is too
-        short for its fields gets INVALID_PARAM. The connection turns a ServiceError into a header-only response.
+        `function` is the request's type id. `message` is the whole request, whose header is already validated. A
+        request that is too short for its fields gets INVALID_PARAM. If this method raises ServiceError, the client gets
+        a response with only the error code.
         """
 
     def close(self) -> None:
@@ -54,27 +56,29 @@ class Front(Protocol):
 
 
 HandleBatch: TypeAlias = Callable[[Sequence[bytes], int], int]
-"""The type of a front end's optional `handle_batch` method, which serves several consecutive requests in one call.
+"""The type of an optional method with which a libqb request handler serves several requests in one call.
 
-It takes a list of complete but unvalidated requests and the index to start at, and returns how many it served. It stops
-at the first request that is invalid or cannot be batched, which then takes the normal path. Batched requests have no
-response, and none is served while flow control rejects them.
+The method takes a list of unvalidated requests and the index to start at, and returns how many it served. It stops at
+the first request that is invalid or cannot be batched; the caller then handles that request individually. Only requests
+that need no response can be batched, and flow control still applies.
 """
 
 
 @record
 class QbService:
-    """A service with its own libqb socket."""
+    """The definition of one corosync service (such as cpg) for libqb clients: socket name, request rules and
+    handler.
+    """
 
     name: str
-    """The name of the abstract socket."""
+    """The service's name, such as "cpg", which is also the name of its abstract Unix socket."""
     service_id: int
     functions: int
     """The number of request types that the service has. Their ids start at 0."""
     flow_controlled: frozenset[int]
-    """Requests that are rejected with TRY_AGAIN while the ring synchronizes or its queue is full."""
+    """The ids of the request types that get TRY_AGAIN while the ring is synchronizing or the send queue is full."""
     unanswered: frozenset[int]
-    """Requests that never have a response."""
+    """The ids of the request types to which the daemon sends no response, such as cpg multicasts."""
     make: Callable[[Services, Port], Front]
     for_readers: frozenset[int] = frozenset()
-    """Requests that read-only users may send."""
+    """The ids of the request types that users with read-only access may send."""

@@ -1,4 +1,7 @@
-"""The libcfg front end: links, kills, shutdown with the clients' consent, reload (protocol/, "Library messages")."""
+"""Serves clients of corosync's libcfg: link status, killing a node, shutdown and configuration reload.
+
+The messages are specified in protocol/, chapter "Library messages".
+"""
 
 from collections.abc import Callable
 from enum import IntEnum
@@ -16,7 +19,7 @@ from totemd.services.links import LinkStatus, NodeStatus, packed_address
 
 
 class Request(IntEnum):
-    """Ids of the requests."""
+    """The message ids of the requests that libcfg sends."""
 
     RINGSTATUSGET = 0
     RINGREENABLE = 1
@@ -33,7 +36,7 @@ class Request(IntEnum):
 
 
 class Reply(IntEnum):
-    """Ids of responses, and of the one event."""
+    """The message ids of the responses sent to libcfg, and of the event that asks a client to agree to a shutdown."""
 
     RINGSTATUSGET = 0
     RINGREENABLE = 1
@@ -58,7 +61,7 @@ STATUS_LINKS: Final = 8
 
 NODE_STATUS_VERSION: Final = 1
 LINK_OK: Final = "OK"
-"""The status of a link that the transport does not monitor."""
+"""The status string that libcfg clients get for a link whose health the transport does not monitor."""
 
 SHUTDOWN_AGREED: Final = 1
 
@@ -107,16 +110,19 @@ class CfgFront:
         return self._handlers[function](message)
 
     def close(self) -> None:
-        """Clean up after the client has disconnected: cancel a shutdown that it requested, and count it as agreeing to
-        a shutdown that another client requested."""
+        """Clean up after a libcfg client has disconnected.
+
+        If this client requested a shutdown, the shutdown is cancelled. If it was asked to agree to one, it counts as
+        having agreed.
+        """
         self._cfg.disconnect(self)
 
     def push(self, event: object) -> None:
-        """Send the client an event that asks whether it agrees to a shutdown, or reports that this question has timed
-        out.
+        """Ask the libcfg client whether it agrees to a shutdown of the daemon, or tell it that the time to answer is
+        up.
 
-        libcfg presents both as a shutdown request, so nothing is sent if the shutdown was cancelled because its
-        requester disconnected.
+        The client is not told when a shutdown is cancelled because its requester disconnected: libcfg would present
+        that event as a new shutdown request.
         """
         if isinstance(event, ShutdownTested) and not event.caller_gone:
             code = Code.TIMEOUT if event.cancelled else Code.OK
@@ -219,7 +225,7 @@ class CfgFront:
 
 
 def _node_status_body(status: NodeStatus) -> bytes:
-    """Encode version 1 of a node's status: each link in the slot of its number, and zeros in unused slots."""
+    """Encode a node's link status as libcfg's node status structure, version 1. Unused link slots are zeroed."""
     body = bytearray(_NODE_STATUS.size + STATUS_LINKS * _STATUS_LINK.size)
     _NODE_STATUS.pack_into(body, 0, NODE_STATUS_VERSION, status.nodeid, status.reachable, 0, 0, 0, 0, 0)
     for way in status.ways:

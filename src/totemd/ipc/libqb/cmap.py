@@ -1,7 +1,7 @@
-"""The libcmap front end: the configuration map and the statistics map (chapter "Library messages").
+"""Serves the configuration map and the statistics map to libcmap clients (protocol/, chapter "Library messages").
 
 A connection uses one of the two maps at a time, and can switch only while it has no iterators or trackers. Read-only
-users cannot see other programs' keys, which may be secrets.
+users cannot see keys that other clients have stored, which may hold secrets.
 """
 
 from collections.abc import Callable, Iterator
@@ -22,10 +22,10 @@ from totemd.services.cmap import CmapChanged, TrackKind
 from totemd.services.cmap.rules import is_public
 
 TRACK_PREFIX: Final = 8
-"""The flag in a track request that makes its key a prefix. The other bits are those of `TrackKind`."""
+"""The flag with which a libcmap client tracks all keys that start with a given prefix, instead of one exact key."""
 
 NOTIFY: Final = 9
-"""The id of cmap's only event."""
+"""The message id of the event that tells a libcmap client that a tracked key has changed."""
 
 _NAME_AT: Final = REQUEST_HEADER.size
 _FIELDS_AT: Final = _NAME_AT + NAME.size
@@ -40,7 +40,7 @@ _NOTIFIED: Final = Struct("=i4xB7xB7xQQ")
 
 
 class Map(Protocol):
-    """The interface common to `services.cmap.Cmap` and `services.cmap.Statistics`."""
+    """The interface for reading, changing and tracking keys, common to cmap's configuration map and statistics map."""
 
     def get(self, key: str) -> CmapEntry: ...
 
@@ -78,7 +78,9 @@ def _may_read(port: Port, key: str) -> bool:
 
 
 def encode_notification(client_handle: int, change: CmapChanged) -> bytes:
-    """Encode a change event. A missing old or new value has type 0 and length 0."""
+    """Encode the libcmap event for a changed key. If the key has no old or no new value, that value has type 0 and
+    length 0.
+    """
     new = b"" if change.new is None else encode_value(change.new)
     old = b"" if change.old is None else encode_value(change.old)
     new_type = 0 if change.new is None else change.new.type.value
@@ -98,11 +100,14 @@ class CmapFront:
         self._handles = 0
         self._iterators: dict[int, Iterator[tuple[str, CmapEntry]]] = {}
         self._trackers: dict[int, tuple[int, _Tracker]] = {}
-        """The client's key trackers, by the handle given to the client. Each value is the tracker's handle in the cmap
-        service, and the tracker itself."""
+        """This client's subscriptions to key changes, as {handle given to the client: (cmap service's handle,
+        tracker)}.
+        """
 
     def handle(self, function: int, message: bytes) -> bytes | None:
-        """Serve a request. Each has exactly one response, which has its full size even on error."""
+        """Serve a libcmap request and return its response. An error response is zero-padded to the response
+        structure's size.
+        """
         request = _REQUESTS[function]
         try:
             demand_size(message, request.size_min)
@@ -241,7 +246,7 @@ class _Request:
     size_min: int
     response_id: int
     body_size: int
-    """The size of an error response, without its header."""
+    """The number of zero bytes sent as the response body if this type of request fails."""
     serve: Callable[[CmapFront, bytes], bytes]
     for_readers: bool = False
 

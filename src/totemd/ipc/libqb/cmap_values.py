@@ -12,7 +12,7 @@ from totemd.errors import Code, ServiceError
 from totemd.limits import CMAP_KEY_MAX
 
 NAME: Final = Struct("=H6x256s")
-"""A key or prefix field: its length and a fixed-size buffer."""
+"""The binary layout of a key name in libcmap messages: a 16-bit length and a 256-byte buffer."""
 
 _NUMBERS: Final = {
     CmapType.I8: Struct("=b"),
@@ -30,8 +30,9 @@ _TYPES: Final = {kind.value: kind for kind in CmapType}
 
 
 def encode_value(entry: CmapEntry) -> bytes:
-    """Encode a cmap value in libcmap's format. The entry must have been read from a map, which guarantees that the
-    value fits its type."""
+    """Encode a stored cmap value in libcmap's format. The value is not validated again: that was done when it was
+    stored.
+    """
     value = entry.value
     if isinstance(value, str):
         return value.encode() + b"\0"
@@ -46,7 +47,7 @@ def value_size(entry: CmapEntry) -> int:
 
 
 def decode_value(kind: int, data: bytes) -> CmapEntry:
-    """Decode a client's value. ServiceError: INVALID_PARAM (unknown type, or invalid bytes for the type).
+    """Decode a value sent by a libcmap client. Raise ServiceError (INVALID_PARAM) if its type or bytes are invalid.
 
     Strings must be UTF-8, because every reader of the map treats them as text.
     """
@@ -82,9 +83,9 @@ def encode_name(key: str) -> bytes:
 
 
 def decode_name(message: bytes, offset: int) -> str:
-    """Decode the key at `offset`, up to its length or the first NUL. ServiceError: NAME_TOO_LONG.
+    """Decode the cmap key name at `offset` in a request. Raise ServiceError (NAME_TOO_LONG) if the name is too long.
 
-    Invalid bytes decode to invalid characters, which the map rejects.
+    The name ends at its declared length or at the first NUL. Its characters are validated later, by the cmap service.
     """
     length, room = NAME.unpack_from(message, offset)
     if length > CMAP_KEY_MAX:

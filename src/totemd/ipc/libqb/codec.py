@@ -14,7 +14,7 @@ REQUEST_HEADER: Final = Struct("=i4xi4x")
 RESPONSE_HEADER: Final = Struct("=i4xi4xi4x")
 """The header of a libqb response or event: its id, the size of the whole message, and the error code."""
 RING_ID: Final = Struct("=I4xQ")
-"""The representative's node id and the ring's number."""
+"""The binary layout of a ring id in libqb messages: the representative's node id and the ring sequence number."""
 
 
 def response(ident: int, code: Code = Code.OK, body: bytes = b"") -> bytes:

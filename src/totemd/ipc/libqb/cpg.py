@@ -1,4 +1,4 @@
-"""The libcpg front end: each connection is one process in at most one group [LIB-301].
+"""Serves clients of corosync's libcpg. A connection can be in one process group at a time (protocol/, [LIB-301]).
 
 It improves on corosync in two ways: a connection may join again after its leave has been delivered, and a multicast
 with the guarantee "safe" is delivered only once every member has it.
@@ -26,8 +26,10 @@ from totemd.wire.groups import Buffer
 _Entries = Iterator[tuple[bytes, NodeId, int]]
 
 _ENCODER: Final = EventEncoder()
-"""The cpg event encoder shared by all connections. It caches by event identity, so several nodes in one process can
-share it too."""
+"""The encoder of cpg events, shared by all libcpg connections so that each event is encoded only once.
+
+Sharing is also safe between simulated nodes in one process, because the cache compares events by object identity.
+"""
 _MULTICAST: Final = int(CpgRequest.MULTICAST)
 _MULTICAST_SIZE: Final = messages.MULTICAST.size
 _WHOLE_MULTICAST: Final = messages.WHOLE_MULTICAST
@@ -48,7 +50,7 @@ class CpgFront:
         self._send = port.send_event
         self._send_all = port.send_events
         self._process: tuple[bytes, int] | None = None
-        """The group and process id of the last join."""
+        """The group name and process id in this client's latest successful join request; None before its first join."""
         self._iterations: dict[int, _Entries] = {}
         self._last_handle = 0
         shared: SharedBuffers = services.shared_buffers
@@ -99,7 +101,7 @@ class CpgFront:
         self._cpg.disconnect(self)
 
     def push(self, event: object) -> None:
-        """Queue a cpg event."""
+        """Encode a process group event, such as a message or a membership change, and send it to the libcpg client."""
         message = _ENCODER.encode(event)
         if message is not None:
             self._send(message)
@@ -150,8 +152,11 @@ class CpgFront:
         self._cpg.multicast(self, data, safe=guarantee == _SAFE)
 
     def _report(self, error: ServiceError) -> None:
-        """Log that a client's multicast was dropped, because no response tells the client. The text omits varying
-        details, so that the log's limit on repeated lines applies."""
+        """Log a warning that a client's multicast was dropped. The client itself is not told: multicasts get no
+        response.
+
+        The warning has no per-message details, so that the log can suppress identical repeats.
+        """
         if error.code is not Code.TRY_AGAIN:
             text = f"dropped a multicast of process {self._credentials.pid}: {error.code.name}"
             self._node.log("warning", "CPG", text)
@@ -164,7 +169,8 @@ class CpgFront:
         if len(fragment) < size or kind is None:
             raise ServiceError(
                 Code.INVALID_PARAM,
-                f"invalid cpg message fragment: type {part}, {len(fragment)} of {size} declared bytes",
+                f"invalid cpg message fragment: it has type {part} and {len(fragment)} bytes, "
+                f"expected type 1 to 3 and {size} bytes",
             )
         self._cpg.partial_multicast(self, fragment, kind, total, safe=guarantee == _SAFE)
         return response(answer)
@@ -227,8 +233,9 @@ class CpgFront:
 
 
 def _in_order(groups: tuple[CpgGroup, ...]) -> list[CpgGroup]:
-    """Sort process groups in corosync's iteration order [LIB-303]: descending by the node id and pid of each group's
-    first member, and newest first on a tie.
+    """Sort process groups into the order in which corosync's cpg iteration lists them (protocol/, [LIB-303]).
+
+    The order is descending by the node id and pid of each group's first member. On a tie, the newest group is first.
     """
     return sorted(groups, key=lambda known: (known.members[0].nodeid, known.members[0].pid))[::-1]
 

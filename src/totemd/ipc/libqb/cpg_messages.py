@@ -27,7 +27,7 @@ from totemd.wire.cpg import MCAST_OVERHEAD
 
 
 class CpgRequest(IntEnum):
-    """Ids of requests [LIB-301]."""
+    """The message ids of the requests that libcpg sends (protocol/, [LIB-301])."""
 
     JOIN = 0
     LEAVE = 1
@@ -45,7 +45,7 @@ class CpgRequest(IntEnum):
 
 
 class CpgEvent(IntEnum):
-    """Ids of events [LIB-302]."""
+    """The message ids of the events sent to libcpg (protocol/, [LIB-302])."""
 
     MEMBERSHIP_CHANGED = 4
     DELIVERED = 5
@@ -54,7 +54,7 @@ class CpgEvent(IntEnum):
 
 
 class IterationType(IntEnum):
-    """The kinds of iteration over groups."""
+    """What a cpg iteration lists: only the group names, the members of one group, or the members of all groups."""
 
     NAMES = 1
     ONE_GROUP = 2
@@ -62,7 +62,7 @@ class IterationType(IntEnum):
 
 
 FLAG_INITIAL_CONFIGURATION: Final = 1
-"""Join flag: send the ring's membership after the join."""
+"""The flag in a cpg join request that asks for an initial event with the ring's current membership."""
 GUARANTEE_SAFE: Final = 3
 """The value of a multicast's guarantee field that asks for safe delivery. 0 (none), 1 (fifo) and 2 (agreed) all get
 agreed order."""
@@ -84,7 +84,7 @@ ZERO_COPY_FREE: Final = Struct("=16xQQ")
 # The two multicast requests use the response header's layout.
 MULTICAST: Final = Struct("=24xI4xI4x")
 WHOLE_MULTICAST: Final = Struct("=i4xi12xI4xI4x")
-"""A multicast including its header: id, message size, guarantee, payload size."""
+"""The binary layout of a cpg multicast request up to its payload: request id, total size, guarantee, payload size."""
 PARTIAL_MULTICAST: Final = Struct("=24xI4xI4xI4xI4x")
 
 _ADDRESS: Final = Struct("=I4xI4xI4x")
@@ -101,31 +101,35 @@ _DELIVERED_ID: Final = int(CpgEvent.DELIVERED)
 
 
 def group_name(length: int, padded: bytes) -> bytes:
-    """Extract a group name from its field. ServiceError: NAME_TOO_LONG."""
+    """Return a process group's name without its padding. Raise ServiceError (NAME_TOO_LONG) if `length` is too
+    large.
+    """
     if length > CPG_NAME_MAX:
         raise ServiceError(Code.NAME_TOO_LONG, f"process group name is too long: {length} bytes, limit {CPG_NAME_MAX}")
     return padded[:length]
 
 
 def membership_response(ident: int, members: Sequence[CpgMember]) -> bytes:
-    """Encode the fixed-size reply to MEMBERSHIP. Its reason fields are left 0."""
+    """Encode the fixed-size reply to cpg_membership_get: a group's members, each with a join/leave reason of 0."""
     shown = members[:LIST_MAX]
     body = _U32.pack(len(shown)) + bytes(4) + b"".join(_ADDRESS.pack(m.nodeid, m.pid, 0) for m in shown)
     return response(ident, body=body.ljust(_MEMBERSHIP_SIZE - RESPONSE_HEADER.size, b"\0"))
 
 
 def local_response(ident: int, nodeid: NodeId) -> bytes:
-    """Encode the reply to LOCAL_GET."""
+    """Encode the reply to cpg_local_get, which contains this node's id."""
     return response(ident, body=_U32.pack(nodeid) + bytes(4))
 
 
 def handle_response(ident: int, handle: int) -> bytes:
-    """Encode the reply to ITERATION_INITIALIZE."""
+    """Encode the reply to cpg_iteration_initialize, which contains the new iteration's handle."""
     return response(ident, body=_U64.pack(handle))
 
 
 def entry_response(ident: int, group: bytes, nodeid: NodeId, pid: int) -> bytes:
-    """Encode the reply to ITERATION_NEXT. Its last two fields are not aligned to 8 bytes."""
+    """Encode the reply to cpg_iteration_next: a group name, then a node id and a pid without the usual 8-byte
+    padding.
+    """
     return response(ident, body=_ITERATION_ENTRY.pack(len(group), group, nodeid, pid))
 
 
@@ -155,8 +159,9 @@ def delivered(event: CpgDelivered) -> bytes:
 
 
 def delivered_run(run: CpgRun) -> list[bytes]:
-    """Encode a libcpg delivery event for each message in a batch. The result is cached in `run`, for use by all
-    clients."""
+    """Encode a libcpg delivery event for each message in the batch `run`, and cache the events there for other
+    clients.
+    """
     if not run.encoded:
         last, start = None, b""
         bodies = run.bodies
@@ -170,9 +175,10 @@ def delivered_run(run: CpgRun) -> list[bytes]:
 
 
 def _delivered_head(head: McastHead, nodeid: NodeId) -> bytes:
-    """Encode the part of a delivery event that precedes the payload, and cache it in `head`.
+    """Encode the header of a libcpg delivery event: group name, payload size and sender.
 
-    Caching is safe although the result includes `nodeid`, because a `head` always belongs to one sending node.
+    The result is cached in `head`, the message's parsed cpg header. Caching the sender's node id is safe, because
+    messages from different nodes never share that object.
     """
     group, size = head.group, head.size
     head.encoded = _DELIVERED.pack(
@@ -182,7 +188,7 @@ def _delivered_head(head: McastHead, nodeid: NodeId) -> bytes:
 
 
 def partial_delivered(event: CpgPartialDelivered) -> bytes:
-    """Encode a fragment delivery event."""
+    """Encode the libcpg event that delivers one fragment of a large message."""
     group, data = event.group, event.data
     return (
         _PARTIAL_DELIVERED.pack(
@@ -202,7 +208,10 @@ def partial_delivered(event: CpgPartialDelivered) -> bytes:
 
 
 def totem_membership_changed(event: TotemMembershipChanged) -> bytes:
-    """Encode the ring's membership. The list starts in the header's last four bytes, so four bytes trail it."""
+    """Encode the libcpg event that reports a new ring's id and members.
+
+    The node ids follow the member count directly, and the four bytes of alignment padding come at the end.
+    """
     members = event.members[:LIST_MAX]
     body = ring_id(event.ring) + Struct(f"={len(members) + 1}I4x").pack(len(members), *members)
     return response(CpgEvent.CONFIGURATION_CHANGED, body=body)
@@ -217,9 +226,9 @@ _ENCODINGS: Final[dict[type, Callable[[Any], bytes]]] = {
 
 
 class EventEncoder:
-    """Encodes each event once for all local connections.
+    """Encodes cpg events for libcpg clients, and caches the latest result.
 
-    The service pushes the same record to each of them in turn, so caching the last one is enough.
+    An event goes to all local group members before the next one does, so each event is encoded only once.
     """
 
     def __init__(self) -> None:

@@ -16,13 +16,16 @@ def demand_size(message: bytes, size: int) -> None:
 
 
 def fields(layout: Struct, message: bytes) -> tuple[Any, ...]:
-    """Unpack a request with a `layout` that skips the header. ServiceError: INVALID_PARAM (too short)."""
+    """Unpack a libqb request's fields with the struct `layout`, which must begin with padding for the request header.
+
+    Raises ServiceError (INVALID_PARAM) if the request is too short.
+    """
     demand_size(message, layout.size)
     return layout.unpack_from(message)
 
 
 def c_string(field: bytes) -> bytes:
-    """Return a field's bytes up to the first NUL. ServiceError: INVALID_PARAM (there is no NUL)."""
+    """Return the C string in a fixed-size field. Raise ServiceError (INVALID_PARAM) if it is not NUL-terminated."""
     text, end, _ = field.partition(b"\0")
     if not end:
         raise ServiceError(Code.INVALID_PARAM, "invalid name in a libqb request: it is not NUL-terminated")
@@ -30,7 +33,7 @@ def c_string(field: bytes) -> bytes:
 
 
 class DeferredResponse:
-    """A response that may be produced while its request is being handled, or at any later time."""
+    """A placeholder for the response to a libqb request whose operation may finish after its handler has returned."""
 
     def __init__(self, port: Port) -> None:
         self._port = port
@@ -48,8 +51,8 @@ class DeferredResponse:
             self._answer = message
 
     def result_or_defer(self) -> bytes | None:
-        """Return the response if it is already available. Otherwise return None, and let `give` send it to the client
-        later.
+        """Return the request's response if it is ready. Otherwise return None; the response is then sent when it is
+        supplied.
 
         A request handler calls this last and returns the result.
         """

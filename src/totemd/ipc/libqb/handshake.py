@@ -1,4 +1,4 @@
-"""The libqb handshake: the client's connection request, and the reply that names the connection's channels."""
+"""The libqb handshake: a client's connection request, and the reply with the paths of its ring buffers or sockets."""
 
 from enum import IntEnum
 from struct import Struct
@@ -8,18 +8,19 @@ from totemd.errors import BadRing
 from totemd.limits import MESSAGE_SIZE_MAX
 
 AUTHENTICATE: Final = -1
+"""The message id of a libqb client's connection request, and of the daemon's reply to it."""
 DISCONNECT: Final = -3
-"""Message ids reserved for the transport."""
+"""The message id with which a libqb client announces that it is disconnecting."""
 
 _REQUEST: Final = Struct("=i4xi4xI4x")
 REQUEST_SIZE: Final = _REQUEST.size
 _REPLY: Final = Struct("=i4xi4xi4xiIQ4096s4096s4096s")
 REPLY_SIZE: Final = _REPLY.size
-"""The size of the handshake reply, which is also the lowest allowed maximum message size."""
+"""The size of the libqb handshake reply, in bytes. A connection's message size limit is never set lower than this."""
 
 
 class ConnectionType(IntEnum):
-    """The transport that carries messages after the handshake."""
+    """How a libqb connection carries its messages after the handshake: over sockets or through shared memory."""
 
     SOCKET = 0
     SHARED_MEMORY = 1
@@ -39,7 +40,7 @@ def decode_request(data: bytes) -> int:
 
 
 def accept(kind: ConnectionType, message_max: int, connection: int, *paths: str) -> bytes:
-    """Encode the reply to an accepted client, with the three paths that the connection type needs."""
+    """Encode the handshake reply that accepts a client. `paths` locate its request, response and event channels."""
     request, response, event = (path.encode() for path in paths)
     return _REPLY.pack(AUTHENTICATE, REPLY_SIZE, 0, kind, message_max, connection, request, response, event)
 

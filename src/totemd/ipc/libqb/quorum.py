@@ -1,6 +1,7 @@
-"""The libquorum front end, for models 0 and 1 [LIB-401].
+"""Serves clients of corosync's libquorum (protocol/, [LIB-401]).
 
-As in the service, a model 0 connection gets only the quorum state, and a model 1 connection also who joined and left.
+A client that uses QUORUM_MODEL_V0 is notified only of the quorum state. With QUORUM_MODEL_V1 it is also told which
+nodes joined and left.
 """
 
 from collections.abc import Callable, Sequence
@@ -101,16 +102,18 @@ def quorum(event: QuorumNotification) -> bytes:
 
 
 def nodelist(event: MembershipChanged) -> bytes:
-    """Encode the members and the nodes that joined and left, for model 1."""
+    """Encode the nodelist notification of libquorum's model 1: the ring's members and the nodes that joined and
+    left.
+    """
     lists = (event.members, event.joined, event.left)
     nodes = [nodeid for nodeids in lists for nodeid in nodeids]
     return response(EVENT_NODELIST, body=ring_id(event.ring) + _list([len(nodeids) for nodeids in lists], nodes))
 
 
 def _list(counts: Sequence[int], nodes: Sequence[NodeId]) -> bytes:
-    """Encode the lengths of one or more node lists, each aligned to 8 bytes, followed by the node ids.
+    """Encode node lists for a libquorum event: first the length of each list, then all node ids.
 
-    The ids start directly after the last length, so that length's four bytes of padding come after the ids.
+    Four bytes of padding separate the lengths, and four more follow the last node id.
     """
     return Struct("=" + "4x".join("I" * len(counts)) + f"{len(nodes)}I4x").pack(*counts, *nodes)
 
@@ -131,7 +134,7 @@ _REQUESTS: Final = (
     _Request(16, QuorumFront._get_type, 4),
     _Request(_VALUE.size, QuorumFront._choose_model, 5),
 )
-"""The requests, indexed by id."""
+"""The minimum size, handler and response id of each libquorum request type, indexed by request id."""
 
 SERVICE: Final[QbService] = QbService(
     name="quorum",

@@ -1,9 +1,9 @@
 """libqb's shared-memory ring buffer, for one direction of a connection (protocol/, chapter "libqb sockets").
 
-The client shares the memory, and may overwrite it or truncate the files at any time. Our own state is therefore never
-read back from it: our read position and our write position are kept here. Whatever must be read (a chunk, the client's
-position) is validated. All access uses file reads and writes, which fail with an error on a truncated file, whereas
-access to mapped memory would kill the process.
+The client shares the memory, and may overwrite it or truncate the files at any time. The daemon therefore keeps its own
+read and write positions in private memory. It validates every message and client position that it reads. All access
+uses file reads and writes, which fail with an error on a truncated file, whereas access to mapped memory would kill the
+process.
 """
 
 from collections.abc import Sequence
@@ -23,14 +23,19 @@ CHUNK_SPARE: Final = 12
 """The free bytes that a libqb ring buffer needs, in addition to a message's length, to accept the message."""
 
 READ_POSITION: Final = 4
-"""Header offset of the read position, in words."""
+"""The byte offset of the read position field in a libqb ring buffer's header. The field counts 4-byte words."""
 REFERENCES: Final = 8204
-"""Header offset of the reference count. A client sends requests only while it is 2."""
+"""The byte offset of the reference count in a libqb ring buffer's header.
+
+A client sends requests only while the count is 2, which means that both it and the daemon have the buffer open.
+"""
 SEMAPHORE: Final = 8208
-"""Header offset of a process-shared semaphore that counts the unread chunks."""
+"""The byte offset, in a libqb ring buffer's header, of the shared semaphore that counts the unread messages."""
 SEMAPHORE_SIZE: Final = 32
 FLOW: Final = 8240
-"""Offset of the flow control word in the request ring's header."""
+"""The byte offset, in the request ring buffer's header, of the field that tells the client to stop or resume
+sending.
+"""
 HEADER_SIZE: Final = 8252
 
 _HEADER_START: Final = Struct("=III4096s4096si")
@@ -43,16 +48,19 @@ REQUEST_SIZE_ESTIMATE: Final = 256
 LARGE: Final = 65536
 """The size in bytes from which a request is read on its own instead of in a batch with others."""
 READ_AHEAD: Final = 65536
-"""The free space in a ring buffer below which `RingWriter.place` rereads the client's read position. The cached
-position may be long out of date."""
+"""When a ring buffer seems to have fewer free bytes than this, the daemon checks again how far the client has read.
+
+This applies before direct writes to the buffer. The free space is computed from a cached read position, which may be
+long out of date.
+"""
 WRITE_AT_ONCE: Final = 65536
-"""Number of bytes of messages that are buffered before a write."""
+"""The number of bytes of outgoing messages to collect before writing them to a client's ring buffer in one call."""
 
 _PADDING: Final = tuple(bytes(-size % WORD) for size in range(WORD))
 
 
 ABANDONED: Final[tuple[tuple[int, bytes], ...]] = ((REFERENCES, _POSITION.pack(1)), (FLOW, _POSITION.pack(0)))
-"""The (offset, bytes) writes to a request ring buffer's header that tell the client that the daemon is gone.
+"""The changes to a ring buffer's header that tell a libqb client that the daemon is gone, as (offset, bytes) pairs.
 
 They lower the reference count, which the client checks before sending, and lift flow control, which would otherwise
 keep the client waiting forever.
@@ -60,17 +68,20 @@ keep the client waiting forever.
 
 
 class File(Protocol):
-    """A file that is shared with the client."""
+    """A shared-memory file that holds the header or the data of a client's ring buffer."""
 
     def read(self, offset: int, size: int) -> bytes:
-        """Read from the file; the result is short at its end. Raise BadRing on failure."""
+        """Read `size` bytes at `offset`, or fewer if the file ends earlier. Raise BadRing on failure."""
 
     def write(self, offset: int, data: bytes) -> None:
         """Write all of `data`, or raise BadRing."""
 
 
 class Semaphore(Protocol):
-    """The semaphore in a ring's header. Its methods raise BadRing if the memory is gone."""
+    """The shared semaphore that counts a ring buffer's unread messages.
+
+    Its methods raise BadRing if the shared memory is no longer accessible.
+    """
 
     def post(self, count: int) -> None:
         """Increase the semaphore's value by `count` and wake any waiters."""
@@ -82,8 +93,11 @@ class Semaphore(Protocol):
 
 
 def data_size(message_max: int, page_size: int) -> int:
-    """Return a ring's data size for messages of up to `message_max` bytes. It is a whole number of pages, because the
-    client maps it twice in a row."""
+    """Return the size in bytes that a ring buffer needs to hold a message of `message_max` bytes.
+
+    The size is rounded up to whole pages, because libqb maps the buffer twice at adjacent addresses to handle
+    wraparound.
+    """
     return -(-(message_max + CHUNK_SPARE + 1) // page_size) * page_size
 
 
@@ -105,14 +119,15 @@ class RingReader:
         self._size = size
         self._message_max = message_max
         self._at = 0
-        """Byte offset of the next chunk."""
+        """The byte offset in the ring buffer of the next message to read."""
         self._taken = 0
         """The number of messages read from the ring buffer whose space `release` has not freed yet."""
         self._available = 0
         """The number of unread messages in the ring buffer, as of the last time the semaphore was read."""
         self._size_estimate = REQUEST_SIZE_ESTIMATE
-        """The estimated size in bytes of the next request, which determines how much is read at once. It is the size of
-        the previous request, but at least REQUEST_SIZE_ESTIMATE."""
+        """The estimated size in bytes of the next request, which determines how much is read at once. It is the size
+        of the previous request, subject to a fixed minimum.
+        """
 
     def take(self) -> bytes | None:
         """Return the client's next message, or None if there is none. Call `release` soon afterwards to free its space.
@@ -123,10 +138,10 @@ class RingReader:
         return messages[0] if messages else None
 
     def take_many(self, count: int) -> list[bytes]:
-        """Return up to `count` of the client's messages, about READ_AT_ONCE bytes at most. A message of LARGE bytes or
-        more is returned alone.
+        """Read up to `count` of the client's messages from the ring buffer, stopping after about 64 KiB.
 
-        Call `release` soon afterwards to free their space. Raises BadRing if the ring buffer is corrupt.
+        A message of 64 KiB or more is returned alone. Call `release` soon afterwards to free the messages' space.
+        Raises BadRing if the ring buffer is corrupt.
         """
         if not self._available:
             # Stale memory can look like a message, so only the semaphore is reliable.
@@ -193,7 +208,7 @@ class RingReader:
         if size > room:
             found += self._data.read(0, size - room)
         if len(found) < size:
-            raise BadRing("the request ring buffer was truncated")
+            raise BadRing("the shared-memory file of the client's request ring buffer was truncated")
         return found
 
     def release(self) -> None:
@@ -219,12 +234,14 @@ class RingWriter:
         self._semaphore = semaphore
         self._size = size
         self._at = 0
-        """Byte offset of the next chunk."""
+        """The byte offset in the ring buffer at which the next message will be written."""
         self._read_at = 0
         """The client's read position when it was last checked."""
         self._parts: list[bytes] = []
-        """Buffered data, to be written at offset `_parts_at`; `_parts_size` bytes in total."""
-        self._parts_at = 0
+        """The headers, payloads and padding of outgoing messages, collected to be written to the ring buffer in one
+        call.
+        """
+        self._parts_at = 0  # the offset at which `_parts` will be written
         self._parts_size = 0
         self._last_length = -1
         self._last_header = b""
@@ -233,11 +250,16 @@ class RingWriter:
         semaphore."""
 
     def write(self, message: bytes) -> bool:
-        """Write a message. Return False if there is no room; raise BadRing if the ring is corrupt."""
+        """Add a message to the ring buffer without notifying the client. Return False if it does not fit.
+
+        Raises BadRing if the buffer is corrupt.
+        """
         return self.write_all((message,)) > 0
 
     def write_all(self, messages: Sequence[bytes]) -> int:
-        """Write messages while there is room, and return how many. Raise BadRing if the ring is corrupt."""
+        """Add as many of `messages` to the ring buffer as fit, and return their number. Raise BadRing if it is
+        corrupt.
+        """
         parts = self._parts
         count = 0
         free = self._free()
@@ -308,9 +330,10 @@ class RingWriter:
         self.unannounced = unannounced
 
     def announce(self) -> None:
-        """Flush the written messages and notify the client. Raise BadRing if the ring is corrupt.
+        """Make the messages added to the ring buffer visible to the client, by flushing them and posting the semaphore.
 
-        Only the semaphore is updated: readers ignore the write position, and storing it would cost another system call.
+        The write position in the buffer's header is not updated: libqb's readers ignore it, and storing it would cost
+        another system call. Raises BadRing if the buffer is corrupt.
         """
         count, self.unannounced = self.unannounced, 0
         if self._parts:
@@ -318,14 +341,19 @@ class RingWriter:
         self._semaphore.post(count)
 
     def put(self, message: bytes) -> bool:
-        """Write and announce a message. Return False if there is no room; raise BadRing if the ring is corrupt."""
+        """Write a message to the ring buffer and notify the client. Return False if the message does not fit.
+
+        Raises BadRing if the buffer is corrupt.
+        """
         if not self.write(message):
             return False
         self.announce()
         return True
 
     def _free(self) -> int:
-        """Return the usable bytes. One word is reserved, so that a full ring differs from an empty one."""
+        """Return the ring buffer's free space in bytes. One word stays unused, to tell a full buffer from an empty
+        one.
+        """
         if self._at == self._read_at:
             return self._size
         return (self._read_at - self._at) % self._size - WORD
@@ -333,7 +361,7 @@ class RingWriter:
     def _refresh_read_position(self) -> None:
         place = self._header.read(READ_POSITION, _POSITION.size)
         if len(place) < _POSITION.size:
-            raise BadRing("a ring buffer's header was truncated")
+            raise BadRing("the shared-memory file with a libqb ring buffer's header was truncated")
         words = _POSITION.unpack(place)[0]
         if words >= self._size // WORD:
             raise BadRing(f"corrupt ring buffer: read position {words} is outside its {self._size // WORD} words")

@@ -1,4 +1,4 @@
-"""The services with their own libqb socket, by socket name."""
+"""The table of the corosync services offered to libqb clients (cmap, cfg, cpg, quorum, votequorum), by socket name."""
 
 from typing import Final
 

@@ -1,12 +1,11 @@
-"""The whole life cycle of one client of corosync's libraries, without sockets or shared memory.
+"""The daemon's state for one libqb client, from connect to disconnect. The caller does all IO.
 
-    caller: whole request --> receive() --> admission --> front --> services
-                                                            |
-    caller: Channel.put_response, Channel.put_event <-- queues <--+
+A session validates each request, applies flow control and passes the request to its service's handler. Responses and
+events are written to the client immediately if they fit, and are otherwise queued in order, up to a limit.
 
-Responses and events are written immediately while nothing is queued. Those that do not fit are queued here, up to a
-limit. A session that cannot continue sets `closing` and appears in `QbSessions.with_work`; the caller then closes the
-connection and calls `closed`, never from within a service's push (protocol/, chapter "libqb sockets").
+A session that cannot continue marks itself as `closing` and adds itself to `QbSessions.with_work`. The caller then
+closes the connection and calls `closed`, but never while a service is delivering an event (protocol/, chapter "libqb
+sockets").
 """
 
 from collections import deque
@@ -23,17 +22,17 @@ from totemd.ipc.native.services import Services
 from totemd.limits import QB_UNREAD_BYTES, QB_UNREAD_TOGETHER_BYTES
 from totemd.services.base import ServiceId
 
+# The third flow control value, 1, blocks all requests and is not used.
 RUN: Final = 0
+"""The libqb flow control value that lets a client send all requests."""
 HOLD: Final = 2
-"""The values of the flow control word, which tells a libqb client what it may send.
-
-RUN (0) allows all requests. HOLD (2) blocks multicasts and delays other requests. The value 1, which blocks all
-requests, is not used.
-"""
+"""The libqb flow control value that tells a client to stop sending multicasts. Its other requests are only delayed."""
 
 FLUSH_MAX: Final = 64
-"""Maximum queued messages written to a client by one `flush`. Without a limit, an emptied ring buffer would accept tens
-of thousands at once."""
+"""The maximum number of queued messages written to one client at a time, before the daemon turns to other work.
+
+Without a limit, an empty ring buffer would accept tens of thousands at once.
+"""
 
 THROTTLE_MAX_S: Final = 0.1
 """The longest time for which a client's requests are paused because it sends faster than it reads its events.
@@ -46,7 +45,10 @@ _REFUSED: Final = 0
 
 
 class Channel(Protocol):
-    """The transport to the client. Its methods raise BadRing if the connection is broken."""
+    """The interface for writing responses and events to one libqb client.
+
+    Its methods raise BadRing if the connection is broken.
+    """
 
     @property
     def message_max(self) -> int:
@@ -59,7 +61,7 @@ class Channel(Protocol):
         """Write an event. Return False if there is no room."""
 
     def put_events(self, messages: Sequence[bytes]) -> int:
-        """Write events, from the first on, while there is room. Return how many were written."""
+        """Write as many of the events as fit into the client's buffer, in order, and return their number."""
 
     def set_flow(self, word: int) -> None:
         """Set the flow control word, which tells the client what it may send."""
@@ -78,11 +80,11 @@ class Counters:
         self.requests = 0
         self.responses = 0
         self.dispatched = 0
-        """Events queued for the client, whether written or not."""
+        """The number of events produced for this client, including those still waiting to be written."""
         self.sent = 0
         """The number of events written to the client."""
         self.retries = 0
-        """Events that had to be queued for lack of room."""
+        """The number of events that had to wait in the daemon because the client's buffer was full."""
         self.overload = 0
         """Requests rejected or delayed because the ring was not accepting messages."""
         self.invalid = 0
@@ -95,7 +97,9 @@ class FlowState(Protocol):
 
     @property
     def now(self) -> float:
-        """The time of the input being handled, in seconds."""
+        """The node's current monotonic time in seconds, taken when it began to handle the current packet, timer or
+        request.
+        """
 
     @property
     def queue_ready(self) -> bool:
@@ -104,8 +108,7 @@ class FlowState(Protocol):
 
 
 class QbSession:
-    """The daemon's state for one libqb client: it passes requests to the service's front end, applies flow control and
-    queues output. Implements `Port`."""
+    """The daemon's state for one libqb client: it dispatches requests, applies flow control and queues output."""
 
     def __init__(
         self,
@@ -120,8 +123,8 @@ class QbSession:
     ) -> None:
         """Create the session for a newly accepted client. `reads_only` marks a client with read-only access.
 
-        The session adds itself to the shared set `with_work` when it has queued output, has postponed a request, or
-        must be closed.
+        The session adds itself to `with_work`, the set of sessions that need the daemon's attention, when it has queued
+        output, has postponed a request, or must be closed.
         """
         self.service = service
         self.counters = Counters()
@@ -131,12 +134,16 @@ class QbSession:
         self._backlog = services.backlog
         self._account = Account(services.backlog, credentials.uid, self.cut)
         self._unread_bytes = 0
-        """The number of bytes of queued output that a throttled client must read before its next request is accepted.
-        The throttling also ends at `_throttled_until`."""
+        """The number of bytes of queued output that a throttled client must read before its requests are accepted
+        again.
+
+        It is 0 if the client is not throttled. Throttling also ends after a timeout.
+        """
         self._throttled_until = 0.0
         self.goes_on = False
-        """Whether more output can be written right away, because the last `flush` stopped at its limit of FLUSH_MAX
-        messages and not for lack of room."""
+        """Whether more queued output can be written to the client immediately: the last flush only reached its batch
+        limit.
+        """
         self._credentials = credentials
         self._reads_only = reads_only
         self.channel = channel
@@ -158,7 +165,9 @@ class QbSession:
 
     @property
     def accepts(self) -> bool:
-        """Whether the next request may be passed to `receive`."""
+        """Whether the client's next request can be handled now. False while flow control applies or the connection
+        is closing.
+        """
         return self.flow == RUN and self._postponed is None and self.closing is None and not self._unread_bytes
 
     @property
@@ -182,7 +191,9 @@ class QbSession:
         return len(self._events)
 
     def receive(self, message: bytes) -> None:
-        """Handle a request. Call this only while `accepts` is true."""
+        """Validate and handle one request from the client. The caller must first check that the session `accepts`
+        requests.
+        """
         counters = self.counters
         counters.requests += 1
         if len(message) < REQUEST_HEADER.size:
@@ -197,7 +208,10 @@ class QbSession:
         return self._serve(ident, message)
 
     def receive_all(self, messages: Sequence[bytes]) -> int:
-        """Handle requests while the session accepts them, and return how many. Call this only while `accepts`."""
+        """Handle the client's requests in order until flow control or a close intervenes. Return how many were handled.
+
+        The caller must first check that the session `accepts` requests.
+        """
         handle_batch = self._handle_batch
         done, end = 0, len(messages)
         while done < end:
@@ -245,10 +259,10 @@ class QbSession:
         return self._postponed is None and not self.has_queued and self.closing is None and not self._unread_bytes
 
     def set_flow(self, *, synchronizing: bool, critical: bool) -> None:
-        """Tell the client to stop or resume sending multicasts, through its flow control word.
+        """Tell the client to stop or resume sending multicasts.
 
-        The client must stop while the send queue is nearly full (`critical`) and, unless it is a votequorum client,
-        while the ring is `synchronizing`.
+        Every client must stop while the send queue is nearly full (`critical`). All but votequorum clients must also
+        stop while the ring is `synchronizing`.
         """
         waits_for_sync = synchronizing and self.service.service_id != ServiceId.VOTEQUORUM
         word = HOLD if critical or waits_for_sync else RUN
@@ -329,24 +343,25 @@ class QbSession:
         return None
 
     def events_written(self, count: int) -> None:
-        """Count events that were written directly to the client while this session's queue was empty."""
+        """Update the client's statistics for `count` events that the caller wrote directly, while the queue was
+        empty.
+        """
         self.counters.dispatched += count
         self.counters.sent += count
 
     # -- internals ---------------------------------------------------------------------------------------------------
 
     def _handle_reader(self, function: int, message: bytes) -> bytes | None:
-        """Call the front end's `handle` if a read-only client may send this request."""
+        """Handle a request from a read-only client. Raise ServiceError (ACCESS) if the request needs full access."""
         if function not in self.service.for_readers:
-            raise ServiceError(Code.ACCESS, "this user has read-only access")
+            raise ServiceError(Code.ACCESS, "request denied: this user has read-only access")
         return self._front.handle(function, message)
 
     def _throttle(self, sent_bytes: int) -> None:
-        """Throttle a client that has just sent `sent_bytes` while much output is queued: pause its requests until it
-        has read some.
+        """Pause the requests of a client that has just sent `sent_bytes`, if too much output is waiting to be read.
 
-        The more output is queued for this client or for all clients together, the more it must read before it may
-        continue. The queued output thus levels off, however many clients send.
+        The client may continue after reading a multiple of what it sent. The multiple grows with the output queued for
+        this client and for all clients, so the queues level off however many clients send.
         """
         times = self._account.queued_bytes // QB_UNREAD_BYTES + self._backlog.total_bytes // QB_UNREAD_TOGETHER_BYTES
         if times:

@@ -1,4 +1,4 @@
-"""All libqb connections of one node: admission and flow control."""
+"""Tracks all of a node's libqb connections: accepts or rejects new clients, and applies flow control to all of them."""
 
 from errno import EACCES, EAGAIN, EMFILE
 from typing import Protocol
@@ -20,7 +20,9 @@ class NodeState(Protocol):
 
     @property
     def now(self) -> float:
-        """The time of the input being handled, in seconds."""
+        """The node's current monotonic time in seconds, taken when it began to handle the current packet, timer or
+        request.
+        """
 
     @property
     def queue_critical(self) -> bool:
@@ -46,7 +48,7 @@ class QbSessions:
 
     @property
     def offered(self) -> tuple[QbService, ...]:
-        """The services that this node offers."""
+        """The corosync services that libqb clients can connect to. votequorum is included only if it is configured."""
         without = () if self._services.votequorum is not None else ("votequorum",)
         return tuple(service for service in QB_SERVICES.values() if service.name not in without)
 
@@ -87,7 +89,10 @@ class QbSessions:
             self._statistics.closing(session)
 
     def update_flow_control(self) -> bool:
-        """Update all sessions' flow control, and return whether it changed. Call this after each input to the node."""
+        """Tell all libqb clients to stop or resume sending if the send queue or synchronization state has changed.
+
+        Return whether it has changed. Call this after each packet, timer or request that the node handles.
+        """
         state = (self._node.synchronizing, self._node.queue_critical)
         if state == self._flow_state:
             return False

@@ -1,7 +1,7 @@
-"""stats.ipcs: the number of clients, and a block of keys for each libqb connection (cmap_keys(7)).
+"""The stats.ipcs cmap keys: the number of libqb clients, and each connection's counters (cmap_keys(7)).
 
-A block's name contains the service id, the client's process id and a connection number; corosync-notifyd parses it.
-Prefix trackers are notified when blocks appear and disappear.
+A connection's key names contain the service id, the client's process id and a connection number; corosync-notifyd
+parses them. Clients that track these keys by prefix are notified when connections open and close.
 """
 
 from collections.abc import Callable, Iterable
@@ -49,7 +49,7 @@ class _Block:
 
 
 class ConnectionsSource:
-    """Source of the stats.ipcs keys."""
+    """Provides cmap's stats.ipcs keys, which hold the statistics of the libqb client connections."""
 
     def __init__(self, statistics: Statistics) -> None:
         self._statistics = statistics
@@ -75,7 +75,7 @@ class ConnectionsSource:
         self._closed += 1
 
     def names(self) -> Iterable[str]:
-        """Yield all keys, in order."""
+        """Yield the names of all stats.ipcs keys, in sorted order."""
         yield _ACTIVE
         yield _CLOSED
         for name in sorted(self._blocks):

@@ -1,4 +1,4 @@
-"""The libvotequorum front end: votes, expected votes, quorum state and device (protocol/, "Library messages").
+"""Serves libvotequorum clients: votes, quorum state and the quorum device (protocol/, "Library messages").
 
 The service has a socket only if a quorum provider is configured.
 """
@@ -23,7 +23,7 @@ U32_MAX: Final = 2**32 - 1
 
 
 class Request(IntEnum):
-    """Ids of the requests."""
+    """The message ids of the requests that libvotequorum sends."""
 
     GETINFO = 0
     SETEXPECTED = 1
@@ -38,7 +38,9 @@ class Request(IntEnum):
 
 
 class Reply(IntEnum):
-    """Ids of responses and events. Every response except GETINFO's has the id STATUS."""
+    """The message ids of the responses and events sent to libvotequorum. All requests but GETINFO get a STATUS
+    response.
+    """
 
     STATUS = 0
     GETINFO = 1
@@ -56,7 +58,7 @@ class Track(IntFlag):
 
 
 _READ_ONLY: Final = (Request.GETINFO, Request.TRACKSTART, Request.TRACKSTOP)
-"""The read-only requests."""
+"""The libvotequorum requests that change neither votes nor the quorum device, so that any client may send them."""
 
 _GETINFO: Final = Struct("=16xI")
 _INFO: Final = Struct("=9I255s5x")

@@ -1,4 +1,4 @@
-"""Zero-copy multicasts, whose data the client leaves in a shared-memory file (cpg requests 9 to 11) [LIB-305].
+"""Support for libcpg's zero-copy multicasts, whose data is passed in a shared-memory file (protocol/, [LIB-305]).
 
 The client creates the file and sends its path. The daemon opens it, unlinks it, and writes into it a handle that the
 client uses from then on. The client can modify or truncate the file at any time, so the daemon reads it instead of
@@ -20,7 +20,7 @@ _HEADER_SIZE: Final = 16
 
 
 class ZeroCopyBuffers:
-    """One connection's buffers, by handle."""
+    """The shared-memory buffers that one libcpg client has allocated for zero-copy multicasts, by handle."""
 
     def __init__(self, buffers: SharedBuffers, owner: Credentials) -> None:
         self._buffers = buffers
@@ -29,7 +29,11 @@ class ZeroCopyBuffers:
         self._last_address = 0
 
     def allocate(self, path: bytes, size_bytes: int) -> None:
-        """Open a client's file as a buffer. ServiceError: INVALID_PARAM, ACCESS, NO_RESOURCES."""
+        """Open a client's shared-memory file as a zero-copy buffer, and write the buffer's handle into the file.
+
+        Raises ServiceError for a bad path or size (INVALID_PARAM), the wrong owner (ACCESS) or too many buffers
+        (NO_RESOURCES).
+        """
         if size_bytes < _HEADER_SIZE + MULTICAST.size:
             raise ServiceError(
                 Code.INVALID_PARAM, f"a zero-copy buffer of {size_bytes} bytes is too small for a request"
@@ -50,14 +54,18 @@ class ZeroCopyBuffers:
         self._open[address] = buffer
 
     def free(self, address: int) -> None:
-        """Release a buffer. ServiceError: NOT_EXIST."""
+        """Close the zero-copy buffer with the handle `address`. Raise ServiceError (NOT_EXIST) if there is none."""
         buffer = self._open.pop(address, None)
         if buffer is None:
             raise _unknown(address)
         buffer.close()
 
     def request(self, address: int) -> tuple[int, bytes]:
-        """Return the guarantee and data of the multicast in a buffer. ServiceError: NOT_EXIST, INVALID_PARAM."""
+        """Read the multicast that a client has placed in a zero-copy buffer, and return its delivery guarantee and
+        payload.
+
+        Raises ServiceError if the buffer is unknown (NOT_EXIST) or truncated (INVALID_PARAM).
+        """
         buffer = self._open.get(address)
         if buffer is None:
             raise _unknown(address)

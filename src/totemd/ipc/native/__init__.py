@@ -1,1 +1,3 @@
-"""The server side of the native socket, without IO: frames, sessions and request handlers."""
+"""The server side of totemd's own client protocol (the native socket): framing, sessions and request handlers. No
+IO.
+"""

@@ -28,8 +28,10 @@ FILES: Final = RESERVED + b"files"
 """The name of the process group through which the replicas of the shared files communicate."""
 
 LOCKS: Final = RESERVED + b"locks"
-"""The name of a process group for the file stores (the processes that hold the shared files' replicas). Each member
-renews its own clients' locks, and leaves alone the locks of the other members' clients."""
+"""The name of the process group joined by each totemd-files process that renews its own clients' cluster locks.
+
+By joining, a process also declares that it will not expire the locks of the other members' clients.
+"""
 
 ALERTS: Final = b"totemd.alerts"
 """The name of the process group in which the nodes' alert processes agree on which of them sends the alerts. The user
@@ -37,7 +39,9 @@ configured for alerts may join it even with read-only access."""
 
 
 class AccessPolicy:
-    """Decides what a peer may do. `settings` may be replaced at any time, and applies to new connections."""
+    """Decides what a local client may do, based on its uid and gid. Replacing `settings` affects only new
+    connections.
+    """
 
     def __init__(
         self,
@@ -47,15 +51,18 @@ class AccessPolicy:
         *,
         managed: bool = False,
     ) -> None:
-        """Create a policy. `granted` returns whether a client has set a given uidgid key, and `managed` is true if the
-        cluster's configuration is replicated."""
+        """Create the access policy for local clients.
+
+        `granted(key)` returns whether access was granted at run time through a cmap key such as uidgid.uid.1000.
+        `managed` is true if totemd itself replicates the cluster's configuration.
+        """
         self.own_uid = own_uid
         self.settings = settings
         self._granted = granted
         self._managed = managed
 
     def refusal(self, peer: Credentials) -> str | None:
-        """Return None if the peer may connect; otherwise the reason and the remedy."""
+        """Return None if the client may connect; otherwise a message that says why not and how to grant access."""
         settings = self.settings
         if not self.reads_only(peer) or peer.uid in settings.reader_uids or peer.gid in settings.reader_gids:
             return None
@@ -67,7 +74,9 @@ class AccessPolicy:
         )
 
     def reads_only(self, peer: Credentials) -> bool:
-        """Return whether the peer, if admitted, has read-only access. Call this once, when it connects."""
+        """Return whether the client's user lacks full access, so that it may at most read. Call this once per
+        connection.
+        """
         return not (
             self.administers(peer)
             or peer.uid in self.settings.uids
@@ -90,7 +99,10 @@ class AccessPolicy:
         if group == ALERTS and peer.uid == self.settings.alerts_uid:
             return
         if reads_only:
-            raise ServiceError(Code.ACCESS, f"uid {peer.uid} has read-only access: section uidgid does not list it")
+            raise ServiceError(
+                Code.ACCESS,
+                f"uid {peer.uid} has read-only access: for full access, list it in section uidgid of corosync.conf",
+            )
         if group.startswith(RESERVED) and not self.administers(peer):
             raise ServiceError(
                 Code.ACCESS,
@@ -104,19 +116,19 @@ class AccessPolicy:
             raise ServiceError(Code.ACCESS, f"only root and the daemon's own user may change {key}")
 
     def check_library_votes(self, peer: Credentials) -> None:
-        """Raise ServiceError (ACCESS) unless the peer may change votes through corosync's libraries.
+        """Raise ServiceError (ACCESS) unless the client may change votes through corosync's libraries.
 
-        As in corosync, any admitted client may. A managed cluster has no corosync nodes and restricts this to
-        administrators.
+        Normally any client with full access may, as in corosync. In a managed cluster (totemd nodes only, with a
+        replicated configuration), only root and the daemon's own user may.
         """
         if self._managed:
             self.check_administers(peer)
 
     def check_library_key(self, peer: Credentials, key: str) -> None:
-        """Raise ServiceError (ACCESS) unless the peer may change this cmap key through corosync's libraries.
+        """Raise ServiceError (ACCESS) unless the client may change this cmap key through libcmap.
 
-        Administrative keys are reserved for root and the daemon's own user. Keys that affect quorum are reserved for
-        them only in a managed cluster.
+        Only root and the daemon's own user may change administrative keys, such as access rights. If totemd replicates
+        the cluster's configuration, the same restriction applies to keys that affect quorum.
         """
         if is_administrative(key):
             self.check_key(peer, key)

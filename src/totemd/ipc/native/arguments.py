@@ -12,7 +12,7 @@ from totemd.errors import CallerError
 from totemd.record import record
 
 Arguments: TypeAlias = dict[str, Any]
-"""Validated and converted values by name. Omitted optional arguments have their default."""
+"""A client request's validated arguments, by name. Omitted optional arguments have their default value."""
 
 SHOWN_CHARACTERS_MAX: Final = 80
 """Maximum number of characters of an invalid value that an error message shows."""
@@ -36,7 +36,7 @@ class Kind:
 
 @record
 class Argument:
-    """An argument's specification. If it is not required, `default` is used when it is absent or None."""
+    """The definition of one request argument. An optional argument that is absent or None gets the value `default`."""
 
     name: str
     kind: Kind
@@ -103,7 +103,7 @@ BOOLEAN: Final = Kind("true or false", _boolean)
 SCALAR: Final = Kind("a number, a string or bytes", _scalar)
 NODE_ID: Final = integer(1, U32_MAX)
 IDENT: Final = integer(0, U64_MAX)
-"""The type of a request id."""
+"""The validator for the id that a client gives each request: an unsigned 64-bit integer."""
 
 
 def check_arguments(request: str, specification: Iterable[Argument], given: Mapping[Any, object]) -> Arguments:

@@ -1,9 +1,11 @@
-"""Limits on the output queued for slow clients, across the native and the libqb front end.
+"""Limits the memory used by output that is queued for slow clients, on totemd's own socket and on the libqb sockets.
 
-A client that keeps reading may have a large backlog. One that has read nothing for CLIENT_SILENCE_MAX_S is disconnected
-if its backlog exceeds CLIENT_BACKLOG_BYTES_MAX. If the total still exceeds CLIENTS_BACKLOG_BYTES_MAX after all possible
-writes, clients are disconnected until it does not. Each victim belongs to the user with the largest total, so no user
-can get another's clients disconnected. That user's stalled clients go first, the largest backlog first.
+A client that keeps reading may have a large backlog. A client is disconnected if its backlog exceeds the per-client
+limit and it reads nothing for CLIENT_SILENCE_MAX_S seconds.
+
+The total for all clients has a limit too. While it is exceeded, the daemon disconnects clients of the user with the
+most queued output, so no user can get another's clients disconnected. Clients that have stopped reading go first, and
+among them the one with the largest backlog.
 """
 
 from collections import Counter
@@ -79,14 +81,15 @@ class Account:
         self._cut = cut
         self._closed = False
         self._stalled_since: float | None = None
-        """The time since which the client's queued output has been over the per-client limit without the client reading
-        anything; otherwise None."""
+        """The time at which the client was found to have too much unread output. Reset to None whenever the client
+        reads.
+        """
         self.uid = uid
         self.queued_bytes = 0
 
     @property
     def silent_s(self) -> float:
-        """How long the client has read nothing while its backlog is over the limit."""
+        """Seconds for which the client has had too much queued output without reading any of it; otherwise 0."""
         return 0.0 if self._stalled_since is None else self._backlog.clock() - self._stalled_since
 
     def add(self, size_bytes: int) -> None:

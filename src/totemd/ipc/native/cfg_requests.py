@@ -1,4 +1,6 @@
-"""Requests that act on nodes: kill, shutdown, pause, readmit, reload."""
+"""Handlers for the client requests that kill, shut down or pause a node, end its quarantine, or reload
+corosync.conf.
+"""
 
 from typing import Final
 
@@ -61,7 +63,7 @@ def _pause(services: Services, client: Client, ident: int, given: Arguments) -> 
 def _readmit(services: Services, client: Client, ident: int, given: Arguments) -> object:
     readmissions = services.readmissions
     if readmissions is None:
-        raise ServiceError(Code.NOT_SUPPORTED, "this node has no failure detector")
+        raise ServiceError(Code.NOT_SUPPORTED, "cannot readmit a quarantined node: this node has no failure detector")
     readmissions.request(given["nodeid"])
     return {}
 

@@ -16,13 +16,15 @@ from totemd.limits import READER_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX
 from totemd.services.base import Listener
 
 LATER_MAX: Final = 16
-"""Maximum number of one client's requests with a deferred reply (such as reload or shutdown)."""
+"""The maximum number of long-running requests (such as reload or shutdown) that one client may have in progress."""
 
 _CODE_WORDS: Final = {code: code.name.lower() for code in Code}
 
 
 class Subscription(Protocol):
-    """A subscription, which `untrack`, `cpg_leave` or a disconnect ends."""
+    """A client's subscription to events. It ends when the client unsubscribes, leaves the process group or
+    disconnects.
+    """
 
     def disconnect(self) -> None:
         """Stop receiving events, because the client has disconnected or unsubscribed."""
@@ -32,7 +34,9 @@ class ShutdownCaller:
     """The object that identifies a client to the cfg service when that client requests a shutdown."""
 
     def push(self, event: object) -> None:
-        """Ignore an event from the cfg service. Only clients that track cfg events are asked to agree to a shutdown."""
+        """Discard an event from the cfg service: a client that only requests a shutdown is never asked to agree to
+        one.
+        """
 
 
 class Client:
@@ -41,29 +45,35 @@ class Client:
     def __init__(
         self, credentials: Credentials, backlog: Backlog, with_output: dict["Client", None], reads_only: bool
     ) -> None:
-        """Create the state of a new client. It adds itself to the shared set `with_output` when it queues output."""
+        """Create the state of a new client. `with_output` is the daemon's set of clients that have output to write."""
         self.credentials = credentials
         self.reads_only = reads_only
         self._with_output = with_output
         self.closing: str | None = None
-        """If set, the reason for closing this connection once its output has been written or cannot be."""
+        """The reason why this connection is being closed, or None while it is open. Queued output is still written
+        if possible.
+        """
         self.subscriptions: dict[int, Subscription] = {}
-        """Subscriptions by the id of the request that created them, including those in `groups`."""
+        """This client's event subscriptions and process group memberships, by the id of the request that created
+        each.
+        """
         self.groups: dict[bytes, Listener] = {}
         self.shutdown_caller = ShutdownCaller()
         self._deferred: dict[int, Callable[[], None]] = {}
-        """Requests with a deferred reply, each with the callback that cancels it if the client disconnects."""
+        """The ids of this client's requests that are still in progress, each with a callback to run if the client
+        disconnects.
+        """
         self._account = Account(backlog, credentials.uid, self.close)
         self._outbox = Outbox(self._account)
         self._disconnected = False
 
     @property
     def backlog_bytes(self) -> int:
-        """The number of output bytes not yet reported as written."""
+        """The number of bytes of replies and events for this client that have not been written to its socket yet."""
         return self._account.queued_bytes
 
     def take_output(self) -> list[bytes]:
-        """Return the chunks to write, in order. Report the writes with `written`."""
+        """Remove and return the byte strings queued for the client's socket. Call `written` as they are sent."""
         return self._outbox.take()
 
     def written(self, count_bytes: int) -> None:
@@ -79,11 +89,13 @@ class Client:
     # -- the handlers' and subscriptions' side -----------------------------------------------------------------------
 
     def event(self, ident: int, name: str, data: object) -> None:
-        """Queue an event for the subscription `ident` (0: for the connection itself)."""
+        """Queue an event for the client. `ident` is the subscription's id, or 0 if the event concerns the whole
+        connection.
+        """
         self._send({"event": name, "of": ident, "data": data})
 
     def send_chunks(self, *chunks: bytes) -> None:
-        """Queue an encoded frame."""
+        """Queue already encoded protocol frames for the client, unless its connection is closing."""
         if self.closing is None:
             self._put(*chunks)
 
@@ -103,7 +115,7 @@ class Client:
         """Record that the request with the id `ident` will be answered later. Raise ServiceError (BUSY) if too many
         replies are pending."""
         if ident in self._deferred:
-            raise BadRequest(f"request id {ident} is still waiting for its answer; use another id")
+            raise BadRequest(f"request id {ident} is in use by a request that is still in progress; use another id")
         if len(self._deferred) >= LATER_MAX:
             raise ServiceError(Code.BUSY, f"too many pending requests on this connection: the limit is {LATER_MAX}")
         self._deferred[ident] = lambda: None
@@ -117,12 +129,12 @@ class Client:
             self._deferred[ident] = end
 
     def answer_later(self, ident: int, value: object) -> None:
-        """Send a reply that `begin_later` deferred."""
+        """Complete the long-running request with the id `ident` by sending `value` as its successful reply."""
         self._deferred.pop(ident, None)
         self.answer(ident, value)
 
     def refuse_later(self, ident: int, code: Code, message: str) -> None:
-        """Send an error as the reply that `begin_later` deferred."""
+        """Complete the long-running request with the id `ident` by sending an error reply."""
         self._deferred.pop(ident, None)
         self.refuse(ident, _CODE_WORDS[code], message)
 
@@ -132,7 +144,7 @@ class Client:
         if ident == 0:
             raise BadRequest("a subscription request needs an id other than 0")
         if ident in self.subscriptions:
-            raise ServiceError(Code.EXIST, f"request id {ident} has a subscription already; use another id")
+            raise ServiceError(Code.EXIST, f"request id {ident} is already in use by a subscription; use another id")
         limit = READER_SUBSCRIPTIONS_MAX if self.reads_only else SUBSCRIPTIONS_MAX
         if len(self.subscriptions) >= limit:
             raise ServiceError(

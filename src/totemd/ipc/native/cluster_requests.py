@@ -1,6 +1,6 @@
-"""Requests that administer a managed cluster: join tickets, removing a node, leaving, and adding or removing links.
+"""Handlers for the client requests that invite or remove nodes, leave the cluster, and add or remove links.
 
-The daemon carries them out through `ClusterPort`.
+They work only in a managed cluster, that is, one whose configuration totemd replicates.
 """
 
 from collections.abc import Callable, Mapping
@@ -19,7 +19,10 @@ NAME_CHARACTERS_MAX: Final = 255
 
 
 def not_managed(then: str) -> ServiceError:
-    """Return the error for a request that needs a managed cluster. `then` is appended to the advice."""
+    """Return the error that rejects a request because corosync.conf is maintained by hand, not replicated by totemd.
+
+    The message tells the user to edit the file on all nodes, and ends with the text `then`.
+    """
     # `totemctl --json cluster ...` prints this text, and the compatibility tests compare it with the released versions.
     return ServiceError(
         Code.NOT_SUPPORTED,
@@ -47,7 +50,7 @@ class Answer:
             self._client.answer_later(self._ident, result)
 
     def when_gone(self, end: Callable[[], None]) -> None:
-        """Call `end` if the client disconnects before the reply."""
+        """Register the callback `end`, to be called if the client disconnects before its request is answered."""
         self._client.when_gone(self._ident, end)
 
 
@@ -58,8 +61,9 @@ def deferred_answer(client: Client, ident: int) -> Answer:
 
 
 def _cluster(services: Services) -> ClusterPort:
-    """Return the daemon's handler for cluster administration. Raise ServiceError (NOT_SUPPORTED) if the cluster is not
-    managed."""
+    """Return the daemon's handler for cluster administration. Raise ServiceError (NOT_SUPPORTED) if corosync.conf is
+    maintained by hand.
+    """
     if services.cluster is None:
         raise not_managed(" instead")
     return services.cluster

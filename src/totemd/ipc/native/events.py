@@ -1,4 +1,7 @@
-"""Converts ring and service records to the maps of protocol/, chapter "Native socket"."""
+"""Converts the daemon's membership, cmap, cpg and history events to the msgpack maps that clients receive.
+
+The formats are specified in protocol/, chapter "Native socket".
+"""
 
 from typing import Final
 
@@ -38,7 +41,7 @@ CMAP_TYPE_WORDS: Final = {
     CmapType.STRING: "str",
     CmapType.BINARY: "bin",
 }
-"""The type names of corosync-cmapctl(8)."""
+"""The short name of each cmap value type, such as "u32" or "str", as corosync-cmapctl(8) prints it."""
 
 CMAP_TYPES: Final = {word: kind for kind, word in CMAP_TYPE_WORDS.items()}
 
@@ -58,7 +61,7 @@ _FRAGMENT_WORDS: Final = {CpgFragment.FIRST: "first", CpgFragment.CONTINUED: "co
 
 
 def ring_map(ring: RingId) -> dict[str, object]:
-    """Return a ring id's two numbers, and its string form as corosync's tools print it."""
+    """Convert a ring id to a dict for clients: representative, sequence number, and the string that corosync prints."""
     return {"rep": ring.rep, "seq": ring.seq, "id": str(ring)}
 
 
@@ -68,7 +71,7 @@ def cause_map(cause: Cause) -> dict[str, object]:
 
 
 def membership_map(change: RingMembership) -> dict[str, object]:
-    """Return the data of a "membership" event, which is also part of the reply to `track`."""
+    """Convert a ring membership change to the dict that is sent to clients."""
     return {
         "kind": change.kind.value,
         "ring": ring_map(change.ring),
@@ -86,7 +89,7 @@ def entry_map(entry: CmapEntry) -> dict[str, object]:
 
 
 def cmap_map(event: CmapChanged) -> dict[str, object]:
-    """Return the data of a "cmap" event."""
+    """Convert a change of a cmap key to the dict that is sent to clients, with the old and the new value."""
     return {
         "event": _CMAP_EVENT_WORDS[event.kind],
         "key": event.key,
@@ -96,7 +99,7 @@ def cmap_map(event: CmapChanged) -> dict[str, object]:
 
 
 def history_map(event: HistoryEvent) -> dict[str, object]:
-    """Return the data of a "history" event, which is also an item in the reply to `history`."""
+    """Convert an entry of the cluster's event history to the dict that is sent to clients."""
     return {
         "node": event.node,
         "number": event.number,
@@ -114,7 +117,7 @@ def member_map(member: CpgMember) -> dict[str, object]:
 
 
 def members_map(event: CpgMembershipChanged) -> dict[str, object]:
-    """Return the data of a "members" event."""
+    """Convert a process group's membership change to the dict that is sent to clients."""
     return {
         "group": event.group,
         "members": [member_map(member) for member in event.members],
@@ -128,7 +131,9 @@ def _change_map(change: CpgChange) -> dict[str, object]:
 
 
 def whisper_map(event: CpgWhispered) -> dict[str, object]:
-    """Return the data of a "whisper" event (an unordered unicast)."""
+    """Convert a "whisper" (a process group message to one node, outside the total order) to the dict sent to
+    clients.
+    """
     return {"group": event.group, "nodeid": event.nodeid, "pid": event.pid, "data": event.data}
 
 
@@ -145,9 +150,9 @@ def fragment_map(event: CpgPartialDelivered) -> dict[str, object]:
 
 
 class GroupEventEncoder:
-    """Encodes the data of "deliver" and "members" events once for all local processes in a group.
+    """Encodes process group messages and membership changes as msgpack for clients, and caches the latest result.
 
-    The service pushes the same record to each of them in turn, so caching the last one is enough.
+    An event goes to all local group members before the next one does, so each event is encoded only once.
     """
 
     def __init__(self) -> None:
@@ -155,7 +160,7 @@ class GroupEventEncoder:
         self._encoded = b""
 
     def encode(self, event: CpgDelivered | CpgMembershipChanged) -> bytes:
-        """Return the encoded value of the event's "data" field."""
+        """Return a process group message or membership change as msgpack, from the cache if it was just encoded."""
         if event is not self._last:
             if type(event) is CpgDelivered:
                 data = {"group": event.group, "nodeid": event.nodeid, "pid": event.pid, "data": event.data}
@@ -168,7 +173,7 @@ class GroupEventEncoder:
 
 
 def deliver_head(group: bytes, nodeid: NodeId, pid: int, size_bytes: int) -> bytes:
-    """Return the encoded data of a "deliver" event, up to its payload of `size_bytes` bytes."""
+    """Encode a delivered message's group, sender and payload length as msgpack. The caller appends the payload."""
     return packed_up_to_bytes({"group": group, "nodeid": nodeid, "pid": pid, "data": b""}, size_bytes)
 
 

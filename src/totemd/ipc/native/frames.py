@@ -28,17 +28,17 @@ _unpack: Final = msgpack.unpackb
 
 @record
 class FrameBounds:
-    """Limits on a frame's contents, in entries per array or map."""
+    """The maximum number of entries that any msgpack array or map in a received frame may have."""
 
     array_entries_max: int
     map_entries_max: int
 
 
 REQUEST_BOUNDS: Final = FrameBounds(array_entries_max=0, map_entries_max=PROCESSOR_COUNT_MAX)
-"""The limits on arrays and maps in a client's request.
+"""The size limits for msgpack arrays and maps in a client's request.
 
-Arrays are not allowed, because msgpack allocates memory for every announced entry, at up to 1024 nesting levels. The
-largest map has one entry per node: the addresses of a new link.
+Arrays are forbidden: msgpack preallocates their declared length at up to 1024 nesting levels, so a small request could
+exhaust memory. A map may have one entry per node, which the request that adds a link needs for the addresses.
 """
 
 REPLY_BOUNDS: Final = FrameBounds(array_entries_max=FRAME_SIZE_MAX, map_entries_max=FRAME_SIZE_MAX)
@@ -46,7 +46,7 @@ REPLY_BOUNDS: Final = FrameBounds(array_entries_max=FRAME_SIZE_MAX, map_entries_
 
 
 class FrameDecoder:
-    """An incremental frame decoder. After a `BadFrame`, every further call raises it again."""
+    """Splits a byte stream into length-prefixed msgpack frames. After one invalid frame it always raises BadFrame."""
 
     def __init__(self, bounds: FrameBounds = REQUEST_BOUNDS) -> None:
         self._bounds = bounds
@@ -57,7 +57,7 @@ class FrameDecoder:
 
     @property
     def buffered_bytes(self) -> int:
-        """Bytes that were fed and not yet returned as frames."""
+        """The number of received bytes that have not been decoded into frames yet."""
         return len(self._buffer) - self._start
 
     @property
@@ -133,7 +133,7 @@ class FrameDecoder:
                 text = "its keys must be strings"
             else:
                 text = f"it must be a map, not {type(frame).__name__}"
-        raise self._break(f"the frame is not valid msgpack for this socket: {text}")
+        raise self._break(f"the received frame is not valid msgpack or has an unsupported structure: {text}")
 
     def _break(self, text: str) -> BadFrame:
         self._broken = text
@@ -145,10 +145,12 @@ def encode_frame(frame: Mapping[str, object]) -> bytes:
     """Encode a frame with its length prefix. Raise BadFrame if it exceeds FRAME_SIZE_MAX."""
     body: bytes = _pack(frame)
     if len(body) > FRAME_SIZE_MAX:
-        raise BadFrame(f"the frame would have {len(body)} bytes; at most {FRAME_SIZE_MAX} are allowed")
+        raise BadFrame(
+            f"message too large: the frame would have {len(body)} bytes; at most {FRAME_SIZE_MAX} are allowed"
+        )
     return _LENGTH.pack(len(body)) + body
 
 
 def frame_head(size_bytes: int) -> bytes:
-    """Return the length prefix for an encoded map of `size_bytes`, at most FRAME_SIZE_MAX."""
+    """Return the 4-byte length prefix for a frame body of `size_bytes`. The caller must check the frame size limit."""
     return _LENGTH.pack(size_bytes)

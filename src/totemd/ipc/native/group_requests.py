@@ -81,16 +81,19 @@ def multicast_fast_path(services: Services, client: Client, frame: Frame) -> boo
 
 
 def is_quiet(frame: Frame) -> bool:
-    """Return whether a request is a quiet multicast: it gets no reply when queued, and waits if the queue is full."""
+    """Return whether a request is a multicast with the "quiet" flag, which asks for no reply on success.
+
+    If the send queue is full, such a request waits in the daemon instead of being rejected.
+    """
     given = frame.get("with")
     return type(given) is dict and given.get("quiet") is True and frame.get("do") == "cpg_multicast"
 
 
 def multicast_batch(services: Services, client: Client, frames: Sequence[Frame]) -> int:
-    """Queue consecutive multicast requests from the start of `frames` in one call, and return how many were queued.
+    """Queue the multicast requests at the start of `frames` as one batch, and return how many were queued.
 
-    This covers valid requests to the same group that use agreed order and ask for no reply ("quiet"), as long as the
-    send queue has room. The next frame must take the normal path, which reports errors.
+    A batch has only valid requests that go to the same group, use agreed order and ask for no reply. It also ends when
+    the send queue is full. The caller must handle the next request individually, so that any error is reported.
     """
     group = frames[0]["with"].get("group")
     endpoint = client.groups.get(group) if type(group) is bytes else None

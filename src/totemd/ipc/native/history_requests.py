@@ -1,4 +1,4 @@
-"""Requests about the cluster's history: history, history_track, history_note."""
+"""Handlers for the client requests that query, follow and append to the log of cluster events (the history)."""
 
 from typing import Final
 
@@ -13,7 +13,7 @@ from totemd.services.history.event import TEXT_MAX, TIME_MAX, EventKind, History
 from totemd.services.history.service import History
 
 EVENTS_MAX: Final = 1000
-"""Maximum number of events in one reply."""
+"""The maximum number of cluster history events that a client can fetch with one request."""
 
 _LIST_CHARACTERS_MAX: Final = 11 * PROCESSOR_COUNT_MAX
 
@@ -21,7 +21,7 @@ _LIST_CHARACTERS_MAX: Final = 11 * PROCESSOR_COUNT_MAX
 def _history(services: Services) -> History:
     """Return the service that records cluster events. Raise ServiceError (NOT_SUPPORTED) if this node has none."""
     if services.history is None:
-        raise ServiceError(Code.NOT_SUPPORTED, "this node keeps no history")
+        raise ServiceError(Code.NOT_SUPPORTED, "this node keeps no history of cluster events")
     return services.history
 
 
@@ -64,8 +64,11 @@ def _note(services: Services, client: Client, ident: int, given: Arguments) -> o
 
 
 def _noted_kind(value: object) -> str:
-    """Validate the event kind in a `history_note` request. Only FILE_RESCUED is allowed, so that clients cannot forge
-    events that diagnosis relies on."""
+    """Validate the kind of an event that a client wants to add to the cluster history.
+
+    Only the kind FILE_RESCUED is accepted, so that clients cannot forge the events that the diagnostic commands rely
+    on.
+    """
     if value != EventKind.FILE_RESCUED:
         raise ValueError
     return str(value)
@@ -81,7 +84,9 @@ def _time(value: object) -> float:
 
 
 def _words(value: object) -> tuple[str, ...]:
-    """Split a comma-separated string, because requests cannot contain lists ([NAT-1])."""
+    """Split a comma-separated request argument into its items. The client protocol allows no lists in requests
+    ([NAT-1]).
+    """
     return tuple(text(_LIST_CHARACTERS_MAX, empty=True).convert(value).replace(",", " ").split())
 
 

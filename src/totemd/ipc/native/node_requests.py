@@ -1,4 +1,4 @@
-"""Requests that the node answers itself, such as ping, status, nodes, stats, metrics, track and untrack."""
+"""Handlers for the client requests that query this node's status and statistics, or subscribe to membership changes."""
 
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import BOOLEAN, IDENT, Argument, Arguments

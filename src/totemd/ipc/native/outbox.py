@@ -16,14 +16,15 @@ class Outbox:
     def __init__(self, account: Account) -> None:
         self._chunks: list[bytes] = []
         self._account = account
-        """The count of this client's output bytes not yet reported as written, including those that `take` has already
-        returned."""
+        """The counter of this client's output bytes that have not been written to its socket yet, even if already
+        dequeued.
+        """
 
     def put(self, *chunks: bytes) -> None:
-        """Queue the chunks of one whole frame for the client.
+        """Queue one whole protocol frame for the client, given as one or more byte strings.
 
-        They are counted in one step, so that if they exceed the client's output limit, the resulting "closing" event
-        follows the complete frame.
+        The client's output limit is checked only after all parts are queued, so that a disconnect notice never lands in
+        the middle of a frame.
         """
         self._chunks += chunks
         self._account.add(sum(map(len, chunks)))

@@ -25,7 +25,9 @@ class Credentials:
 
 @record
 class Synchronized:
-    """Event: `ring` has completed synchronization, so requests that got try_again may be retried."""
+    """The event that all services have synchronized on the new `ring`. Clients may now retry requests rejected as
+    busy.
+    """
 
     ring: RingId
 
@@ -34,10 +36,14 @@ class SharedBuffer(Protocol):
     """A shared-memory file that a client has created and can still modify or truncate."""
 
     def read(self, offset: int, size_bytes: int) -> bytes:
-        """Read the current content. The result is short at the end of the file or of the size it was opened with."""
+        """Read up to `size_bytes` at `offset`, stopping at the end of the file or at the size that the client
+        declared.
+        """
 
     def write(self, offset: int, data: bytes) -> None:
-        """Write to the file. ServiceError: NO_RESOURCES (out of memory)."""
+        """Write `data` to the shared-memory file at `offset`. Raise ServiceError (NO_RESOURCES) if memory is
+        exhausted.
+        """
 
     def close(self) -> None:
         """Close the file. Safe to call twice."""
@@ -47,10 +53,10 @@ class SharedBuffers(Protocol):
     """Access to the shared-memory files that clients create."""
 
     def open(self, path: bytes, size_bytes: int, owner: Credentials) -> SharedBuffer:
-        """Open a client's file of at least `size_bytes`, and unlink it.
+        """Open a client's shared-memory file, which must have at least `size_bytes`, and unlink it.
 
-        ServiceError: INVALID_PARAM (missing, in the wrong place, or too short); ACCESS (not owned by `owner`);
-        NO_RESOURCES (too many are open).
+        Raises ServiceError with INVALID_PARAM if the file is missing, too short or outside the allowed directories;
+        with ACCESS if `owner` does not own it; and with NO_RESOURCES if too many files are open.
         """
 
 
@@ -85,7 +91,9 @@ class NodePort(Protocol):
 
     @property
     def now(self) -> float:
-        """The time of the input being handled, in seconds on a monotonic clock."""
+        """The node's current monotonic time in seconds, taken when it began to handle the current packet, timer or
+        request.
+        """
 
     def log(self, level: str, subsystem: str, text: str) -> None:
         """Write a log line. Most repeats of an identical line are only counted."""
@@ -94,7 +102,7 @@ class NodePort(Protocol):
         """Return the node's current status, as the reply to a client's `status` request."""
 
     def nodes(self) -> Sequence[Mapping[str, object]]:
-        """Return all listed nodes and all nodes ever seen, ascending by node id."""
+        """Return the status of every node that is in the nodelist or has ever been seen, sorted by node id."""
 
     def stats(self) -> Mapping[str, object]:
         """Return the node's statistics, as the reply to a client's `stats` request."""
@@ -106,10 +114,10 @@ class NodePort(Protocol):
         """Return the node's recent record of token activity, one entry per second."""
 
     def current_membership(self) -> RingMembership | None:
-        """Return the latest regular configuration; None before the first."""
+        """Return the ring's latest regular (not transitional) membership, or None if no ring has formed yet."""
 
     def subscribe_membership(self, listener: Listener) -> None:
-        """From now on push every `RingMembership` and `Synchronized` to `listener`."""
+        """Notify `listener` of every future ring membership change, and of the end of each service synchronization."""
 
     def unsubscribe_membership(self, listener: Listener) -> None:
         """Stop pushing events to `listener`, if it is subscribed."""
@@ -120,11 +128,10 @@ Done: TypeAlias = Callable[[Mapping[str, object] | ServiceError], None]
 
 
 class ClusterPort(Protocol):
-    """The interface through which the daemon carries out cluster administration requests: invite, remove, leave and
-    links.
+    """The interface through which client requests invite or remove nodes and add or remove links.
 
-    `who` identifies the caller in the configuration history. A method rejects a request by raising ServiceError or
-    passing one to `done`.
+    A method passes its result to the callback `done`. It rejects a request by raising ServiceError or passing one to
+    `done`. The argument `who` names the requesting user, for the configuration history.
     """
 
     def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done) -> None:
@@ -136,7 +143,9 @@ class ClusterPort(Protocol):
         """List the tickets that this node has issued, and who used them. Reply: {tickets}."""
 
     def revoke(self, ticket: str, done: Done) -> None:
-        """Revoke the ticket with this id, or all open tickets. Reply: {tickets}."""
+        """Revoke the join ticket with the id `ticket`, or all unused ones if it is "all". The reply has the key
+        `tickets`.
+        """
 
     def remove(self, node: str, force: bool, who: str, done: Done) -> None:
         """Remove another node from the cluster. Reply: {nodeid, name, version}."""
@@ -145,17 +154,21 @@ class ClusterPort(Protocol):
         """Remove this node from the cluster and stop it. Reply: {nodeid, name, version}."""
 
     def add_link(self, addresses: Mapping[str, str], force: bool, who: str, done: Done) -> None:
-        """Add a network, given each node's address by name or id. Reply: {number, version, problems}."""
+        """Add a link to all nodes. `addresses` maps each node's name or id to its address on the new link.
+
+        The reply has the link's `number`, the new configuration `version` and any `problems` found.
+        """
 
     def remove_link(self, number: int, force: bool, who: str, done: Done) -> None:
-        """Remove a network from all nodes. Reply: {number, version}."""
+        """Remove link `number` from all nodes. The reply has that `number` and the new configuration `version`."""
 
 
 class ConfigurationPort(Protocol):
-    """The interface through which the daemon carries out requests that show or change the replicated configuration.
+    """The interface through which client requests show or change the cluster's replicated configuration.
 
-    `who` identifies the caller in the configuration history. A ServiceError, raised or passed to `done`, means that the
-    request was rejected before any node was asked. The outcome of a change is in the reply's value.
+    A change's outcome is passed to the callback `done`. A ServiceError, raised or passed to `done`, means that this
+    node rejected the request without asking the others. The argument `who` names the requesting user, for the
+    configuration history.
     """
 
     def show(self, version: int | None) -> Mapping[str, object]:
@@ -175,7 +188,9 @@ class ConfigurationPort(Protocol):
         text was derived from."""
 
     def roll_back(self, version: int | None, who: str, done: Done) -> None:
-        """Propose the text of an earlier version (None: the previous one) as the next version."""
+        """Restore an earlier `version` of the cluster's configuration (default: the previous one) by proposing it as
+        a new version.
+        """
 
     def rotate_key(self, who: str, done: Done) -> None:
         """Switch the ring's encryption to a new key."""

@@ -1,5 +1,6 @@
-"""Requests with which the local file store checks that the cluster still counts it as present: presence_watch and
-presence_confirm."""
+"""Handlers for the requests with which totemd-files reports that it is alive and checks that the cluster has not
+declared it failed.
+"""
 
 from typing import Final
 
@@ -14,7 +15,7 @@ _TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
 
 
 class _Watch:
-    """A subscription that makes the node stop monitoring a file store process when that process's connection closes."""
+    """A cleanup hook that stops the liveness monitoring of a totemd-files process when its connection closes."""
 
     def __init__(self, presence: PresencePort, pid: int) -> None:
         self._presence = presence
@@ -26,7 +27,9 @@ class _Watch:
 
 def _presence(services: Services) -> PresencePort:
     if services.presence is None:
-        raise ServiceError(Code.NOT_SUPPORTED, "this node has no failure detector")
+        raise ServiceError(
+            Code.NOT_SUPPORTED, "cannot monitor the client's liveness: this node has no failure detector"
+        )
     return services.presence
 
 
@@ -36,7 +39,7 @@ def _watch(services: Services, client: Client, ident: int, given: Arguments) -> 
     if not presence.watch(
         pid, given["timeout_ms"] / 1000, lambda: client.close("the client sent no presence_confirm request in time")
     ):
-        raise ServiceError(Code.EXIST, f"presence_watch is already active for process {pid}")
+        raise ServiceError(Code.EXIST, f"liveness monitoring (presence_watch) is already active for process {pid}")
     client.subscriptions[ident] = _Watch(presence, pid)
     return {}
 

@@ -10,12 +10,12 @@ from totemd.services.votequorum.service import VoteQuorum
 
 
 def _provider(services: Services) -> VoteQuorum:
-    """Return the quorum provider. ServiceError: NOT_SUPPORTED (none is configured)."""
+    """Return the votequorum service. Raise ServiceError (NOT_SUPPORTED) if no quorum provider is configured."""
     provider = services.votequorum
     if provider is None:
         raise ServiceError(
             Code.NOT_SUPPORTED,
-            "no quorum provider is configured: corosync.conf has no quorum.provider: corosync_votequorum",
+            "no quorum provider is configured: set quorum.provider to corosync_votequorum in corosync.conf",
         )
     return provider
 

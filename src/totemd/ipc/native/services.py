@@ -36,18 +36,23 @@ class QueueWaiter(Protocol):
 
 
 class NoSharedBuffers:
-    """A `SharedBuffers` that rejects every file, for nodes without a file system."""
+    """A stub that rejects all zero-copy buffers of clients, for nodes without a file system, such as simulated ones."""
 
     def open(self, path: bytes, size_bytes: int, owner: Credentials) -> SharedBuffer:
-        raise ServiceError(Code.NOT_SUPPORTED, "this node does not support buffers shared with clients")
+        raise ServiceError(
+            Code.NOT_SUPPORTED, "this node does not support shared-memory buffers for zero-copy multicasts"
+        )
 
 
 def _reject_unencrypted() -> None:
-    raise ServiceError(Code.NOT_SUPPORTED, "this ring is unencrypted: there is no session to renew")
+    raise ServiceError(Code.NOT_SUPPORTED, "this ring is unencrypted: there is no encryption session to renew")
 
 
 class Services:
-    """One node's services. `votequorum` is None without a quorum provider, and `history` if none is kept."""
+    """The node's services (cpg, cmap, quorum and others) and the state that all its client connections share.
+
+    `votequorum` is None if no quorum provider is configured. `history` is None if the node records no cluster events.
+    """
 
     def __init__(
         self,
@@ -79,14 +84,13 @@ class Services:
         """The object that opens clients' shared-memory files for zero-copy multicasts. The daemon replaces the default,
         which rejects every file."""
         self.cluster: ClusterPort | None = None
-        """The handler for cluster administration requests. The daemon sets it in a managed cluster; otherwise it is
-        None."""
+        """The handler for requests that add or remove nodes and links. None if corosync.conf is maintained by hand."""
         self.replicated: ConfigurationPort | None = None
-        """The handler for replicated configuration requests. The daemon sets it in a managed cluster; otherwise it is
-        None."""
+        """The handler for requests about the replicated configuration. None if corosync.conf is maintained by hand."""
         self.renew_session: Callable[[], None] = _reject_unencrypted
-        """A callback that switches the ring's encryption to a new session id. The daemon replaces the default, which
-        raises NOT_SUPPORTED."""
+        """A callback that starts a new encryption session on this node. Raises NOT_SUPPORTED if the ring is
+        unencrypted.
+        """
         self.backlog = Backlog(lambda: node.now)
         self.group_events = GroupEventEncoder()
         self.readers: dict[object, None] = {}
@@ -101,16 +105,17 @@ class Services:
         """The clients that have new output to be written. The daemon's socket code removes them from this set."""
 
     def has_room_for(self, *, reader: bool) -> bool:
-        """Return whether the limit on read-only connections allows another client."""
+        """Return whether another client may connect. Only the number of read-only clients (`reader`) is limited
+        here.
+        """
         return not reader or len(self.readers) < READERS_MAX
 
     def queue_became_ready(self) -> None:
-        """Tell each client that is waiting after a try_again error that it may retry, and clear the list of waiting
-        clients.
+        """Tell all clients whose requests were rejected as busy (try_again) that they may retry.
 
-        The node calls this after each token visit that finds room in the send queue and no synchronization in progress,
-        and when synchronization has completed. It does so even if nothing has changed, because a request may have got
-        try_again for another reason, such as a leave in progress. The call costs nothing while no client waits.
+        The node calls this when synchronization completes, and from then on after each token visit that finds room in
+        the send queue. It does so even if the queue was never full, because try_again has other causes too, such as a
+        process group leave in progress. The call costs nothing while no client waits.
         """
         waiting, self.waiting = self.waiting, {}
         for session in waiting:

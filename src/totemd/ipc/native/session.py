@@ -1,11 +1,11 @@
-"""The whole life cycle of one native socket client, without IO.
+"""The daemon's state for one client of totemd's own socket, from connect to disconnect. The caller does all IO.
 
     caller: bytes read --> receive() --> frames --> request table --> services
                                                                          |
     caller: bytes to write <-- take_output() <-- outbox <-- replies, subscriptions' events
 
-If the send queue is full, a quiet multicast and all later requests wait here. The session is then `blocked`, and
-appears in `Services.resumable` when it should retry.
+If the send queue is full, a multicast that asks for no reply waits here, as do all later requests. The session is then
+`blocked`, and appears in `Services.resumable` when it should retry.
 
 The caller must:
 
@@ -14,7 +14,7 @@ The caller must:
 - While `has_pending_input`, stop reading from this client and call `resume` on its next turn.
 - While the session is `blocked`, stop reading too, and call `resume` when it is resumable.
 - Once `closing` is set, write what the socket takes without blocking, close it, and call `closed` as it would after a
-  disconnect (never from within a service's push).
+  disconnect (never while a service is delivering an event).
 
 No client input raises an exception here. An invalid request gets an error reply and an invalid frame closes the
 connection, each with a message that says why (protocol/, chapter "Native socket").
@@ -37,14 +37,15 @@ from totemd.limits import READERS_MAX
 PROTOCOL_VERSION: Final = 1
 
 FEATURES: Final = ("quiet", "whisper", "presence")
-"""Optional features that older servers with the same protocol version lack."""
+"""The optional protocol features that the daemon announces to each new client. Older daemons may lack them."""
 
 FRAMES_PER_TURN_MAX: Final = 256
 """Maximum requests of one client that are handled before other clients and the ring get their turn."""
 
 READERS_FRAMES_PER_TURN_MAX: Final = 8
-"""Maximum requests of a read-only client that are handled before other clients and the ring get their turn. The limit
-is low because all such requests are expensive."""
+"""Maximum requests of a read-only client that are handled before other clients and the ring get their turn. The
+limit is low because such clients' requests, like status queries, are expensive.
+"""
 
 _REQUEST_KEYS: Final = frozenset(("id", "do", "with"))
 
@@ -58,8 +59,9 @@ class Session(Client):
         self.services = services
         self.client_name = ""
         self._postponed: deque[Frame] = deque()
-        """The requests that are postponed because the send queue is full: a multicast that asks for no reply, and all
-        requests after it."""
+        """The client's requests that wait for room in the send queue: the blocked multicast and all requests behind
+        it.
+        """
         self._owes_ready = False
         """Whether the client must be sent a "ready" event when the send queue has room, because one of its requests
         failed with try_again."""
@@ -82,13 +84,14 @@ class Session(Client):
 
     @property
     def blocked(self) -> bool:
-        """Whether the client's requests are suspended because a multicast that asks for no reply is waiting for room in
-        the send queue."""
+        """Whether handling of this client's requests is paused because one of its multicasts waits for room in the
+        send queue.
+        """
         return bool(self._postponed)
 
     @property
     def greeted(self) -> bool:
-        """Whether the client's hello has been accepted."""
+        """Whether the client has completed the protocol handshake."""
         return self._greeted
 
     def receive(self, data: bytes) -> None:
@@ -188,10 +191,10 @@ class Session(Client):
         self._fail("protocol", message, supported=[PROTOCOL_VERSION])
 
     def _handle_next(self, frames: deque[Frame]) -> bool:
-        """Handle the first request in `frames`, or several consecutive multicasts that ask for no reply, and remove
-        them.
+        """Handle the client's next request and remove it from `frames`. Return False if a full send queue blocks
+        progress.
 
-        Returns False if the next request must wait for room in the send queue.
+        Consecutive multicasts that ask for no reply are handled together.
         """
         if not is_quiet(frames[0]):
             self._handle(frames.popleft())
@@ -211,7 +214,7 @@ class Session(Client):
         try:
             IDENT.convert(ident)
         except ValueError:
-            self._fail("bad_frame", f'a request needs an "id", {IDENT.allowed}; this one has {shown(ident)}')
+            self._fail("bad_frame", f'a request needs an "id" that is {IDENT.allowed}; got {shown(ident)}')
             return True
         assert type(ident) is int
         quiet = is_quiet(frame)
@@ -252,7 +255,9 @@ class Session(Client):
             self.services.access.check_administers(self.credentials)
         if self.reads_only and not request.for_readers:
             raise ServiceError(
-                Code.ACCESS, f"uid {self.credentials.uid} has read-only access: section uidgid does not list it"
+                Code.ACCESS,
+                f"uid {self.credentials.uid} has read-only access: "
+                "for full access, list it in section uidgid of corosync.conf",
             )
         return request.handle(self.services, self, ident, checked)
 

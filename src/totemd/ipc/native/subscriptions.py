@@ -1,7 +1,7 @@
-"""Subscriptions: listeners that a request creates for a client, whose events carry that request's id.
+"""Clients' subscriptions to process group and cmap events. Each event carries the id of the request that subscribed.
 
-A service pushes records to a subscription synchronously, and the subscription immediately queues them in the native
-socket's format. It never calls a service from within `push`.
+A service passes each event to the subscription's `push` method, which immediately encodes and queues it for the client.
+That method never calls back into a service.
 """
 
 from typing import Final
@@ -35,7 +35,7 @@ for each."""
 
 
 class GroupSubscription:
-    """A client's membership in one group; the cpg service calls it an endpoint."""
+    """A client's membership in one process group, which forwards the group's messages and events to that client."""
 
     def __init__(self, services: Services, client: Client, ident: int, group: bytes, pid: int) -> None:
         self._services = services
@@ -62,7 +62,7 @@ class GroupSubscription:
             self._client.event(self._ident, "fragment", fragment_map(event))
 
     def push_run(self, run: CpgRun) -> None:
-        """Queue the events for a batch of messages."""
+        """Queue one delivery event for the client for each process group message in the batch `run`."""
         if run.heads[0].size > JOINED_BYTES_MAX:
             for head, data in zip(run.heads, run.data(), strict=True):
                 self._put(self._deliver_prefix + _encoded_head(head, run.nodeid), data, joined_max=0)
@@ -77,19 +77,21 @@ class GroupSubscription:
         self._client.send_chunks(b"".join(parts))
 
     def _frame_start(self, head: McastHead, nodeid: NodeId) -> bytes:
-        """Return the bytes that precede the payload in a frame."""
+        """Encode the start of a message delivery frame: its length prefix and all fields that precede the payload."""
         prefix = self._deliver_prefix + _encoded_head(head, nodeid)
         return frame_head(len(prefix) + head.size) + prefix
 
     def disconnect(self) -> None:
-        """Make the process leave its group after a disconnect."""
+        """Remove the client from its process group, because its connection has closed."""
         self._services.cpg.disconnect(self)
 
     def _deliver(self, event: CpgDelivered) -> None:
         self._put(self._deliver_prefix, self._services.group_events.encode(event), joined_max=JOINED_BYTES_MAX)
 
     def _put(self, prefix: bytes, encoded: bytes, *, joined_max: int) -> None:
-        """Queue an event whose encoded data may be shared with other clients."""
+        """Queue an encoded event for the client. Above `joined_max` bytes its data is not copied, so clients can
+        share it.
+        """
         size_bytes = len(prefix) + len(encoded)
         if size_bytes > FRAME_SIZE_MAX:
             self._client.close(f"an event of {size_bytes} bytes does not fit into a frame")

@@ -32,8 +32,8 @@ class Request:
 
 
 class _Later:
-    """The type of LATER."""
+    """The type of the sentinel that a request handler returns to say that it will reply later."""
 
 
 LATER: Final = _Later()
-"""Returned by a handler that defers its reply to `Client.answer_later` or `refuse_later`."""
+"""The sentinel that a request handler returns instead of a result, to say that it will reply later."""

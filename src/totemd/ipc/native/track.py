@@ -1,4 +1,4 @@
-"""Tracking of membership and quorum: the reply to `track`, and the events that follow."""
+"""Clients' subscriptions to ring membership and quorum: the initial state, and an event for each change."""
 
 from typing import Final
 
@@ -36,7 +36,7 @@ class TrackSubscription:
             services.votequorum.track_stop(self)
 
     def push(self, event: object) -> None:
-        """Queue a membership or quorum event. votequorum's nodelist events are redundant and ignored."""
+        """Queue a membership or quorum event for the client. votequorum's nodelist events are skipped as duplicates."""
         if type(event) is RingMembership:
             self._client.event(self._ident, "membership", membership_map(event))
         elif type(event) is Synchronized:
@@ -49,7 +49,9 @@ class TrackSubscription:
 
 
 def quorum_now(services: Services) -> dict[str, object]:
-    """Return the current quorum state in the format of a "quorum" event. Without a provider, votes are 0."""
+    """Return the current quorum state as a dict for clients. All vote counts are 0 if no quorum provider is
+    configured.
+    """
     if services.votequorum is not None:
         return _quorum_map(services, services.quorum.get_quorate(), services.votequorum.nodes())
     membership = services.quorum.membership
