@@ -8,11 +8,11 @@ from totemd.totem.api import RingMembership
 
 
 class RingPort(Protocol):
-    """The interface of the Totem ring that the groups layer sends its packets through.
+    """The interface of the Totem ring through which the groups layer (corosync's totempg) sends its packets.
 
-    The ring has two send queues. The transitional queue is in use from startup, and from each ring installation, until
-    `synchronized()`; the regular queue is in use otherwise. When the ring delivers a transitional configuration to
-    `membership_changed`, `submit` still uses the previous queue.
+    The ring has two send queues. It uses the transitional queue at startup and while the services synchronize after a
+    ring change, and the regular queue otherwise. It switches to the transitional queue only after it has delivered the
+    transitional configuration.
     """
 
     @property
@@ -26,23 +26,29 @@ class RingPort(Protocol):
         """
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """Resend a partly sent message of the current queue from its start, preceded by the packet `preface`."""
+        """Requeue all fragments of a message that was only partly sent when the ring changed.
+
+        The packet `preface` is sent first, to make receivers discard the fragments that they already have.
+        """
 
     def synchronized(self) -> None:
-        """Switch to the regular send queue, because synchronization has completed."""
+        """Tell the ring that service synchronization has completed, so that it resumes sending ordinary messages."""
 
     def request_token(self) -> None:
-        """Request a token visit, so that an idle token does not stay parked."""
+        """Ask for the token because this node has something to send, in case an idle ring is holding it."""
 
 
 class GroupsUpper(Protocol):
-    """The callbacks of the groups layer. They run at the same position in the total order on every node."""
+    """The callbacks through which the groups layer (corosync's totempg) delivers messages and memberships to the node.
+
+    Deliveries happen at the same position in the total order on every node.
+    """
 
     def message_delivered(self, group: bytes, sender: NodeId, body: bytes) -> None:
         """Handle a message for `group`. If this raises BadPacket, the error is counted and delivery continues."""
 
     def messages_delivered(self, sender: NodeId, bodies: list[bytes]) -> bool:
-        """Handle all SERVICE_GROUP messages of one packet as a batch.
+        """Handle, as one batch, all the service messages (cpg, quorum and so on) that arrived in one packet.
 
         Return False, without processing any of them, to have each passed to `message_delivered` instead.
         """
@@ -54,8 +60,7 @@ class GroupsUpper(Protocol):
         """Run a step of service synchronization, if one is due. Called after this node has forwarded the token."""
 
     def waits_for_token(self) -> bool:
-        """Return whether the upper layer needs a token visit, because it has a synchronization step to run in
-        `token_sent`."""
+        """Return whether service synchronization needs the token to pass this node in order to take its next step."""
 
 
 class QueueLevel(IntEnum):

@@ -47,10 +47,13 @@ from totemd.wire.groups import (
 )
 
 HELD_BYTES_MAX: Final = SEND_QUEUE_BYTES // 2
-"""Maximum total size of the messages that wait for the end of synchronization."""
+"""Maximum total size of the outgoing messages that are held back while the services synchronize after a ring change."""
 
 _RESTART: Final = encode_group_packet(0, 0, [group_header(b"void")])
-"""A packet that makes every receiver discard the sender's partial message. Its own message is for an unused group."""
+"""The packet that tells receivers to discard the fragments they have of this node's message, before it is resent.
+
+It contains only an empty message to a group that nobody uses.
+"""
 
 _SPARE_PACKETS: Final = 2
 _FLOW_CONTROL_OVERHEAD: Final = 24
@@ -59,16 +62,16 @@ _FLOW_CONTROL_OVERHEAD: Final = 24
 
 @dataclass(slots=True)
 class GroupsStats:
-    """Counters since startup."""
+    """Counts of the messages and packets that the groups layer has sent, delivered and dropped since startup."""
 
     messages_sent: int = 0
     messages_refused: int = 0
     """Messages rejected because the send queue was full."""
     messages_held: int = 0
-    """Messages held back until synchronization completed."""
+    """The number of outgoing messages that had to wait for the end of service synchronization."""
     packets_sent: int = 0
     packets_refused: int = 0
-    """Packets that the ring rejected although its queue had room, because the node has left the ring."""
+    """The number of outgoing packets that could not be queued because this node had already left the ring."""
     messages_delivered: int = 0
     packets_delivered: int = 0
     dropped: Counter[str] = field(default_factory=Counter)
@@ -76,10 +79,10 @@ class GroupsStats:
 
 
 class Groups:
-    """The groups layer. It implements `totem.api.Upper`, sends through a `RingPort` and calls a `GroupsUpper`.
+    """The groups layer (corosync's totempg), which packs messages into ring packets and reassembles received ones.
 
-    Like the ring, it starts in the transitional phase. The owner calls `synchronization_completed` when the last
-    barrier of the current regular membership is delivered.
+    At startup and after each ring change, it holds ordinary messages back until the services have synchronized. The
+    node must call `synchronization_completed` when the last synchronization barrier is delivered.
     """
 
     def __init__(
@@ -90,7 +93,10 @@ class Groups:
         *,
         groups: tuple[bytes, ...] = (SERVICE_GROUP, SYNC_GROUP),
     ) -> None:
-        """Create the layer for mcast payloads of up to `payload_size` bytes. It delivers only to `groups`."""
+        """Create the groups layer for packets with up to `payload_size` bytes of payload.
+
+        Received messages are delivered only if their group name is in `groups`.
+        """
         self.stats = GroupsStats()
         self.reassembly = Reassembly()
         self._ring = ring
@@ -113,11 +119,11 @@ class Groups:
     # Called by the layer above
 
     def multicast(self, group: bytes, body: bytes, *, safe: bool = False, after_sync: bool = False) -> bool:
-        """Send `body` to `group` on all members, including this node. Return False if the queue has no room for it.
+        """Send `body` to `group` on all members, including this node. Return False if the send queue has no room.
 
-        With `after_sync`, the message is held until any running synchronization ends. Without it, the message could
-        overtake those in the regular queue, so only synchronization's own messages should omit it. Raise ValueError if
-        the body is longer than MESSAGE_SIZE_MAX.
+        With `after_sync`, the message waits for the end of any running service synchronization. Set it for all but
+        synchronization messages, or the message could overtake earlier ones. Raise ValueError if the body is longer
+        than MESSAGE_SIZE_MAX.
         """
         if len(body) > MESSAGE_SIZE_MAX:
             raise ValueError(f"message too large to multicast: {len(body)} bytes, at most {MESSAGE_SIZE_MAX}")
@@ -136,11 +142,11 @@ class Groups:
         return accepted
 
     def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
-        """Send a batch of messages, each a head plus data, to SERVICE_GROUP in agreed order. Return how many were sent.
+        """Multicast a batch of service messages in agreed order, and return how many of them were queued.
 
-        Stop at the first message that does not fit or, unless `fill` is set, when the queue level is CRITICAL. Send
-        nothing during synchronization. The caller passes the next message to `multicast`, which decides what happens to
-        it. No message may be longer than MESSAGE_SIZE_MAX.
+        Message i is `heads[i]` followed by `data[i]`, and must not exceed MESSAGE_SIZE_MAX. Queuing stops when the send
+        queue is nearly full or, with `fill`, completely full. Nothing is queued during service synchronization. The
+        caller should retry the first remaining message with `multicast`.
         """
         if not self._synchronized or (self._held and not self._may_send()):
             return 0
@@ -171,11 +177,9 @@ class Groups:
         return count
 
     def synchronization_completed(self) -> None:
-        """Switch back to the regular send queue and reassembly buffers, because service synchronization has completed.
-
-        The packer holds only whole messages, so they can go to the regular queue instead of getting stuck in the
-        transitional one.
-        """
+        """Resume sending and reassembling ordinary messages, because service synchronization has completed."""
+        # No flush: the packer holds only whole messages, so they can go to the regular queue instead of getting stuck
+        # in the transitional one.
         self._ring.synchronized()
         self.reassembly.switch(transitional=False)
         self._synchronized = True
@@ -183,7 +187,11 @@ class Groups:
 
     @property
     def queue_level(self) -> QueueLevel:
-        """The fill level of the current queue. It rises at 40, 60 and 75 %, and falls below 30, at 50 and at 70 %."""
+        """The fill level of the ring's send queue, for flow control: LOW, GOOD, HIGH or CRITICAL.
+
+        The level goes up a step at 40, 60 and 75 % full. To avoid flapping, it goes back down only at about 30, 50 and
+        70 %.
+        """
         return self._level_at(self._ring.send_queue_free)
 
     def _level_at(self, free: int) -> QueueLevel:
@@ -199,7 +207,7 @@ class Groups:
 
     @property
     def dropped(self) -> dict[str, int]:
-        """Packets and messages that were not delivered, by reason."""
+        """The number of received packets and messages that were dropped instead of delivered, by reason."""
         parts = self.reassembly.stats
         return {
             "unknown tail": parts.unknown_tails,
@@ -262,17 +270,17 @@ class Groups:
     # Sending
 
     def _has_room(self, size: int) -> bool:
-        """Return whether the send queue has room for a message of `size` bytes, in addition to the partly filled
-        packet.
+        """Return whether the ring's send queue has room for a message of `size` bytes.
 
-        The number of packets needed is never underestimated.
+        The estimate is conservative, and reserves room for small messages that are still being packed.
         """
         available = self._ring.send_queue_free - _SPARE_PACKETS
         return available >= size // self._per_packet + 1
 
     def _may_send(self) -> bool:
-        """Return whether a new message may be sent now. Messages that were held back during synchronization must go
-        first, so this tries to send them."""
+        """Try to send the messages held back during synchronization, and return whether a new message may follow
+        them.
+        """
         if self._held and self._synchronized:
             self._release()
         return not (self._held and self._synchronized)
@@ -295,9 +303,9 @@ class Groups:
         self._ring.request_token()
 
     def _flush(self) -> None:
-        """Move the partly filled packet from the packer to the ring's send queue.
+        """Move the packet that is being filled with small messages to the ring's send queue.
 
-        If the queue is full (the ring has just switched queues), the packet stays in the packer.
+        If the queue is full, which can happen right after a ring change, the packet is kept for later.
         """
         if not self._packer.empty and self._ring.send_queue_free:
             payload = self._packer.flush()

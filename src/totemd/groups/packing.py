@@ -23,13 +23,16 @@ from totemd.wire.groups import (
 )
 
 FRAGMENT_NUMBER_MAX: Final = 255
-"""The highest fragment number. It wraps to 1, because 0 means that no fragment follows."""
+"""The highest sequence number of a message's fragments. Numbers then wrap to 1, because 0 marks the last fragment."""
 
 PAYLOAD_SIZE_MIN: Final = 48
-"""Minimum payload size in bytes. Below it, flow control (which subtracts 24) would never admit a 1 MiB message."""
+"""The smallest supported payload size of a ring packet, in bytes.
+
+With smaller packets, flow control would never find room in the send queue for a 1 MiB message.
+"""
 
 PAYLOAD_SIZE_MAX: Final = 65535
-"""Maximum payload size in bytes. A piece's length is a 16-bit field, and no datagram is longer anyway."""
+"""The largest supported payload size of a ring packet, in bytes. Length fields have 16 bits, as in UDP."""
 
 
 @record
@@ -42,7 +45,10 @@ class Payload:
 
 
 class Packer:
-    """The packer for this node's messages. The caller must queue the packets that it returns, in order."""
+    """A builder of ring packets, which combines small outgoing messages and fragments large ones.
+
+    The caller must queue the returned packets in order.
+    """
 
     __slots__ = ("_pieces", "_safe", "_size", "payload_size")
 
@@ -61,8 +67,7 @@ class Packer:
         return not self._pieces
 
     def packets_needed(self, size: int) -> int:
-        """Return an upper bound on the packets needed to add a message of `size` bytes, including a partly filled
-        one."""
+        """Return the most packets needed to send a message of `size` bytes, counting the packet now being filled."""
         largest_piece = self.payload_size - PART_OVERHEAD
         return 1 - (-size // largest_piece)
 

@@ -17,7 +17,7 @@ from totemd.limits import PROCESSOR_COUNT_MAX, REASSEMBLY_SIZE_MAX
 from totemd.wire.groups import PART_OVERHEAD, continued_as, decode_group_packet
 
 SHORT_BYTES: Final = 512
-"""Size in bytes below which a stored fragment is merged with the next one, because each has a memory overhead."""
+"""Size in bytes below which a received fragment is joined with the next one, to save per-object memory overhead."""
 
 
 @dataclass(slots=True)
@@ -25,24 +25,26 @@ class ReassemblyStats:
     """Counters of dropped fragments and messages, by reason."""
 
     unknown_tails: int = 0
-    """Fragments of messages whose start this node did not receive."""
+    """The number of fragments dropped because this node did not receive the start of their message."""
     unfinished: int = 0
     """Partial messages dropped because the sender's next packet did not continue them."""
     too_long: int = 0
     """Messages dropped because they exceeded the size limit."""
     too_many_senders: int = 0
-    """First fragments dropped because there were too many partial messages."""
+    """The number of fragmented messages dropped because too many senders already had a message in reassembly."""
 
 
 class _Unfinished:
-    """A partial message. `number` is the continuation number that the next packet must have."""
+    """A message whose fragments are still arriving. `number` is the fragment number expected in the next packet."""
 
     __slots__ = ("number", "pieces", "size")
 
     def __init__(self, number: int, piece: bytes) -> None:
         self.number = number
         self.pieces = [piece]
-        """The fragments, joined only at the end: a growing buffer would be copied repeatedly."""
+        """The fragments received so far. They are joined only when the message is complete, to avoid repeated
+        copying.
+        """
         self.size = len(piece)
 
     def add(self, piece: bytes) -> None:
@@ -57,10 +59,10 @@ _Set: TypeAlias = dict[NodeId, _Unfinished]
 
 
 class Reassembly:
-    """The partly received messages of all senders.
+    """The reassembly buffers for fragmented messages, one per sender.
 
-    There are two sets of buffers: a transitional one for use during service synchronization and initially, and a
-    regular one.
+    There are two sets, because synchronization messages can interrupt a fragmented message. The transitional set is
+    used at startup and during service synchronization, and the regular set otherwise.
     """
 
     def __init__(self) -> None:
@@ -68,7 +70,7 @@ class Reassembly:
         self._regular: _Set = {}
         self._transitional: _Set = {}
         self.current = self._transitional
-        """The partly received messages, by sender, that the next packets may continue. Callers must not modify them."""
+        """The reassembly buffers now in use: each sender's partly received message. Callers must not modify them."""
 
     @property
     def transitional(self) -> bool:
@@ -76,14 +78,16 @@ class Reassembly:
         return self.current is self._transitional
 
     def switch(self, *, transitional: bool) -> None:
-        """Select the transitional or the regular reassembly buffers for subsequent packets.
+        """Select the reassembly buffers to use: those for service synchronization (`transitional`) or the regular ones.
 
-        Partial messages in the other buffers are kept until those are used again.
+        Partly received messages in the other set are kept until it is selected again.
         """
         self.current = self._transitional if transitional else self._regular
 
     def forget(self, nodes: Iterable[NodeId]) -> None:
-        """Drop the partial messages of nodes that have left. If they return, they start over."""
+        """Drop the partly received messages of nodes that have left the ring. A returning node resends from the
+        start.
+        """
         for node in nodes:
             self._regular.pop(node, None)
             self._transitional.pop(node, None)
@@ -94,9 +98,9 @@ class Reassembly:
         return sum(one.size for part in (self._regular, self._transitional) for one in part.values())
 
     def take_middle(self, sender: NodeId, payload: bytes) -> bool:
-        """Add a packet to its sender's partial message and return True, if it holds only the next middle fragment.
+        """Store a packet that holds only the next fragment of its sender's message, but not the last one (fast path).
 
-        For any other packet, change nothing and return False.
+        Return True if the packet was stored. For any other packet, change nothing and return False.
         """
         waiting = self.current.get(sender)
         if waiting is None:

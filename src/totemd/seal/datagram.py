@@ -9,26 +9,30 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 MAGIC: Final = b"tSD\x01"
-"""The magic number. It differs from that of ring packets in either byte order, and from corosync 2's."""
+"""The first bytes of every encrypted datagram. No unencrypted Totem packet or corosync 2 packet starts with them."""
 _HEADER: Final = Struct("<4sB4sI16sQ")
 _PREFIX: Final = Struct("<4sB4sI16s")
 HEADER_SIZE: Final = _HEADER.size
 PREFIX_SIZE: Final = _PREFIX.size
-"""Size of the header without the packet counter. This prefix is the same in all datagrams with the same sender
-incarnation, key and type."""
+"""Size in bytes of an encrypted datagram's header without its last field, the packet counter.
+
+This part stays the same for a given sending daemon, key and datagram type.
+"""
 NONCE_AT: Final = 25
-"""Offset of the nonce, the last 12 bytes of the header: four bytes of the session id, which is part of the key
-derivation anyway, and the counter."""
+"""Offset of the 12-byte encryption nonce in a datagram's header.
+
+The nonce consists of the last four bytes of the sender's session id, followed by the packet counter.
+"""
 TAG_SIZE: Final = 16
 OVERHEAD_BYTES: Final = HEADER_SIZE + TAG_SIZE
 SESSION_SIZE: Final = 16
 
 
 class Kind(IntEnum):
-    """The datagram type, in header byte 4.
+    """The type of an encrypted datagram, stored in header byte 4.
 
-    The content is a ring packet or a control message (`totemd.seal.messages`). It is addressed either to all nodes, or
-    to one node whose id is bound into the key.
+    It says whether the content is a Totem packet or a control message (such as a handshake), and whether it is for all
+    nodes or for one. A datagram for one node is encrypted under a key derived from that node's id.
     """
 
     RING = 1
@@ -38,7 +42,7 @@ class Kind(IntEnum):
 
     @property
     def is_control(self) -> bool:
-        """Whether the datagram holds a control message."""
+        """Whether the datagram holds a control message, such as a handshake message, instead of a Totem packet."""
         return self in (Kind.CONTROL, Kind.CONTROL_TO_ONE)
 
     @property
@@ -59,7 +63,7 @@ class Header:
 
 
 def encode_prefix(kind: Kind, key_ident: bytes, sender: NodeId, session: bytes) -> bytes:
-    """Encode the header without the counter."""
+    """Encode an encrypted datagram's header up to, but not including, the packet counter."""
     return _PREFIX.pack(MAGIC, kind, key_ident, sender, session)
 
 
@@ -71,15 +75,18 @@ def encode_header(header: Header) -> bytes:
 def decode_header(data: bytes) -> Header:
     """Decode the header of an encrypted datagram. Raise BadPacket if it is not one, or is truncated."""
     if data[: len(MAGIC)] != MAGIC:
-        raise BadPacket("not sealed", f"starts with {data[:4].hex()}")
+        raise BadPacket("not sealed", f"expected an encrypted datagram, but it starts with {data[:4].hex()}")
     if len(data) < OVERHEAD_BYTES:
-        raise BadPacket("sealed datagram truncated", f"{len(data)} bytes, expected at least {OVERHEAD_BYTES}")
+        raise BadPacket(
+            "sealed datagram truncated",
+            f"the encrypted datagram has {len(data)} bytes, expected at least {OVERHEAD_BYTES}",
+        )
     _, kind, key_ident, sender, session, counter = _HEADER.unpack_from(data)
     if not Kind.RING <= kind <= Kind.CONTROL_TO_ONE:
-        raise BadPacket("unknown kind of sealed datagram", str(kind))
+        raise BadPacket("unknown kind of sealed datagram", f"the encrypted datagram has type {kind}, expected 1 to 4")
     return Header(Kind(kind), key_ident, sender, session, counter)
 
 
 def is_control(data: bytes) -> bool:
-    """Return whether a datagram claims to be a control message."""
+    """Return whether a datagram's unverified header marks it as a control message instead of a Totem packet."""
     return len(data) > len(MAGIC) and data[len(MAGIC)] in (Kind.CONTROL, Kind.CONTROL_TO_ONE)

@@ -1,8 +1,10 @@
-"""The challenge-response handshake that admits nodes (chapter "Sealed datagrams", "The handshake" and "Admission").
+"""The challenge-response handshake by which the nodes of an encrypted ring authenticate each other.
 
-A session is one run of a node's daemon, identified by a random id. Its packets are accepted only after it has answered
-a fresh challenge (a nonce to echo) and the `judge` callback has admitted it. Challenges are addressed to a node, not to
-a session, so replays of old sessions cannot crowd out the live one.
+Each run of a daemon is a session with a random id. Its packets are accepted only after it has echoed a fresh nonce and
+its credentials have been approved. Challenges are tracked per node, not per session, so that replayed packets of old
+sessions cannot block the running daemon's handshake.
+
+See protocol/, chapter "Sealed datagrams", sections "The handshake" and "Admission".
 """
 
 from collections import Counter
@@ -31,12 +33,15 @@ PROBE_INTERVAL_S: Final = 0.06
 is repeated so that one lost packet does not evict a live daemon."""
 NONCES_ANSWERED: Final = 4
 SHUNNED_S: Final = 5.0
-"""Time for which a node's packets are ignored after it has rejected us, because a ring that works in only one direction
-never settles. It ends early if the node reports that it now admits us."""
-RULING_S: Final = 0.1
-"""Time to wait for the result after authenticating again to a node that had rejected us.
+"""How long this node ignores the packets of a peer that has rejected it, unless the peer admits it sooner.
 
-If no result arrives, its packets are accepted again, because a success is reported only once and may be lost.
+Otherwise traffic would flow in only one direction, and the membership would never stabilize.
+"""
+RULING_S: Final = 0.1
+"""How long this node waits for a new rejection after it has re-authenticated to a peer that had rejected it.
+
+If none arrives, this node assumes success and accepts the peer's packets again. It cannot rely on the success message,
+which is sent only once and may be lost.
 """
 
 
@@ -79,18 +84,21 @@ class Handshake:
         self._logger = HandshakeLog(log)
         self._counters = counters
         self._waiting: dict[NodeId, Peer] = {}
-        """The nodes whose id is claimed by a second daemon, which takes over unless the first proves that it is
-        alive."""
+        """The peers for which two daemons claim the same node id, while this node checks whether the first is alive."""
         self._budgets = (Limiter(1000, 500), Limiter(50, 50))
-        """Rate limits on handshake messages to unauthenticated senders: one for active keys, one for retired keys."""
+        """The two rate limiters for handshake messages to unauthenticated senders.
+
+        The first is for senders that use a current cluster key, the second for those with a key retired by rotation.
+        """
 
     # Sending challenges
 
     def ask(
         self, nodeid: NodeId, session: bytes, key_ident: bytes, retired: bool, now: float, *, eager: bool = False
     ) -> None:
-        """Ask a node to authenticate, subject to rate limits, after a validly encrypted datagram from a sender not yet
-        admitted."""
+        """Send an authentication request to a node that has the cluster key but is not admitted yet, if rate limits
+        allow.
+        """
         peer = self.peers.remember(nodeid)
         if peer is None:
             self._counters["too many nodes"] += 1
@@ -113,11 +121,11 @@ class Handshake:
     def hear(
         self, header: Header, message: Message, session: Session | None, retired: bool, now: float
     ) -> tuple[bytes, Credentials] | None:
-        """Handle a decrypted control message. For a payload message (`Body`), return its data and the sender's
-        credentials.
+        """Handle a decrypted handshake message or configuration update from a peer.
 
-        `session` is None if the sender has not authenticated; otherwise the message has already passed the replay
-        check.
+        Return (data, sender's credentials) for a configuration update, and otherwise None. `session` is the sender's
+        authenticated session, or None if it has none. With a session, the caller must already have checked for a
+        replay.
         """
         if isinstance(message, Response):
             self._handle_response(header, message, session, retired, now)
@@ -236,7 +244,10 @@ class Handshake:
         self._logger.admitted(session, now)
 
     def _refuse(self, peer: Peer, dealings: HandshakeState, session: Session, nonce: bytes, now: float) -> None:
-        """Tell a peer daemon that it is rejected, and keep the state that it needs to update its configuration."""
+        """Reject a peer daemon, tell it why, and log the rejection.
+
+        If the reason is an older or newer configuration, the two nodes can still exchange configuration updates.
+        """
         self._demote(peer, dealings, session)
         self._send_verdict(session, nonce)
         self._logger.refused(peer, session.verdict, f"{who(session)} is refused", now, here=True)
@@ -320,7 +331,7 @@ class Handshake:
             self.forget(peer.nodeid)
 
     def forget_rejections(self) -> None:
-        """Forget rejections by other nodes, because this node's keys or configuration have changed."""
+        """Stop ignoring the peers that have rejected this node, because its keys or configuration have changed."""
         for peer in self.peers:
             peer.shunned_until_s = -inf
 
@@ -342,8 +353,10 @@ class Handshake:
         return min(min(peer.candidate_until_s, peer.probe_at_s) for peer in self._waiting.values())
 
     def handle_timer(self, now: float) -> None:
-        """Repeat the liveness checks of peers whose node id a second daemon claims. Admit that daemon if the first does
-        not answer in time."""
+        """Resolve conflicts in which a new daemon claims the node id of an already admitted daemon.
+
+        Probe the admitted daemon again, or replace it with the new one if it has not answered in time.
+        """
         for peer in list(self._waiting.values()):
             if peer.candidate is not None and now >= peer.candidate_until_s:
                 self._accept(peer, peer.candidate, peer.candidate_nonce, now)

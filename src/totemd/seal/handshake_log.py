@@ -14,7 +14,7 @@ LOG_REPEAT_S: Final = 60.0
 
 
 class HandshakeLog:
-    """The handshake's logger. `log` takes a level and a line."""
+    """A rate-limited logger of peer admissions and rejections. It writes through the callback `log(level, text)`."""
 
     def __init__(self, log: Callable[[str, str], None]) -> None:
         self._log = log
@@ -26,7 +26,7 @@ class HandshakeLog:
             self._log("info", f"{who(session)} is admitted")
 
     def refused(self, peer: Peer, verdict: Verdict, what: str, now: float, *, here: bool) -> None:
-        """Log a rejection by this node (`here`) or by the peer, unless it was logged recently."""
+        """Log a failed handshake, unless it was logged recently. `here` is True if this node rejected the peer."""
         assert verdict.reason is not None
         last_s = peer.told.get((verdict.reason, here), -inf)
         if now - last_s >= LOG_REPEAT_S and self._lines.allow(now):

@@ -26,11 +26,13 @@ SECRET_SIZE_MAX: Final = 4096
 SECRET_SIZE: Final = 32
 """Size in bytes of a newly generated key."""
 DEFLATED_SIZE_MIN: Final = 20
-"""Size in bytes below which a compressed secret counts as too repetitive to be random; an allowance for the secret's
-length is added. 32 random digits, the weakest valid secret, compress to 25 bytes."""
+"""The threshold of the weak key check: a key that compresses to fewer bytes than this is too repetitive to be random.
+
+The threshold is raised slightly for long keys. For comparison, 32 random digits compress to 25 bytes.
+"""
 IDENT_SIZE: Final = 4
 KEYS_MAX: Final = 8
-"""Maximum keys in a key ring: the sending key, the next one, and the last few retired ones."""
+"""Maximum number of cluster keys that a node keeps: the current key, the next one, and a few from earlier rotations."""
 FILE_SIZE_MAX: Final = 65536
 
 _FORM: Final = b"totemd-keys "
@@ -51,7 +53,7 @@ class Key:
 
 
 def weakness(secret: bytes) -> str:
-    """Return the reason why a secret cannot be random, or "" if it may be."""
+    """Return why a secret is obviously not random, such as "repeats a few bytes"; "" if no weakness is found."""
     lines = secret.split(b"\n")
     if secret.isascii() and all(not line.strip() or line.lstrip().startswith(b"#") for line in lines):
         return "has nothing but comments"
@@ -68,7 +70,10 @@ def new_key(random_bytes: Callable[[int], bytes]) -> Key:
 
 @dataclass(frozen=True, slots=True)
 class KeyRing:
-    """A node's keys, newest first. If there are too many, the oldest retired keys are dropped."""
+    """A node's cluster keys: the key that it sends with, others that it accepts, and those retired by key rotation.
+
+    Each group is ordered newest first. If there are too many keys, the oldest retired ones are dropped.
+    """
 
     sending: Key
     accepted: tuple[Key, ...] = ()
@@ -87,7 +92,7 @@ class KeyRing:
         if not SECRET_SIZE_MIN <= len(data) <= SECRET_SIZE_MAX:
             raise OperatorError(
                 f"a key has {SECRET_SIZE_MIN} to {SECRET_SIZE_MAX} bytes, this file has {len(data)}; "
-                "'totemctl cluster keygen FILE' makes one"
+                "create a valid key file with 'totemctl cluster keygen FILE'"
             )
         return cls(Key.of(data))
 
@@ -99,7 +104,7 @@ class KeyRing:
         return b"\n".join(lines) + b"\n"
 
     def find(self, ident: bytes) -> Key | None:
-        """Return the key with this id, whatever its role, or None."""
+        """Return the sending, accepted or retired key with this id, or None."""
         return next((key for key in self.all() if key.ident == ident), None)
 
     def all(self) -> tuple[Key, ...]:
@@ -173,7 +178,10 @@ def _secret(word: bytes, number: int) -> bytes:
     except binascii.Error:
         raise OperatorError(f"line {number}: the key is not valid base64") from None
     if not SECRET_SIZE_MIN <= len(secret) <= SECRET_SIZE_MAX:
-        raise OperatorError(f"line {number}: a key has {SECRET_SIZE_MIN} to {SECRET_SIZE_MAX} bytes, not {len(secret)}")
+        raise OperatorError(
+            f"line {number}: a key has {SECRET_SIZE_MIN} to {SECRET_SIZE_MAX} bytes, not {len(secret)}; "
+            "correct or remove this line of the key file"
+        )
     return secret
 
 

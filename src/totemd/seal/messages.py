@@ -18,8 +18,7 @@ NAME_SIZE_MAX: Final = 255
 TEXT_SIZE_MAX: Final = 400
 """Maximum size in bytes of each of the two texts in a rejection message: the problem and its remedy."""
 CONTROL_SIZE_MAX: Final = 1200
-"""Maximum payload of a control message (`Body`) in bytes. With all headers, it fits into one datagram on any
-network."""
+"""Maximum bytes of configuration data in one control message, chosen so that the datagram fits any network's MTU."""
 
 _CREDENTIALS: Final = Struct("<16s16sIQ16sIB")
 _RULING: Final = Struct("<16s16sBH")
@@ -68,7 +67,7 @@ class Challenge:
 class Response:
     """The reply to an authentication request, with the echoed `nonce` and the sender's credentials.
 
-    The receiver's replay window for the sender starts at this datagram's counter.
+    The receiver rejects as replays all packets that the sender encrypted before this reply.
     """
 
     nonce: bytes
@@ -89,7 +88,9 @@ class Ruling:
 
 @record
 class Body:
-    """An opaque payload, used by nodes to catch up with the configuration."""
+    """A control message with opaque data, through which a node with an outdated configuration fetches the current
+    one.
+    """
 
     data: bytes
 
@@ -112,7 +113,10 @@ def encode_credentials(credentials: Credentials) -> bytes:
 def decode_credentials(data: bytes) -> Credentials:
     """Decode the credentials at the start of `data`. Raise BadPacket if they are malformed."""
     if len(data) < _CREDENTIALS.size:
-        raise BadPacket("control message truncated", f"credentials of {len(data)} bytes, expected {_CREDENTIALS.size}")
+        raise BadPacket(
+            "control message truncated",
+            f"the peer's credentials have {len(data)} bytes, expected at least {_CREDENTIALS.size}",
+        )
     cluster_id, uuid, nodeid, version, digest, features, length = _CREDENTIALS.unpack_from(data)
     name = _text(data, _CREDENTIALS.size, length)
     return Credentials(cluster_id, uuid, nodeid, name, version, digest, features)
@@ -157,14 +161,20 @@ def _decode_response(data: bytes) -> Response:
 
 def _decode_ruling(data: bytes) -> Ruling:
     if len(data) < _RULING.size:
-        raise BadPacket("control message truncated", f"admission result of {len(data)} bytes, expected {_RULING.size}")
+        raise BadPacket(
+            "control message truncated",
+            f"the peer's handshake result has {len(data)} bytes, expected at least {_RULING.size}",
+        )
     session, nonce, code, length = _RULING.unpack_from(data)
     if code != 0 and code not in REASON_OF_CODE:
-        raise BadPacket("ruling for an unknown reason", f"unknown rejection code {code}")
+        raise BadPacket(
+            "ruling for an unknown reason",
+            f"a peer rejected this node's handshake with the unknown rejection code {code}",
+        )
     text = _text(data, _RULING.size, length)
     remedy_at = _RULING.size + length + 2
     if len(data) < remedy_at:
-        raise BadPacket("control message truncated", "the admission result ends before its remedy field")
+        raise BadPacket("control message truncated", "the peer's handshake result ends before its last text field")
     remedy = _text(data, remedy_at, int.from_bytes(data[remedy_at - 2 : remedy_at], "little"))
     return Ruling(session, nonce, ADMITTED if code == 0 else Verdict(REASON_OF_CODE[code], text, remedy))
 
@@ -180,14 +190,16 @@ _DECODERS: Final[dict[int, Callable[[bytes], Message]]] = {
 
 def _nonce(data: bytes) -> bytes:
     if len(data) < NONCE_SIZE:
-        raise BadPacket("control message truncated", f"nonce of {len(data)} bytes, expected {NONCE_SIZE}")
+        raise BadPacket(
+            "control message truncated", f"the handshake nonce has {len(data)} bytes, expected {NONCE_SIZE}"
+        )
     return data[:NONCE_SIZE]
 
 
 def _text(data: bytes, start: int, length: int) -> str:
     """Decode `length` bytes of UTF-8 at offset `start`."""
     if len(data) < start + length:
-        raise BadPacket("control message truncated", f"{len(data) - start} of {length} bytes of text")
+        raise BadPacket("control message truncated", f"a text field has {len(data) - start} bytes, expected {length}")
     try:
         return data[start : start + length].decode()
     except UnicodeDecodeError:

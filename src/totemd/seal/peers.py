@@ -12,7 +12,10 @@ from totemd.seal.verdict import Reason, Verdict
 from totemd.seal.window import Window
 
 PEERS_MAX: Final = 512
-"""Maximum nodes tracked, which exceeds the largest ring. Nodes without an admitted session are evicted first."""
+"""Maximum number of peers whose authentication state is kept. It is above the largest supported ring size.
+
+When the table is full, a peer that has not been admitted is evicted.
+"""
 
 
 class Session:
@@ -31,14 +34,14 @@ class Session:
         """The id of the key that the peer daemon last used to respond. Replies to it use the same key."""
         self.window = Window(counter)
         self.openers: dict[tuple[bytes, bool], Aead] = {}
-        """Decryption contexts, by key id and by whether the datagram is addressed to this node alone."""
+        """The cached ciphers that decrypt this peer's datagrams, by (key id, whether the datagram is a unicast)."""
 
 
 class HandshakeState:
-    """The handshake state with one node under one class of keys: active or retired.
+    """The progress of the authentication handshake with one peer.
 
-    The two are kept separate, so that an old key, or a replay under one, can neither crowd out nor impersonate the
-    holder of a current key.
+    Each peer has one instance for current cluster keys and one for keys retired by rotation. That way, a sender with an
+    old key can neither block nor impersonate a daemon that has a current key.
     """
 
     __slots__ = ("answered", "answers_to_known", "answers_to_unknown", "asked_s", "asks", "limited", "made_s", "nonce",
@@ -53,20 +56,25 @@ class HandshakeState:
         """Rate limit on authentication requests to the node. It allows a burst, because the first request may be lost
         or triggered by a replay."""
         self.refused = b""
-        """The session id of the node's most recently rejected daemon, which is only rarely asked to authenticate
-        again."""
+        """The session id of the peer's daemon that this node last rejected. Handshakes with it are retried less
+        often.
+        """
         self.limited: Session | None = None
         """A peer daemon that was rejected because its configuration is older or newer than ours. Only its control
         messages are accepted, so that the side that is behind can update."""
         self.answered: list[bytes] = []
-        """The nonces of the node's last authentication requests that we answered. Its reply that admits or rejects us
-        must quote one of them."""
+        """The nonces of the peer's recent authentication requests that this node has answered.
+
+        An admission or rejection from the peer is valid only if it quotes one of these nonces.
+        """
         self.answers_to_known = Limiter(50, 20)
         self.answers_to_unknown = Limiter(20, 8)
 
 
 class Peer:
-    """The authenticated daemons (sessions) and the handshake state of one node id."""
+    """This node's authentication state for one peer node id: the daemons that use that id, and handshakes in
+    progress.
+    """
 
     __slots__ = ("candidate", "candidate_nonce", "candidate_until_s", "dealings", "full", "nodeid", "probe_at_s",
                  "shunned_until_s", "talking", "told")  # fmt: skip
@@ -74,27 +82,31 @@ class Peer:
     def __init__(self, nodeid: NodeId) -> None:
         self.nodeid = nodeid
         self.full: Session | None = None
-        """The authenticated session that is admitted under this node id, and whose ring packets are accepted."""
+        """The peer's daemon that is authenticated and admitted, so that its Totem packets are accepted; or None."""
         self.candidate: Session | None = None
-        """A second daemon that claims this node id. It replaces the admitted one (`full`), unless that one proves by
-        `candidate_until_s` that it is alive."""
+        """A new daemon that claims this node id while another one is still admitted under it; or None.
+
+        The new daemon takes over unless the admitted one proves in time that it is alive.
+        """
         self.candidate_nonce = b""
         self.candidate_until_s = inf
         self.probe_at_s = inf
         self.dealings = (HandshakeState(), HandshakeState())
-        """The handshake state under active keys, and under retired keys."""
+        """The two handshake states for this peer: one for current cluster keys, one for keys retired by rotation."""
         self.shunned_until_s = -inf
         """The time until which the peer's packets are ignored, because it has rejected this node."""
         self.talking: Session | None = None
-        """The node's most recently heard session, to which configuration updates (`Body`) are sent."""
+        """The peer's daemon that most recently sent a control message. Configuration updates are sent to it."""
         self.told: dict[tuple[Reason, bool], float] = {}
-        """When each rejection was last logged, by reason and direction (True if this node rejected the peer)."""
+        """When each kind of failed handshake with this peer was last logged, by (reason, whether this node
+        rejected).
+        """
 
     def session(self, ident: bytes, retired: bool) -> Session | None:
-        """Return the peer's authenticated session with id `ident`, or None.
+        """Return the peer's authenticated session (one run of its daemon) with the id `ident`, or None.
 
-        `retired` selects the sessions under retired keys instead of active ones. A session that is still waiting to
-        take over the node id is not returned.
+        `retired` says whether the session uses a key that was retired by rotation. A new daemon that has yet to replace
+        the admitted one is not returned.
         """
         full = self.full
         if full is not None and not retired and full.ident == ident:
@@ -103,15 +115,16 @@ class Peer:
         return limited if limited is not None and limited.ident == ident else None
 
     def sessions(self) -> list[Session]:
-        """Return the peer's sessions whose control messages are accepted: the admitted one, and rejected ones that
-        may still exchange configuration updates.
+        """Return the peer's authenticated daemons with which this node may exchange configuration updates.
+
+        These are the admitted daemon, and any that were rejected only for an older or newer configuration.
         """
         found = (self.full, self.dealings[False].limited, self.dealings[True].limited)
         return [session for session in found if session is not None]
 
 
 class Peers:
-    """All nodes that have sent a datagram under one of our keys."""
+    """The table of authentication states, with an entry for each node that has sent a validly encrypted datagram."""
 
     def __init__(self) -> None:
         self._peers: dict[NodeId, Peer] = {}
@@ -123,11 +136,11 @@ class Peers:
         return iter(list(self._peers.values()))
 
     def get(self, nodeid: NodeId) -> Peer | None:
-        """Return the node's state, or None if it is not tracked."""
+        """Return the authentication state of a peer, or None if it has no entry."""
         return self._peers.get(nodeid)
 
     def remember(self, nodeid: NodeId) -> Peer | None:
-        """Return the node's state, creating it if needed. Return None if the table is full of admitted nodes."""
+        """Return a peer's authentication state, creating it if needed; None if the table is full of admitted peers."""
         peer = self._peers.get(nodeid)
         if peer is None:
             if len(self._peers) >= PEERS_MAX and not self._make_room():
@@ -136,11 +149,11 @@ class Peers:
         return peer
 
     def forget(self, nodeid: NodeId) -> None:
-        """Discard the node's state."""
+        """Discard the authentication state of a peer."""
         self._peers.pop(nodeid, None)
 
     def _make_room(self) -> bool:
-        """Evict the oldest node without an admitted session. Return False if there is none."""
+        """Remove the oldest peer that has not been admitted from the table. Return False if all are admitted."""
         for nodeid, peer in self._peers.items():
             if peer.full is None:
                 del self._peers[nodeid]

@@ -34,10 +34,13 @@ from totemd.seal.window import Window
 
 _COUNTER_SIZE: Final = HEADER_SIZE - PREFIX_SIZE
 OWN_MAX: Final = 1024
-"""Maximum cached encryption contexts, so that a sender that invents node ids cannot exhaust the memory."""
+"""Maximum number of cached per-receiver ciphers, so that a peer that invents node ids cannot exhaust the memory."""
 
 WILL_COUNTER: Final = 1 << 62
-"""Base of the packet counters for last wills (leaves sent after a crash). Ordinary datagrams never reach this value."""
+"""The first packet counter value reserved for crash notices, which are encrypted in advance and sent after a crash.
+
+Ordinary datagrams never reach this value.
+"""
 
 Encrypt = Callable[[bytes, bytes, bytes], bytes]
 _counter_of: Final = Struct("<Q").unpack_from
@@ -55,9 +58,10 @@ class Opener:
 
 
 class Seal:
-    """The encryption layer of one incarnation of a node.
+    """A daemon's encryption layer, which encrypts and decrypts its datagrams and authenticates its peers.
 
-    After every call except `seal`, send the datagrams in `outbox`. Call `handle_timer` when `next_deadline` has passed.
+    It does no IO. Any method except `seal` may queue handshake datagrams in `outbox`, which the caller must then send.
+    The caller must also call `handle_timer` when `next_deadline` has passed.
     """
 
     overhead_bytes: Final = OVERHEAD_BYTES
@@ -76,23 +80,26 @@ class Seal:
         random_bytes: Callable[[int], bytes],
         log: Callable[[str, str], None],
     ) -> None:
-        """Create the layer.
+        """Create the encryption layer for one run of a daemon.
 
-        `suite` is one of `totemd.seal.suite.SUITES`. `session` must be 16 random bytes that were never used before.
-        `log` takes a level and a line.
+        `suite` is the cipher's name, such as "aes256". `session` identifies this run, and must be 16 random bytes that
+        were never used before. `log` is called with a level and a text.
         """
         self.counters: Counter[str] = Counter()
         """Counts of dropped datagrams and rejected sessions, by reason."""
         self.outbox: list[tuple[NodeId | None, bytes]] = []
-        """Datagrams to send, each to one node or (None) to all. A datagram for a node outside the nodelist is a reply
-        to the datagram that was opened last, and goes to its source address."""
+        """The encrypted control datagrams that the caller must send, as (node id or None for all nodes, datagram).
+
+        If the node is not in the nodelist, the caller sends to the source address of the datagram that it received
+        last.
+        """
         self.on_control: Callable[[NodeId, bytes, Credentials], None] = _ignore_body
-        """Callback for the bodies that other nodes send with `send_control`."""
+        """Callback that receives configuration update data from a peer, with the peer's node id and credentials."""
         self.renewal: Callable[[], bytes | None] | None = None
         """Callback that detects cloning of this process, such as a restored VM snapshot. It is polled before each
         encryption or decryption, and returns a new session id if the memory may have been cloned."""
         self.on_resealed: Callable[[], None] = _ignore_change
-        """Callback for a change of the keys or the session id, after which stored datagrams must be encrypted again."""
+        """Callback that runs when the keys or the session id change, so that prepared datagrams can be re-encrypted."""
         self._log = log
         self._nodeid = nodeid
         self._session = session
@@ -101,11 +108,11 @@ class Seal:
         self._suite = Suite(suite, cluster_id)
         self._failures = self._suite.failures
         self._openers: dict[bytes, Opener] = {}
-        """The fast-path decryption contexts, by datagram prefix."""
+        """The cached decryption contexts of admitted peers, keyed by the datagram header without its packet counter."""
         self._own: dict[tuple[bytes, NodeId], Aead] = {}
-        """Encryption contexts, by key id and receiver."""
+        """The cached ciphers that encrypt this node's datagrams, by (key id, receiving node)."""
         self._encrypt_to: dict[NodeId, Encrypt] = {}
-        """The encryption function for ring packets to each single node."""
+        """The cached functions that encrypt unicast Totem packets, by receiving node."""
         self._handshake = Handshake(self, session, cluster_id, credentials, judge, random_bytes, log, self.counters)
         self._take_keys(keys)
 
@@ -126,10 +133,10 @@ class Seal:
         return header + encrypt(header[NONCE_AT:], data, header)
 
     def seal_will(self, data: bytes) -> bytes:
-        """Encrypt a last will (the leave sent to all nodes if this daemon crashes).
+        """Encrypt in advance the leave message that is sent to all nodes if this daemon crashes.
 
-        Its counter is above those of all ordinary datagrams, so receivers accept nothing more from this run of the
-        daemon after it.
+        It gets a higher packet counter than any ordinary datagram. Once it arrives, peers therefore reject the crashed
+        daemon's remaining packets as too old.
         """
         if self.renewal is not None:
             self._check_for_clone()
@@ -138,9 +145,10 @@ class Seal:
         return header + self._encrypt(header[NONCE_AT:], data, header)
 
     def open(self, data: bytes, now: float) -> tuple[NodeId, bytes] | None:
-        """Decrypt a datagram, and return its sender and packet.
+        """Decrypt a received datagram, and return the sender's node id and the Totem packet.
 
-        Return None if it was dropped and counted, or was a control message.
+        Return None for a control message, which is handled internally. Also return None for a rejected datagram, which
+        is counted in `counters`.
         """
         if self.renewal is not None:
             self._check_for_clone()
@@ -158,7 +166,9 @@ class Seal:
         return opener.nodeid, plain
 
     def _open_other(self, data: bytes, now: float) -> tuple[NodeId, bytes] | None:
-        """Decrypt on the slow path: a control message, or the first datagram of a session or under a key."""
+        """Decrypt a datagram that has no cached decryption context, such as a handshake message or a peer's first
+        packet.
+        """
         try:
             header = decode_header(data)
             return self._open_checked(header, data, now)
@@ -189,7 +199,7 @@ class Seal:
             return None
         if peer is not None and session is not None and session is peer.full:
             if now < peer.shunned_until_s:
-                raise BadPacket("sender refuses this node")
+                raise BadPacket("sender refuses this node", "its packets are ignored because it rejected our handshake")
             prefix = data[:PREFIX_SIZE]
             self._openers[prefix] = Opener(header.sender, aead, session.window)
             return header.sender, plain
@@ -218,9 +228,10 @@ class Seal:
         self.send_message(None, Hello(), self._keys.sending.ident)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
-        """Send `body`, at most CONTROL_SIZE_MAX bytes, to a node. Like any datagram, it may be lost.
+        """Queue configuration update data, at most CONTROL_SIZE_MAX bytes, for a peer. Delivery is not guaranteed.
 
-        The node must be admitted, or rejected only because one side has to catch up; otherwise return False.
+        The peer must be admitted, or have been rejected only for an older or newer configuration. Otherwise, return
+        False.
         """
         if len(body) > CONTROL_SIZE_MAX:
             raise ValueError(f"control message payload too large: {len(body)} bytes, at most {CONTROL_SIZE_MAX}")
@@ -234,7 +245,10 @@ class Seal:
         return True
 
     def send_message(self, target: NodeId | None, message: Message, key_ident: bytes) -> None:
-        """Queue a control message, encrypted under the given key or, if that key is gone, under the sending key."""
+        """Encrypt a control message with the key `key_ident`, and queue it for `target`, or for all nodes if None.
+
+        If this node no longer has that key, it uses its current sending key.
+        """
         if self.renewal is not None:
             self._check_for_clone()
         key = self._keys.find(key_ident) or self._keys.sending
@@ -271,10 +285,10 @@ class Seal:
         return self._keys
 
     def renew(self, session: bytes) -> None:
-        """Switch to a new session id (the random id of this daemon's run), as after a restart, and never use the old
-        one again.
+        """Switch to a new session id, as if the daemon had restarted, for example after a VM snapshot was restored.
 
-        All peers must authenticate again, because our record of their counters may be out of date.
+        The old id is never used again. All peers must re-authenticate, because this node's replay windows may be
+        outdated.
         """
         self._session = session
         self._counter = 0
@@ -287,7 +301,11 @@ class Seal:
         assert self.renewal is not None
         session = self.renewal()
         if session is not None:
-            self._log("notice", "this host was cloned or restored from a memory snapshot; starting a new session")
+            self._log(
+                "notice",
+                "this host was cloned or restored from a memory snapshot; starting a new session "
+                "with fresh encryption keys, so all peers will authenticate again",
+            )
             self.renew(session)
 
     def recheck(self, activated: Collection[NodeId] = ()) -> None:
@@ -369,7 +387,7 @@ class Seal:
 
 
 def _control_session(peer: Peer) -> Session | None:
-    """Return the peer's session to which control payloads are sent, preferring the most recently heard."""
+    """Return the peer's authenticated daemon to send configuration updates to, preferring the one heard from last."""
     sessions = peer.sessions()
     if peer.talking in sessions:
         return peer.talking

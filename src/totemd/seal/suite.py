@@ -9,7 +9,7 @@ SUITES: Final[dict[str, int]] = {"aes128": 16, "aes192": 24, "aes256": 32, "chac
 """Session key size in bytes, by cipher name in corosync.conf. AES uses GCM; chacha20 is ChaCha20-Poly1305."""
 
 TO_ALL: Final[NodeId] = 0
-"""The receiver id of datagrams for all nodes."""
+"""The placeholder that key derivation uses as the receiver's node id when a datagram is addressed to all nodes."""
 
 
 class Aead(Protocol):
@@ -26,13 +26,13 @@ class Suite:
     """The derivation of session keys for one cluster and cipher."""
 
     def __init__(self, name: str, cluster_id: bytes) -> None:
-        """Create the suite `name`, which must be one of SUITES."""
+        """Set up key derivation for a cluster and the cipher `name`, such as "aes256", which must be in SUITES."""
         # Import lazily: the library takes milliseconds and megabytes to load, and an unencrypted ring does not need it.
         from cryptography.exceptions import InvalidTag
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 
         self.failures: Final = (InvalidTag, ValueError)
-        """The exceptions that decrypt raises. ValueError means a truncated nonce."""
+        """The exception types that a failed decryption raises: for a wrong tag, and for a truncated nonce."""
         self._size = SUITES[name]
         self._make = ChaCha20Poly1305 if name == "chacha20" else AESGCM
         self._label = b"totemd seal 1 " + name.encode() + b"\0"

@@ -1,4 +1,7 @@
-"""A node's decision on another node's credentials (chapter "Sealed datagrams", "Admission")."""
+"""The result of checking a peer's credentials: admitted, or rejected with a reason.
+
+See protocol/, chapter "Sealed datagrams", section "Admission".
+"""
 
 from enum import StrEnum
 from typing import Final
@@ -34,7 +37,7 @@ class Reason(StrEnum):
 
     @property
     def may_catch_up(self) -> bool:
-        """Whether the two nodes may still exchange control messages, to bring their configurations up to date."""
+        """Whether a peer rejected for this reason may still exchange configuration updates with this node."""
         return self in (Reason.STALE, Reason.NEWER)
 
 
@@ -44,7 +47,10 @@ REASON_OF_CODE: Final[dict[int, Reason]] = {number: reason for reason, number in
 
 @record
 class Verdict:
-    """An admission, or a rejection for `reason`. `text` briefly states the problem, and `remedy` what to do."""
+    """The decision to admit or reject a peer. `reason` is None if the peer is admitted.
+
+    For a rejection, `text` briefly states the problem, and `remedy` says what to do.
+    """
 
     reason: Reason | None
     text: str = ""

@@ -1,4 +1,7 @@
-"""The replay window, which accepts each counter only once (chapter "Sealed datagrams", section "Replay")."""
+"""The replay window, which accepts each packet counter of a sender only once.
+
+See protocol/, chapter "Sealed datagrams", section "Replay".
+"""
 
 from array import array
 from typing import Final
@@ -6,7 +9,7 @@ from typing import Final
 WINDOW_SIZE: Final = 4096
 """Size of the replay window: a datagram is still accepted if fewer than this many later ones arrived before it.
 
-A socket can buffer a few thousand datagrams, while a token from the same sender overtakes them on another socket.
+It is this large because a token can overtake thousands of the same sender's messages that wait in another socket.
 """
 _MASK: Final = WINDOW_SIZE - 1
 

@@ -23,7 +23,10 @@ ATTACKS: Final = ("replay", "old", "swap", "reflect", "flip", "truncate", "forge
 """The kinds of forged datagram that the simulated attacker can send."""
 
 HEARD_MAX: Final = 3000
-"""The number of recent datagrams that the attacker keeps. It keeps up to as many more from daemons that have ended."""
+"""Maximum number of captured datagrams that the simulated attacker keeps for replay.
+
+The limit applies separately to recent traffic and to the traffic of daemons that have ended.
+"""
 
 
 @record

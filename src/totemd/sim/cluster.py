@@ -33,9 +33,9 @@ from totemd.sim.trace import Trace
 from totemd.totem.core import RING_SEQ_MARGIN, State
 
 MARGINS: Final = 0, 8, RING_SEQ_MARGIN
-"""The choices for how far beyond the current ring's sequence number the number on disk is set.
+"""The amounts by which a simulated daemon may reserve ring sequence numbers ahead on disk; each simulation picks one.
 
-With less than the production value, RING_SEQ_MARGIN, new rings have to wait for a disk write.
+The small values force new rings to wait for a disk write, which is rare with the production value.
 """
 
 WORKLOAD: Final = frozenset(
@@ -61,7 +61,7 @@ WORKLOAD: Final = frozenset(
         "work",
     ]
 )
-"""The schedule actions that are workload and not faults, and so may still happen after all faults have ended."""
+"""The names of the simulator actions that model normal use. Unlike faults, they also run during the final recovery."""
 
 
 class Cluster(Simulation):
@@ -83,7 +83,7 @@ class Cluster(Simulation):
             self.links = Links(self, self.lives, self.network, partial(self.arrivals, unicast=True), strict=strict)
         self.health = HealthLog(self, self.lives, self.networks, self.impairments, self.links)
         self.witness = FileChecker(self) if verbs & {"work", "hold"} else None
-        """The checker of the shared files; None if the schedule does not use them."""
+        """The checker of the replicated file system's guarantees; None if this simulation uses no files or locks."""
         self.guests = 0
         """The number of short-lived clients that have been started so far, used to give each its own pid."""
         self.ring_seq_margin = Random(f"{schedule.seed} margin").choice(MARGINS)
@@ -93,14 +93,14 @@ class Cluster(Simulation):
         self._life_count = 0
         self._has_kills = "kill" in verbs
         self._lost_leaves: set[tuple[NodeId, NodeId]] = set()
-        """The (sender, receiver) pairs for which the first leave message is lost."""
+        """The (sender, receiver) pairs for which the simulator drops the first leave message of the stopping sender."""
         if self.links is not None:
             self.links.changed()
 
     # Configuration
 
     def configuration(self, nodeid: NodeId) -> Configuration:
-        """Return the configuration in the node's current file."""
+        """Return the parsed contents of a simulated node's current corosync.conf."""
         return self.files.configuration(nodeid)
 
     def set_totem(self, nodeid: NodeId, key: str, value: str) -> None:
@@ -113,13 +113,13 @@ class Cluster(Simulation):
 
     @property
     def apart(self) -> frozenset[NodeId]:
-        """The nodes that need not be in the common ring, because the nodelists disagree about them."""
+        """The nodes that are not required to join the final ring, because the nodes' configured nodelists disagree."""
         return self.files.apart
 
     # Daemons
 
     def new_process(self, life: Incarnation) -> Process:
-        """Create the client process of an incarnation."""
+        """Create the test client that sends and records process group messages on the daemon `life`."""
         return Process(life)
 
     def start_daemon(self, host: Host) -> None:
@@ -148,11 +148,11 @@ class Cluster(Simulation):
 
     @property
     def living(self) -> list[Incarnation]:
-        """The running incarnations, sorted by node id."""
+        """The simulated daemons that are running, sorted by node id."""
         return running(self.lives)
 
     def knet_life(self, nodeid: NodeId) -> KnetIncarnation | None:
-        """Return a node's running incarnation, if its ring runs on knet."""
+        """Return the running daemon of a node; None if it is down or the transport is not knet."""
         life = self.lives.get(nodeid)
         return life if isinstance(life, KnetIncarnation) and life.alive else None
 
@@ -160,7 +160,7 @@ class Cluster(Simulation):
 
     @property
     def networks(self) -> tuple[Network, ...]:
-        """All networks: one per knet link, or a single one."""
+        """The simulated networks: one for each link with transport knet, otherwise just one."""
         return (self.network,) if self.links is None else self.links.networks
 
     def transmit(self, host: Host, target: NodeId, data: bytes, *, unicast: bool) -> None:
@@ -178,7 +178,7 @@ class Cluster(Simulation):
     def arrivals(
         self, network: Network, source: NodeId, target: NodeId, data: bytes, *, unicast: bool
     ) -> tuple[float, ...]:
-        """Return the arrival times of a ring packet sent now, given the network and both nodes' impairments."""
+        """Return the arrival times of a packet sent now to `target`: none if it is lost, two if it is duplicated."""
         arrivals = network.arrivals(source, target, self.now)
         if not self.impairments.nodes:
             return arrivals
@@ -223,8 +223,10 @@ class Cluster(Simulation):
         return next((nodeid for nodeid, known in self._addresses.items() if known == where), None)
 
     def arrive(self, source: NodeId, target: NodeId, data: bytes, sent: float, unicast: bool) -> None:
-        """Deliver a datagram from `source` to the daemon of `target`, unless it is a late one from
-        before the faults ended."""
+        """Deliver a datagram from node `source` to the daemon of node `target`.
+
+        Once the simulation's faults have ended, datagrams that are still delayed by them are dropped.
+        """
         life = self.lives.get(target)
         if life is not None and not self.is_too_late(sent):
             life.arrive(data, self._addresses[source], unicast=unicast)

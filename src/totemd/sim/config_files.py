@@ -14,7 +14,7 @@ from totemd.sim.schedules.schedule import Schedule
 
 
 def address(nodeid: NodeId) -> str:
-    """Return a node's address on link 0."""
+    """Return the IP address of a simulated node on its first link."""
     return link_address(nodeid, 0)
 
 
@@ -70,11 +70,11 @@ class ConfigFiles:
         self._totem = {nodeid: dict(schedule.totem) for nodeid in self._nodes}
         self._device_votes: dict[NodeId, str] = {}
         self._listed: dict[NodeId, tuple[NodeId, ...]] = {}
-        """The node ids in each nodelist that the schedule has edited. The other nodes' files list all nodes."""
+        """The node ids that each node's corosync.conf lists. A node without an entry here lists all nodes."""
         self._renumbered: dict[NodeId, tuple[NodeId, NodeId]] = {}
 
     def configuration(self, nodeid: NodeId) -> Configuration:
-        """Return the configuration in the node's current file."""
+        """Return the parsed contents of a simulated node's current corosync.conf."""
         return self.load(self.text(nodeid), nodeid)
 
     def text(self, nodeid: NodeId) -> str:
@@ -115,12 +115,17 @@ class ConfigFiles:
         self._totem[nodeid]["config_version"] = str(version)
 
     def set_nodeid(self, nodeid: NodeId, other: NodeId, new_id: NodeId) -> None:
-        """Give `other` the id `new_id` in the node's file; 0 restores its own id."""
+        """Change the id of node `other` to `new_id` in the corosync.conf of node `nodeid`. A `new_id` of 0 undoes
+        this.
+        """
         self._renumbered[nodeid] = other, new_id
 
     @property
     def apart(self) -> frozenset[NodeId]:
-        """The nodes whose nodelist differs from the most common one, and those that some nodelist lacks."""
+        """The nodes that are affected by inconsistent nodelists.
+
+        A node is affected if its own nodelist differs from the most common one, or if another node's nodelist omits it.
+        """
         lists = {
             nodeid: (self._listed.get(nodeid, tuple(self._nodes)), self._renumbered.get(nodeid, (0, 0))[1])
             for nodeid in self._nodes

@@ -24,7 +24,7 @@ TIMES_MS: Final = (1000, 2000)
 
 
 def device_lines(votes: int) -> str:
-    """Return the device's lines for the `quorum` section; empty if it has no votes."""
+    """Return the `device { ... }` block of corosync.conf for a quorum device with `votes`; "" if `votes` is 0."""
     if not votes:
         return ""
     timeout_ms, sync_timeout_ms = TIMES_MS
@@ -33,7 +33,7 @@ def device_lines(votes: int) -> str:
 
 
 def configured_votes(schedule: Schedule) -> int:
-    """Return the initial votes of a schedule's quorum device."""
+    """Return the number of votes that the quorum device has at the start of a simulation; 0 if there is no device."""
     return int(dict(schedule.quorum).get("device", "0"))
 
 
@@ -72,7 +72,7 @@ class Arbiter:
             return
 
     def _votes_for(self, life: Daemon, ring: RingId) -> bool:
-        """Decide whether the quorum device gives its vote to `ring`, on behalf of the daemon `life`."""
+        """Answer a poll from the daemon `life`: return whether the quorum device votes for that daemon's `ring`."""
         assert life.node.votequorum is not None
         if ring == self._ring:
             return True

@@ -1,4 +1,6 @@
-"""Ground truth for the quorum checkers: which nodes were healthy when, and whose claims of quorum were excused.
+"""The record of which simulated nodes were really healthy at each time, against which quorum decisions are checked.
+
+It also records when a stall or a clock fault kept a node from giving up quorum in time.
 
 Everything here is read from the simulated hosts, networks and faults, never from a node's failure detector.
 """
@@ -17,16 +19,17 @@ from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.simulation import Daemon, Simulation
 
 GRACE_TIMEOUTS: Final = 15
-"""The grace period after a fault begins, in failure timeouts. After it, a healthy majority must
-deliver messages in time."""
+"""The time that healthy nodes get to resume prompt delivery after a fault begins, in multiples of the failure
+timeout.
+"""
 
 CLOCK_RATES: Final = (0.99, 1.01)
 """The range of clock speeds, relative to true time, that the quorum lease tolerates."""
 
 LONG_TURN_S: Final = 0.002
-"""The longest event loop iteration that cannot make a node overstay its quorum lease.
+"""The duration above which a slow event loop iteration counts as a stall, which excuses giving up quorum late.
 
-The holder of a lease gives it up more than this long before its grantor considers it expired.
+Shorter iterations are covered by the safety margin of the quorum lease.
 """
 
 _NO_ONSET: Final = frozenset({"start", "heal", "mend", "cure", "stay", "watch", "attack"})
@@ -67,8 +70,11 @@ class HealthLog:
     # Events
 
     def started(self, nodeid: NodeId) -> None:
-        """Record that a daemon has started. It counts as unhealthy for one quorum lease, in which
-        it may withhold its vote."""
+        """Record that a daemon has started.
+
+        It counts as healthy only after one quorum lease period, because a restarted node's vote may not count until
+        then.
+        """
         self._suspend(nodeid, self._timeouts.lease_s)
 
     def fault(self, action: Action) -> None:
@@ -112,15 +118,15 @@ class HealthLog:
             self._exemptions.append(Exemption(nodeid, self._stalled_since.pop(nodeid), self._sim.now))
 
     def busy(self, nodeid: NodeId, until: float) -> None:
-        """Excuse a slowed daemon's quorum claim during an event loop iteration that lasts `until`, if that is long.
+        """Record that a slowed-down daemon is busy up to the time `until`.
 
-        Like a stalled daemon, it cannot tell meanwhile that its quorum lease has expired.
+        If that is long, the checkers allow it to give up quorum late, because it cannot run its timers meanwhile.
         """
         if until - self._sim.now > LONG_TURN_S:
             self._exemptions.append(Exemption(nodeid, self._sim.now, until))
 
     def stopping(self, nodeid: NodeId) -> None:
-        """Record that a daemon has disconnected its clients, which ends its claim of quorum without a notification."""
+        """Record that a daemon is shutting down and has disconnected its clients, so it no longer counts as quorate."""
         self._stopping_since.setdefault(nodeid, self._sim.now)
 
     def ended(self, nodeid: NodeId) -> None:
@@ -145,8 +151,9 @@ class HealthLog:
 
     @property
     def exemptions(self) -> tuple[Exemption, ...]:
-        """The intervals in which a node's quorum claim may overlap with another's without a violation, including
-        ongoing ones."""
+        """The periods in which a node is not blamed for a stale claim of quorum, because of a stall, clock fault or
+        shutdown.
+        """
         ongoing = (*self._stalled_since.items(), *self._stopping_since.items())
         return (*self._exemptions, *(Exemption(nodeid, since, inf) for nodeid, since in ongoing))
 
@@ -166,7 +173,10 @@ class HealthLog:
 
     @property
     def _recovery_s(self) -> float:
-        """How long a fault has after-effects: late packets, an eviction under way, a withheld vote."""
+        """The time after a fault ends until the node counts as healthy again.
+
+        It allows for packets that are still delayed, an eviction in progress, and a vote that does not count yet.
+        """
         return 2 * self._timeouts.failure_s + LATE_MAX_S
 
     def _suspend(self, nodeid: NodeId, seconds: float) -> None:
@@ -207,9 +217,10 @@ class HealthLog:
         )
 
     def _badly_connected(self) -> set[NodeId]:
-        """Return the nodes that the network's faults allow a majority to exclude.
+        """Return the nodes that count as unhealthy because of network faults, so that the ring may exclude them.
 
-        These are all nodes that cannot reach a majority, and both ends of any cut between the remaining nodes.
+        These are the nodes that cannot reach a majority, and both ends of any cut link between the other nodes. If a
+        fault such as packet loss affects a whole network, all nodes are returned.
         """
         sim = self._sim
         networks, votes = self._networks, sim.schedule.votes

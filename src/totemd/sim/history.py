@@ -12,7 +12,7 @@ from totemd.record import record
 from totemd.totem.api import MembershipKind
 
 LifeId: TypeAlias = int
-"""An incarnation: one run of a node's daemon, unique in a history.
+"""The id of an incarnation (one run of a node's daemon, from start to exit), unique within a recorded history.
 
 For virtual synchrony, a restarted node is a different process.
 """
@@ -21,11 +21,11 @@ Process: TypeAlias = tuple[NodeId, int]
 """A member of a process group: node id and pid. The simulator uses the incarnation's id as the pid."""
 
 MessageId: TypeAlias = tuple[LifeId, int]
-"""The sending incarnation, and the message's number within it, counted from 0."""
+"""The id of a test message: (id of the sending daemon's run, sequence number within that run, from 0)."""
 
 
 class End(Enum):
-    """How an incarnation ended."""
+    """The way in which a daemon process ended."""
 
     CRASH = "crash"
     LEAVE = "leave"
@@ -93,7 +93,7 @@ class Accepted:
 
 @record
 class Delivered:
-    """A message was delivered to this incarnation's process. `digest` is the hash of the bytes that arrived."""
+    """An event: a daemon delivered a group message to its client. `digest` is the hash of the bytes that arrived."""
 
     time: float
     node: NodeId
@@ -133,10 +133,10 @@ class QuorumChanged:
 
 @record
 class VersionInForce:
-    """A version of the replicated configuration came into force.
+    """An event: a node activated a version of the cluster's replicated configuration.
 
-    The `committed` fields describe the last version that the node knows to be committed. That is the same version,
-    unless the node has rolled back from it.
+    `version` is the active version, and `committed` is the newest that the node knows to be committed. They differ only
+    if the node has rolled back.
     """
 
     time: float
@@ -199,9 +199,10 @@ class LinksStay:
 
 @record
 class LinksChanged:
-    """The set of cut links changed, in a ring with production timeouts and `links` links per node.
+    """An event: a knet link was cut or repaired. It is recorded only for rings with production timeouts.
 
-    Each cut is (sender, receiver, link number). The other links deliver nearly all packets.
+    `links` is the number of links per node. `cuts` lists all current cuts as (sender, receiver, link number). Links
+    that are not listed deliver nearly all packets.
     """
 
     time: float
@@ -211,11 +212,10 @@ class LinksChanged:
 
 @record
 class Watched:
-    """An event that starts a period, up to `until`, in which the failure detector's decisions are checked.
+    """An event that starts a test period for the failure detector, which lasts up to the time `until`.
 
-    In this period nodes end only by crashing, and no running node is unresponsive for longer than a healthy node may
-    be. So it is known which nodes must be excluded and which must stay. The ring has production timeouts, also
-    afterwards.
+    In this period, the only faults are crashes and stalls that are short enough to tolerate. Crashed nodes must
+    therefore be excluded, and all others must stay. The event also implies that the ring uses production timeouts.
     """
 
     time: float
@@ -224,7 +224,7 @@ class Watched:
 
 @record
 class Measured:
-    """The current size of a queue, a buffer or the whole daemon, and its bound."""
+    """An event: the size of a daemon's queue, buffer or memory was measured as `amount`; its limit is `bound`."""
 
     time: float
     node: NodeId
@@ -270,18 +270,15 @@ class Violation:
 
 @record
 class Exemption:
-    """An interval in which a node is excused for claiming quorum at the same time as another partition.
-
-    The reason is that its daemon did not run, or its clock was wrong.
-    """
+    """A period in which the split brain check ignores a node, because its daemon was stalled or its clock was wrong."""
 
     node: NodeId
     time: float
     until: float
     as_grantor: bool = False
-    """Whether the node's clock ran fast, so that the quorum leases that it granted expired early.
+    """Whether the split brain check also ignores every ring that has this node as a member.
 
-    If so, any quorum that includes the node is excused.
+    This is set if the node's clock ran fast, because the node may then give its vote to a new ring too early.
     """
 
 
@@ -292,18 +289,17 @@ class Health:
     time: float
     nodes: frozenset[NodeId]
     progress_from: float
-    """The time from which the healthy nodes must deliver messages promptly: the end of the latest
-    fault's grace period."""
+    """The time by which the healthy nodes must have recovered from the latest fault and deliver messages promptly."""
 
 
 @record
 class Limits:
-    """Facts about a history's cluster that determine what the checkers may expect."""
+    """The deadlines, votes and known faults of a test run, which tell the checkers what to require of its events."""
 
     quorum_gives_up: str = ""
     """The quorum options that may let two partitions be quorate at once; empty if there are none."""
     votes: tuple[int, ...] = ()
-    """The votes of nodes 1, 2 and so on, if they never change; empty if unknown."""
+    """The number of votes of each node, in node id order. Empty if the votes are unknown or change during the run."""
     majority_decides: bool = False
     """Whether no quorum option is set, so that quorum means exactly more than half of all votes."""
     settle_s: float = 60.0
@@ -311,10 +307,10 @@ class Limits:
     apart: frozenset[NodeId] = frozenset()
     """Nodes whose configuration permanently differs from the others'. They may or may not be in the final ring."""
     leases: bool = False
-    """Whether to check that partitions never claim quorum at the same instant.
+    """Whether to check strictly that two partitions never claim quorum at the same instant.
 
-    This requires that all nodes use the quorum lease and that event times are exact. If False (mixed rings, a quorum
-    device, `silence 0`, recordings of real clients), only the weaker property "one quorate" is checked.
+    This needs exact event times and quorum leases on all nodes. It is therefore off for recordings of real daemons,
+    rings with corosync members or a quorum device, and `silence 0`. A weaker split brain check still applies then.
     """
     exemptions: tuple[Exemption, ...] = ()
     quorum_wait_s: float = 0.0
@@ -323,12 +319,12 @@ class Limits:
     """The changes in the set of healthy nodes, in time order. If empty, the guarantees of a healthy
     majority are not checked."""
     delivery_s: float = 0.0
-    """The time within which the messages of a healthy majority must arrive."""
+    """The longest time that the delivery of a message may take among healthy nodes that form a majority."""
     refusals: tuple[tuple[float, NodeId], ...] = ()
     """The time and node of each rejected multicast."""
     oversize_drops: tuple[float, ...] = ()
     """The times at which an MTU black hole dropped a packet, in order."""
     grace_s: float = 0.0
-    """How long after the onset of a fault a healthy majority need not make progress."""
+    """How long message delivery among the healthy nodes may stall after a fault begins."""
     impaired: tuple[tuple[NodeId, float, float], ...] = ()
-    """The node, begin and end of each fault of one node's network, such as loss or an MTU black hole."""
+    """The periods in which a single node had a network fault such as packet loss, as (node id, start, end)."""

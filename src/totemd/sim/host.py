@@ -47,7 +47,7 @@ class Host:
         self.link_up = True
         self.choke_until = 0.0
         self.choke_share = 0.0
-        """The fraction of outgoing packets lost to a full send buffer, until `choke_until`."""
+        """The fraction of outgoing packets that are dropped while the host simulates a full send buffer."""
         # The host's own monotonic clock.
         self._rate = 1.0
         self._offset = 0.0
@@ -94,9 +94,9 @@ class Host:
         return now < max(self.choke_until, self.full_until, self.rejects_config_until)
 
     def free_at(self, now: float) -> float:
-        """Return the time at which to check whether the busy or paused daemon can run.
+        """Return the time at which to retry an action that has to wait because this host's daemon is busy or paused.
 
-        This is at most LOOK_AGAIN_S after `now`, because a pause may end sooner than planned.
+        Long pauses are polled at short intervals, because they may end sooner than planned.
         """
         return min(self.busy_until, now + LOOK_AGAIN_S)
 

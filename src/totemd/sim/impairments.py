@@ -20,15 +20,14 @@ class Direction:
     loss: float = 0.0
     delay_s: float = 0.0
     jitter_s: float = 0.0
-    """The maximum random delay that is added to `delay_s` for each packet."""
+    """The maximum random delay that is added to each packet, on top of the fixed delay."""
     mtu_bytes: float = inf
     filtered: bool = False
     """Whether a firewall blocks the ring's port in this direction."""
 
 
 class Impairment:
-    """The simulated network faults of one node. Each method that starts a fault implements the
-    schedule action of its name."""
+    """The simulated network faults of one node, with one method to start each kind of fault."""
 
     def __init__(self) -> None:
         self.inbound = Direction()
@@ -56,11 +55,14 @@ class Impairment:
         self.inbound.mtu_bytes, self.outbound.mtu_bytes = inbound_bytes or inf, outbound_bytes or inf
 
     def steal(self, now: float, thief_answers: float) -> None:
-        """Route the node's unicast to another host, which either refuses it with ICMP or stays silent."""
+        """Simulate an IP address conflict, in which another host receives this node's unicast packets.
+
+        That host replies with ICMP errors if `thief_answers` is set, and otherwise stays silent.
+        """
         self.stolen, self.thief_answers = True, bool(thief_answers)
 
     def reject(self, now: float, drops_outbound: float) -> None:
-        """Refuse the ring's port with ICMP although the daemon runs, and optionally drop what the daemon sends."""
+        """Simulate a firewall that rejects inbound ring packets with ICMP, and optionally drops outbound ones."""
         self.inbound.filtered, self.outbound.filtered = True, bool(drops_outbound)
 
     def is_down(self, now: float) -> bool:
@@ -92,14 +94,13 @@ class Impairments:
     def __init__(self, seed: int) -> None:
         self.nodes: dict[NodeId, Impairment] = {}
         self.periods: list[tuple[NodeId, float, float]] = []
-        """The node, begin and end of each network fault. The end is inf while the fault lasts."""
+        """The periods in which a node had a network fault, as (node id, start, end). An ongoing fault ends at inf."""
         self.oversize_drops: list[float] = []
         """The times at which an MTU black hole dropped a packet."""
         self._random = Random(f"{seed} impairments").random
 
     def apply(self, verb: str, nodeid: NodeId, now: float, *arguments: float) -> None:
-        """Start the network fault named `verb` (a key of IMPAIRMENT_ACTIONS) on a node, or with
-        "cure" end all its faults."""
+        """Start the network fault named `verb`, such as "drop", on a node. The verb "cure" ends all its faults."""
         if verb == "cure":
             self.nodes.pop(nodeid, None)
             self.periods = [(one, begin, min(end, now) if one == nodeid else end) for one, begin, end in self.periods]
@@ -118,7 +119,10 @@ class Impairments:
         return self._delay_s(sender, receiver, now)
 
     def probe_delay_s(self, asker: NodeId, target: NodeId, now: float) -> float | None:
-        """Return the extra round trip time of a host probe, or None if the probe or its ICMP reply is lost."""
+        """Return the delay that network faults add when `asker` probes whether the host of `target` is up.
+
+        Return None if the probe or its ICMP reply is lost.
+        """
         one, other = self.nodes.get(asker, _SOUND), self.nodes.get(target, _SOUND)
         if one.stolen or (other.stolen and not other.thief_answers):
             return None
@@ -127,7 +131,7 @@ class Impairments:
         return None if there_s is None or back_s is None else there_s + back_s
 
     def of(self, nodeid: NodeId) -> Impairment:
-        """Return a node's faults. The caller must not modify them."""
+        """Return the current network faults of a simulated node. The caller must not modify them."""
         return self.nodes.get(nodeid, _SOUND)
 
     def _delay_s(self, sender: Impairment, receiver: Impairment, now: float) -> float | None:

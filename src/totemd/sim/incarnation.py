@@ -1,8 +1,7 @@
-"""One incarnation of a daemon on a simulated host: the counterpart of `daemon`, in virtual time.
+"""One run of a daemon on a simulated host. It replaces the real event loop, sockets and disk with simulated ones.
 
-Datagrams wait in bounded socket buffers. A *turn*, one iteration of the event loop, reads them as the real transport
-does. A ring sequence number is durable only once the disk write completes, and the node's later effects wait until
-then.
+Datagrams wait in bounded socket buffers, and each event loop iteration reads them as the real transport does. While a
+ring sequence number is being written to disk, the node's packets and other outputs are held back.
 """
 
 from collections import deque
@@ -50,9 +49,9 @@ from totemd.totem.membership.stored_number import stored_at_start
 
 BATCH_MAX: Final = 256
 DATA_BUFFER_BYTES: Final = 1024 * 1024
+"""The capacity of a simulated daemon's receive buffer for messages, in bytes. Further packets are dropped."""
 TOKEN_BUFFER_PACKETS: Final = 1000
-"""The capacities of a simulated daemon's receive buffers, for messages and for tokens. Packets
-beyond them are dropped."""
+"""The capacity of a simulated daemon's receive buffer for tokens, in packets. Further packets are dropped."""
 
 WILLS_MAX: Final = 4
 
@@ -106,8 +105,10 @@ class Incarnation(Daemon):
         super().__init__(sim, host, number)
         self.env = env
         self.wills: deque[tuple[bytes, bool]] = deque([(b"", False)], maxlen=WILLS_MAX)
-        """The last wills (datagrams to be sent if the daemon crashes), newest last, each with
-        whether it is sent repeatedly."""
+        """The latest crash notices that this daemon has prepared for its peers, oldest first.
+
+        Each is (datagram, whether to send it several times).
+        """
         self._tokens: deque[tuple[bytes, str]] = deque()
         self._inbox: deque[tuple[bytes, str]] = deque()
         self._inbox_bytes = 0
@@ -156,14 +157,16 @@ class Incarnation(Daemon):
             self.store.start()
 
     def restart_store(self, is_old: bool) -> None:
-        """Start a new shared file store process after the previous one was killed. With `is_old` it
-        acts as an old version."""
+        """Restart the killed process that holds this node's replica of the shared files.
+
+        With `is_old`, the new process behaves like an earlier totemd release.
+        """
         if self.alive and self.store is not None and self.env.witness is not None:
             self.store = SimulatedStore(self, self.env.witness, self.store.restarts + 1, is_old=is_old)
             self.store.start()
 
     def invite(self, pid: int, seconds: float) -> None:
-        """Let another client join the group, and kill it after `seconds`."""
+        """Start an extra client that joins the process group, and kill that client after `seconds`."""
         guest = Guest()
         self.call(lambda: self.node.cpg.join(guest, GROUP, pid))
         self.guests.append(guest)
@@ -184,7 +187,7 @@ class Incarnation(Daemon):
 
     @property
     def awaits_quorum(self) -> bool:
-        """Whether the ring has enough votes but no quorum yet, as while a restarted member withholds its vote."""
+        """Whether the ring has enough votes but is not quorate yet, for example just after a member has restarted."""
         votequorum = self.node.votequorum
         if votequorum is None or votequorum.quorate or self.sim.schedule.quorum:
             return False
@@ -193,8 +196,8 @@ class Incarnation(Daemon):
 
     @property
     def writes(self) -> bool:
-        """Whether a ring sequence number is being written to disk. A write begun on a slow disk may
-        outlast that fault."""
+        """Whether a write of the ring sequence number to the simulated disk is still in progress."""
+        # A write begun on a slow disk may outlast that fault.
         return self._ring_seq_in_flight is not None
 
     @property
@@ -206,7 +209,7 @@ class Incarnation(Daemon):
     # Inputs
 
     def call(self, action: Callable[[], object]) -> None:
-        """Run `action`, a call into the node, and schedule the next event loop iteration."""
+        """Run `action`, a function that calls the simulated node, and schedule the next event loop iteration."""
         if not self.alive:
             return
         self.node.now = self.host.clock(self.sim.now)
@@ -252,9 +255,9 @@ class Incarnation(Daemon):
         self.call(lambda: self.node.machine_answered(nodeid, host.clock(sim.now), has_daemon=has_daemon))
 
     def _schedule_turn(self, at: float) -> None:
-        """Schedule an event loop iteration at simulation time `at`, unless an earlier one is scheduled.
+        """Schedule the daemon's next event loop iteration for the time `at`, unless an earlier one is scheduled.
 
-        An iteration that comes too early schedules the next one.
+        The earlier iteration then schedules its own successor, so no wake-up is lost.
         """
         if at < self._turn_at:
             self._turn_at = at
@@ -303,10 +306,10 @@ class Incarnation(Daemon):
         self._wake()
 
     def _receive(self) -> tuple[list[Datagram], bool]:
-        """Read datagrams from the socket buffers: one token, and the messages unless the token can be handled without
-        them.
+        """Read at most one token and then a batch of messages from the simulated sockets.
 
-        Return the datagrams, and whether the message buffer was read until empty.
+        The messages are left unread if the node already has all those that the token covers. Return the datagrams read,
+        and whether the message socket was drained.
         """
         datagrams: list[Datagram] = []
         while self._tokens and not datagrams:
@@ -324,7 +327,7 @@ class Incarnation(Daemon):
         return self.node.sealing or _PLAIN
 
     def _open(self, data: bytes, source: str, into: list[Datagram]) -> None:
-        """Unwrap a datagram, and append its ring packet, if any, to `into`."""
+        """Decrypt a received datagram if necessary, and append the Totem packet in it, if any, to `into`."""
         opened = self._envelope.open(data, source, self.host.clock(self.sim.now))
         if opened is not None:
             if self.env.seals is not None:
@@ -453,7 +456,7 @@ class Incarnation(Daemon):
     # Termination
 
     def _report_exception(self, error: Exception) -> None:
-        """Report an exception from a node as a violation, and end the incarnation."""
+        """Report an exception in the daemon's code as a violation, and end the simulated daemon."""
         place = extract_tb(error.__traceback__)[-1]
         where = f"{place.filename.rpartition('/')[2]}:{place.lineno} in {place.name}"
         self.sim.violated(

@@ -16,7 +16,7 @@ class KnetIncarnation(Incarnation):
     def __init__(self, sim: Simulation, env: Environment, host: Host, number: int, networks: Links) -> None:
         self._networks = networks
         self._unsent: list[bytes] = []
-        """Multicasts that are held back to be sent in a batch."""
+        """The multicast datagrams that are buffered so that they can be sent as one batch."""
         super().__init__(sim, env, host, number, knet=networks.maker(number, env.files.configuration))
         assert self.node.knet is not None
         self.links = self.node.knet
@@ -82,7 +82,7 @@ class KnetIncarnation(Incarnation):
         return self.links.wrap(data, nodeid, self.host.clock(self.sim.now))
 
     def _flush(self) -> None:
-        """Send the multicasts that were held back."""
+        """Send the buffered multicast datagrams to all other nodes."""
         datagrams, self._unsent = self._unsent, []
         if datagrams:
             for peer in self.links.knet.others():

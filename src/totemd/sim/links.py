@@ -36,7 +36,7 @@ LOSS_MAX: Final = 0.02
 """The highest packet loss rate at which a link still counts as working."""
 
 USED_S: Final = 2.0
-"""The time within which both ends must use a working link again."""
+"""The time after a link's repair within which the nodes at both ends must be using the link again."""
 
 _TYPE: Final = 3
 _TARGET: Final = slice(9, 13)
@@ -59,10 +59,10 @@ class Links:
         *,
         strict: bool,
     ) -> None:
-        """Create one network per link, with `first` as link 0.
+        """Create one simulated network per knet link, using the existing network `first` for link 0.
 
-        `arrivals` gives the arrival times of a packet. `strict` enables the checks that hold only if the schedule has
-        no faults other than link faults and node crashes.
+        `arrivals` is a function that computes when a packet arrives. `strict` enables extra checks, which are valid
+        only if the simulation's faults are limited to link faults and node crashes.
         """
         schedule = sim.schedule
         self._sim = sim
@@ -87,7 +87,7 @@ class Links:
         self._sent: Counter[tuple[NodeId, NodeId, bytes]] = Counter()
         """How often each packet was sent, by (sender, target or 0 for all, digest)."""
         self._delivered: Counter[tuple[int, NodeId, bytes]] = Counter()
-        """How often each packet was passed to the ring, by (receiving incarnation, sender, digest)."""
+        """How many times knet has delivered each packet to Totem, by (receiving daemon, sending node, packet hash)."""
 
     def maker(self, life: int, configuration: Callable[[NodeId], Configuration]) -> KnetMaker:
         """Return a function that creates the `Knet` object for daemon incarnation `life`, as the real daemon does."""
@@ -155,7 +155,7 @@ class Links:
         self.changed()
 
     def calm(self) -> None:
-        """Plug all interfaces back in."""
+        """Bring all unplugged network interfaces back up, because the simulation's faults have ended."""
         self._unplugged.clear()
         self.changed()
 
@@ -212,24 +212,23 @@ class Links:
             self._sim.violated("only what was sent", "KNET-4", text)
 
     def _are_connected(self, one: NodeId, other: NodeId) -> bool:
-        """Return whether a link between two nodes has worked for a while, and neither node has stalled.
+        """Return whether two nodes have been connected steadily enough that knet must filter out duplicate packets.
 
-        Otherwise one node may assume that the other has restarted, and with it its sequence numbers.
+        After an outage or a stall, knet may assume that the peer has restarted, and accept old sequence numbers again.
         """
         return self._strict and any(self._must_be_up(one, other, number) for number in range(len(self.networks)))
 
     def _must_be_up(self, one: NodeId, other: NodeId, number: int) -> bool:
-        """Return whether link `number` between two running nodes has worked for over USED_S, so that both must know it
-        is up."""
+        """Return whether link `number` between two running nodes has worked for so long that both must see it as up."""
         lives = self._lives.get(one), self._lives.get(other)
         begins = [self._works_since.get((min(one, other), max(one, other), number), inf)]
         begins += [inf if life is None or not life.alive else life.began_at for life in lives]
         return self._sim.now - max(begins) > USED_S
 
     def check_used(self, *, lossless: bool = False) -> None:
-        """Check that links that have worked for a while are up at both ends, and that the best one is used.
+        """Check that nodes mark a link as up once it has worked for a while, and use the one with the highest priority.
 
-        Unless the network is `lossless`, a link may be passed over because a ping was just lost.
+        Unless `lossless` is set, a node may avoid a working link on which it has just lost a ping.
         """
         for life in running(self._lives):
             settings = life.node.configuration.transport.knet
@@ -257,8 +256,7 @@ def _knet(life: Daemon) -> Knet:
 
 
 def _rank(link: Link) -> tuple[int, int]:
-    """Return a sort key that orders links by descending priority, then number. Passive mode uses
-    only the first link."""
+    """Return a sort key that puts knet's preferred link first: highest priority, then lowest link number."""
     return -link.settings.priority, link.number
 
 

@@ -10,7 +10,7 @@ from totemd.limits import DATAGRAM_SIZE_MAX
 from totemd.sim.schedules.schedule import NetworkPath
 
 LATE_MAX_S: Final = 2.0
-"""The largest extra delay of a late packet: far beyond every timeout of a simulated ring."""
+"""The maximum extra delay of a randomly delayed packet. It is far above the simulator's usual, short ring timeouts."""
 
 QUICK_S: Final = 0.0002
 _HEADERS_MIN_S: Final = 0.00005
@@ -24,7 +24,7 @@ class Network:
     """
 
     def __init__(self, seed: int, nodes: int, path: NetworkPath, name: str = "") -> None:
-        """Create a network with the quality `path`. Networks with different `name`s get independent random numbers."""
+        """Create a network with the latency and loss given by `path`. Each `name` gets its own random numbers."""
         self.path = path
         self._usual = path
         self.blocked: frozenset[tuple[NodeId, NodeId]] = frozenset()
@@ -58,7 +58,7 @@ class Network:
         return at
 
     def lose(self, share: float) -> None:
-        """Set the loss rate; 0 restores the schedule's rate."""
+        """Set the fraction of packets that are lost; 0 restores the simulation's initial loss rate."""
         self.path = replace(self.path, loss=share or self._usual.loss)
 
     def delay(self, seconds: float) -> None:
@@ -87,8 +87,10 @@ class Network:
         self.blocked = frozenset((a, b) for a in nodes for b in nodes if a != b and side.get(a, -a) != side.get(b, -b))
 
     def bridge(self, parts: str) -> None:
-        """Block the traffic between the first and the last of `parts`, written as `1|2|3`. The nodes between still
-        reach both."""
+        """Block the traffic between two groups of nodes, while a third group still reaches both.
+
+        For example, `1|2|3` separates node 1 from node 3, and leaves node 2 connected to both.
+        """
         first, *_, last = [*_parts(parts), []] if "|" not in parts else _parts(parts)
         self.blocked = frozenset(pair for a in first for b in last if a != b for pair in ((a, b), (b, a)))
 
@@ -98,7 +100,7 @@ class Network:
         self.blocked |= {(int(source), int(target)) for source, target in words}
 
     def heal(self) -> None:
-        """Repair all cuts."""
+        """Remove all partitions and one-way cuts from the network."""
         self.blocked = frozenset()
 
 

@@ -21,7 +21,7 @@ RETRY_S: Final = 0.05
 
 _HEAD: Final = Struct("<HIB")
 _NOISE: Final = Random("what messages are made of").randbytes(65_521)
-"""Filler for messages. Its length is prime, so that the fragments of a message all differ."""
+"""Random bytes with which test messages are padded. The length is prime, so that a message's fragments all differ."""
 _REASON_NAMES: Final = {
     CpgReason.JOIN: "join",
     CpgReason.LEAVE: "leave",
@@ -34,7 +34,8 @@ _REASON_NAMES: Final = {
 class Process:
     """A simulated client that joins the process group, multicasts test messages and records what it receives.
 
-    Its pid is the number of its daemon's incarnation. Each message begins with its id, so the shortest has seven bytes.
+    Its pid is the number that identifies its daemon's run. Every test message starts with a seven-byte identifying
+    header.
     """
 
     def __init__(self, life: Daemon) -> None:
@@ -61,12 +62,12 @@ class Process:
         return self.joined == self.wants_in and self.own_heard == self.accepted
 
     def join(self) -> None:
-        """Join the group as soon as possible."""
+        """Make this client join the test process group, retrying while the daemon is busy."""
         self.wants_in = True
         self._join_or_leave()
 
     def part(self) -> None:
-        """Leave the group as soon as possible."""
+        """Make this client leave the test process group, retrying while the daemon is busy."""
         self.wants_in = False
         self._join_or_leave()
 

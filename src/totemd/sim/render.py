@@ -1,4 +1,4 @@
-"""Renders packets, states and effects as short lines, in one format for traces and scenario transcripts.
+"""One-line descriptions of packets, ring states and node outputs, for simulator traces and test transcripts.
 
 Nothing here depends on hashes or memory addresses, so the same run gives the same lines in every process.
 """
@@ -148,7 +148,7 @@ def effect_line(effect: NodeEffect) -> str:
 
 
 def configuration_line(change: RingMembership) -> str:
-    """Format a configuration change, without its reason."""
+    """Format a ring membership change as one line: its kind, ring id, members, and the nodes that joined or left."""
     parts = [f"{change.kind.value} {ring_text(change.ring)} members={nodes_text(change.members)}"]
     if change.joined:
         parts.append(f"joined={nodes_text(change.joined)}")
@@ -215,7 +215,7 @@ def _mcast_line(message: Mcast) -> str:
 
 
 def _old_message_text(payload: bytes) -> str:
-    """Format the message inside a recovery message. Only one level of nesting is unwrapped."""
+    """Format the old ring's message that is encapsulated in a recovery message. Only one level is unwrapped."""
     try:
         inner = decode_packet(payload)
     except BadPacket as error:

@@ -1,4 +1,4 @@
-"""The replicated configuration on a simulated host, and the clients that change it: the counterpart of `daemon`.
+"""Simulated validation and storage of the cluster's replicated configuration, and simulated clients that change it.
 
 Configuration texts are checked in the background. The disk writes one file at a time, in order, and may be slow. In a
 crash, the file being written may or may not survive, and queued writes are lost.
@@ -26,8 +26,7 @@ from totemd.sim.simulation import Daemon, Simulation
 
 CHECK_S: Final = 0.002
 CHANGE_S: Final = 30.0
-"""The time within which a configuration change must be decided and the cluster must settle, in the
-absence of faults."""
+"""The time that a fault-free simulated cluster gets to accept a configuration change."""
 CHANGE_AGAIN_S: Final = 1.0
 
 FIRST_VERSION: Final = 1
@@ -74,8 +73,9 @@ class Replicated:
             life.note(VersionInForce(life.sim.now, life.nodeid, life.number, active.version, active.ident, *committed))
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """Simulate the validation or disk write of a configuration that the node has requested, and
-        report back after a delay."""
+        """Carry out the node's request to validate or store a configuration, and report back after a simulated
+        delay.
+        """
         sim, host = self.life.sim, self.life.host
         if isinstance(effect, CheckConfiguration):
             sim.at(sim.now + CHECK_S * (1 + host.random.random()), self._checked, effect)
@@ -176,8 +176,10 @@ class Replicated:
 
 
 def try_change(sim: Simulation, replicas: Sequence[Replicated], settled: Callable[[], bool]) -> None:
-    """Check that a settled cluster accepts a valid configuration change, and that all earlier
-    proposals were answered."""
+    """Check that a cluster that has recovered from all faults accepts a new configuration change.
+
+    Also check that every change proposed earlier has received a reply.
+    """
     replicated = replicas[0]
     changes = replicated.life.node.changes
     if changes is None or changes.obstacle():
@@ -207,7 +209,7 @@ def _stuck(sim: Simulation, text: str) -> None:
 
 
 def taken_out(lives: Sequence[Daemon]) -> list[Daemon]:
-    """Return those of the running daemons whose nodes the latest committed configuration no longer lists."""
+    """Return the running daemons whose nodes have been removed from the latest committed configuration."""
     committed = [life.node.changes.current() for life in lives if life.node.changes is not None]
     if not committed:
         return []
@@ -216,8 +218,10 @@ def taken_out(lives: Sequence[Daemon]) -> list[Daemon]:
 
 
 def has_settled(life: Daemon, others: Sequence[Daemon]) -> bool:
-    """Return whether a daemon has the same committed configuration as `others` and, if it has
-    quorum, no undecided change."""
+    """Return whether a daemon has finished applying configuration changes.
+
+    It must have the same committed configuration as `others`. If it has quorum, it must also have no change pending.
+    """
     changes = life.node.changes
     if changes is None:
         return True

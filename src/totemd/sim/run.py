@@ -28,8 +28,10 @@ It is needed to resolve undecided configuration changes and to commit a rollback
 """
 
 SETTLE_QUARANTINE_S: Final = 330.0
-"""Extra recovery time in long simulations and after a node's network faults: the longest quarantine
-plus its probation."""
+"""Extra time that a simulated cluster gets to recover if a node may have been quarantined for bad links.
+
+It covers the longest quarantine and the link test that the node must pass before it rejoins.
+"""
 
 SETTLE_PER_NODE_S: Final = 0.5
 """Extra recovery time per node after the last fault, because the nodes may be declared failed one after another."""
@@ -87,7 +89,7 @@ def run_seed(
 
 
 def limits_of(world: World) -> Limits:
-    """Return the time limits, votes and exemptions against which the history of a finished simulation is checked."""
+    """Return the parameters for checking a finished simulation: its deadlines, votes and periods of known faults."""
     schedule = world.schedule
     timeouts = timeouts_of(schedule)
     detects = timeouts.failure_s > 0
@@ -114,9 +116,10 @@ def limits_of(world: World) -> Limits:
 
 
 def _own_checks(world: World) -> list[Violation]:
-    """Return the violations found in the simulation's final state instead of by the history checkers.
+    """Check the final state of a simulation, and return the violations found.
 
-    These are a cluster that did not settle or stay settled, wrong expected votes, and a daemon that exited unasked.
+    The cluster must have recovered and stayed stable, its expected votes must be right, and no daemon may have exited
+    unexpectedly.
     """
     found = []
     if world.settled_s is None:
@@ -170,7 +173,7 @@ def settle_bound_s(schedule: Schedule) -> float:
 
 
 def constant_votes(schedule: Schedule) -> tuple[int, ...]:
-    """Return the nodes' votes, or an empty tuple if the schedule can change them or the expected votes."""
+    """Return each node's votes if all votes and expected votes stay constant in the simulation; otherwise ()."""
     verbs = {action.verb for action in schedule.actions}
     changed = verbs & {"expect", "force", "vote", "revote", "unlist", "list", "renumber", "device"}
     return () if changed or configured_votes(schedule) else schedule.votes

@@ -1,7 +1,7 @@
-"""Simulated encrypted rings: keys and sessions derived from the seed, an attacker, and the invariants of encryption.
+"""Encryption in simulated rings: reproducible keys, an attacker, and checks of the security guarantees.
 
-Whatever is on the wire, a node accepts only packets that a node has encrypted, unmodified and at most once. It accepts
-nothing from an incarnation that it knows to have ended.
+A node must accept only packets that a cluster node has encrypted, unmodified and at most once. Once it knows that a
+peer has restarted, it must reject that peer's packets from before the restart.
 """
 
 from collections.abc import Callable, Mapping
@@ -33,11 +33,15 @@ class Seals:
         seed = sim.schedule.seed
         self._keys = KeyRing(Key.of(Random(f"{seed} cluster key").randbytes(32)))
         self._sealed: dict[bytes, tuple[NodeId, int, bytes]] = {}
-        """The sender, its incarnation and the plaintext digest of each encrypted packet, by authentication tag."""
+        """The origin of every genuine packet, as authentication tag -> (node id, daemon run, plaintext hash)."""
         self._opened: dict[int, set[bytes]] = {}
         """The authentication tags of the packets that each daemon incarnation has accepted, for detecting replays."""
         self._last_incarnation: dict[tuple[int, NodeId], int] = {}
-        """The sender's incarnation in the last packet accepted, by (receiving incarnation, sending node)."""
+        """Which run of each peer's daemon a receiver last accepted a packet from, by (receiving daemon, peer's node
+        id).
+
+        It is used to detect the acceptance of packets from before a peer's restart.
+        """
         other_cluster = self._make(
             1, bytes(16), "stranger", _no_credentials, lambda shown: ADMITTED, lambda level, text: None
         )
@@ -89,7 +93,7 @@ class Seals:
         self._attacker.hear(life.nodeid, target, life.number, data)
 
     def life_is_over(self, life: Daemon) -> None:
-        """Tell the attacker that an incarnation has ended."""
+        """Tell the simulated attacker that a daemon has ended, so that it keeps that daemon's packets for replay."""
         self._attacker.life_is_over(life.number)
 
     def attack(self, target: NodeId, kind: str, count: int) -> None:
@@ -108,7 +112,7 @@ class Seals:
     # Invariants
 
     def sealed(self, life: Daemon, data: bytes, plain: bytes) -> None:
-        """Record that an incarnation has encrypted a ring packet."""
+        """Record a packet that a daemon has encrypted, so that it can later be told apart from forgeries."""
         self._sealed[_tag(data)] = life.nodeid, life.number, _digest(plain)
 
     def opened(self, life: Daemon, data: bytes, opened: Datagram) -> None:
@@ -157,7 +161,7 @@ class Maker:
 
 
 def _no_credentials() -> Credentials:
-    raise AssertionError("the attacker's session never performs a handshake, so it has no credentials")
+    raise AssertionError("simulator bug: the attacker was asked for credentials, but it never performs a handshake")
 
 
 def _tag(data: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""The base that all parts of the simulator share: virtual time, the history, and a daemon as its clients see it.
+"""The simulator's base classes: the virtual clock with its event queue, and the interface of a simulated daemon.
 
 Every event is an entry in one heap, ordered by time and then by insertion, so a schedule always produces the same
 history.
@@ -24,7 +24,10 @@ LOOK_S: Final = 0.05
 """The interval, in virtual time, at which the simulator checks queue sizes and whether it may stop."""
 
 CLEAR_S: Final = 0.05
-"""The time after the end of all faults within which packets sent earlier must arrive. Later ones are dropped."""
+"""How long packets that are still in flight may take to arrive once a simulation's faults have ended.
+
+Packets that would arrive later are dropped, so that they do not disturb the recovery.
+"""
 
 
 class Simulation(ABC):
@@ -71,14 +74,12 @@ class Simulation(ABC):
 
     @abstractmethod
     def _inspect(self) -> bool:
-        """Run the periodic checks, every LOOK_S of virtual time. Return whether the simulation may continue."""
+        """Run the simulator's periodic checks, such as of queue sizes. Return whether the simulation may continue."""
 
     def is_too_late(self, sent: float) -> bool:
-        """Return whether a datagram that was sent before the faults ended must be dropped because it arrives too long
-        after.
+        """Return whether to drop a delayed datagram that is left over from the simulation's period of faults.
 
-        A ring that receives a packet from an old ring rightly looks for that ring, which would disturb the fault-free
-        period.
+        Such a packet from an old ring would trigger a membership change while the cluster is expected to be stable.
         """
         return self.is_calm and sent < self.schedule.calm_s and self.now > self.schedule.calm_s + CLEAR_S
 
@@ -89,7 +90,7 @@ class Simulation(ABC):
             self.trace.event(event)
 
     def violated(self, promise: str, anchor: str, text: str) -> None:
-        """Record a violation of the guarantee `promise` that the simulator found itself, not by checking the history.
+        """Record that the guarantee named `promise` was violated at the current simulation time.
 
         `anchor` is the rule's tag in the specification. Only the first violation of each guarantee is kept.
         """
@@ -116,8 +117,7 @@ class Daemon(ABC):
         self.alive = True
         self.leaving = False
         self.dies_in: tuple[str, int] | None = None
-        """A planned crash: the phase of ring formation in which the daemon crashes, and after how
-        many effects in that phase."""
+        """The planned crash of this daemon, as (phase of ring formation, steps to run in that phase first), or None."""
 
     @abstractmethod
     def call(self, action: Callable[[], object]) -> None:

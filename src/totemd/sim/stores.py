@@ -1,7 +1,7 @@
-"""Simulated shared files: a store with its own disk and clients beside each daemon, and a checker of their guarantees.
+"""The simulation of the replicated file system, and a checker of its guarantees.
 
-A store is a separate process. The daemon's events reach it with a small delay, and it occasionally stalls while the
-daemon keeps running.
+Each node has a store, the process that keeps its replica, with a simulated disk and clients. The store receives the
+daemon's events with a small delay, and occasionally stalls while the daemon keeps running.
 """
 
 from collections import deque
@@ -44,27 +44,27 @@ from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.cpg import MCAST_OVERHEAD
 
 PID: Final = 2_000_000
-"""The first pid of the simulated file stores. It is above the incarnation numbers, which other clients use as pids."""
+"""The base of the pids of simulated file store processes, high enough not to collide with other simulated clients."""
 
 IPC_LATENCY_S: Final = 0.00005, 0.0005
-"""The range of the latency between a daemon and its store."""
+"""The minimum and maximum simulated latency between a daemon and the file store process on the same host."""
 
 STALL_PROBABILITY: Final = 0.002
-"""The probability that a simulated file store stalls before it handles an event. STALL_RANGE_S is the
-range of the duration."""
+"""The probability that a simulated file store process stalls before it handles an event."""
 
 STALL_RANGE_S: Final = 0.01, 2.5
+"""The minimum and maximum duration of a simulated file store's random stall."""
 RETRY_S: Final = 0.02
 RECONNECT_S: Final = 0.5
 TIMEOUT_S: Final = 2.0
-"""The timeout of a client's operation."""
+"""The timeout for a simulated client's file or lock operation."""
 
 LEASE_S: Final = 0.5
 
 CLOCK_FAULTS: Final = frozenset({"stall", "jump", "drift"})
-"""The schedule actions that disturb clocks and so break the assumptions of the quorum lease.
+"""The names of the simulator actions that make a host's clock wrong.
 
-In a simulation with one of them, stores never extend a lock's lease on their own.
+In simulations that use them, every lock renewal is replicated, because purely local renewal needs correct clocks.
 """
 
 _DIRECTORIES: Final = ("", "a", "b", "a/c", "b/c")
@@ -85,7 +85,7 @@ class Disk:
         self.items: dict[str, bytes] = {}
 
     def write(self, batch: list[Store | Promise]) -> None:
-        """Write a batch of file changes and promised epochs to the simulated database."""
+        """Write a batch of file changes and replication metadata to the simulated database."""
         for effect in batch:
             if isinstance(effect, Promise):
                 self.promised, self.store = effect.epoch, effect.store
@@ -125,16 +125,17 @@ class FileChecker:
         self._answered: dict[tuple[bytes, int], int] = {}
         self._refused: set[tuple[bytes, int]] = set()
         self._held: dict[str, tuple[int, float]] = {}
-        """For each lock: its last fencing token, and the time until which that token's client believes that it holds
-        the lock."""
+        """The latest holder of each lock, as lock name -> (fencing token, time at which the holder's lease ends)."""
         self.aside = 0
-        """The number of files saved as conflict copies."""
+        """The number of files that replicas have saved as conflict copies, because their contents had diverged."""
         self.caught_up = 0
         """The number of times that an outdated replica has caught up by a state transfer."""
         self.answers = 0
 
     def current_stores(self) -> list["SimulatedStore"]:
-        """Return the latest file store, killed or not, of each node whose daemon runs, sorted by node id."""
+        """Return the file stores of all nodes whose daemon is running, sorted by node id. Killed stores are
+        included.
+        """
         return [store for _, store in sorted(self.stores.items()) if store.life.alive]
 
     def disk(self, host: Host) -> Disk:
@@ -191,7 +192,7 @@ class FileChecker:
             self._held[name] = token, 0.0
 
     def put_aside(self, effect: SaveConflictCopies) -> None:
-        """Add the files that a replica has just saved as conflict copies to the total in `aside`."""
+        """Count the diverged files that a replica has just saved as conflict copies."""
         self.aside += len(effect.files)
 
     def check(self) -> None:
@@ -236,7 +237,7 @@ class FileChecker:
 
 
 class _LocksEndpoint:
-    """A store's membership in the group `totemd.locks`."""
+    """The endpoint through which a simulated file store receives the events of the process group `totemd.locks`."""
 
     def __init__(self, store: "SimulatedStore") -> None:
         self.push = store.push
@@ -248,11 +249,11 @@ _DISCONNECTED: Final = object()
 
 
 class SimulatedStore:
-    """A simulated store: the process beside a daemon that holds the node's replica of the shared files and locks.
+    """A simulated file store: the process that holds a node's replica of the shared files and locks.
 
-    `restarts` is the number of stores that this daemon incarnation has had before. With `is_old` it treats locks as
-    versions up to commit 7ea02d0 do: it extends none, counts every lease itself, and restarts the countdowns whenever
-    the replicas resynchronize.
+    `restarts` counts the store's restarts since its daemon started. With `is_old`, the store handles locks as releases
+    up to commit 7ea02d0 do. Those never renew a lock locally, time every lease on their own, and restart the lease
+    timers whenever the replicas resynchronize.
     """
 
     def __init__(self, life: Daemon, witness: FileChecker, restarts: int = 0, *, is_old: bool = False) -> None:
@@ -293,9 +294,9 @@ class SimulatedStore:
         )
         self.replica.set_listed(range(1, len(life.sim.hosts) + 1), life.sim.now)
         self._pending: dict[int, tuple[float, Operation]] = {}
-        """The pending client operations with their submission times, by number."""
+        """The clients' file and lock operations that await a result, as request id -> (submission time, operation)."""
         self._granted: dict[int, Callable[[int], None]] = {}
-        """The callbacks of the clients that wait for a lock's fencing token, by operation number."""
+        """The callbacks to run when pending lock requests succeed, by request id. Each receives the fencing token."""
         self._timer_at = inf
         witness.stores[life.nodeid] = self
 
@@ -305,7 +306,7 @@ class SimulatedStore:
         return self.life.alive and not self._is_killed
 
     def start(self) -> None:
-        """Connect to the daemon, and join the groups as soon as possible."""
+        """Connect this file store to its daemon, and join the process groups that replicate files and locks."""
         node = self.life.node
         self._is_connected = True
         self._outbox.clear()
@@ -386,12 +387,12 @@ class SimulatedStore:
     # Events from the daemon
 
     def push_run(self, run: CpgRun) -> None:
-        """Queue a batch of delivered messages."""
+        """Queue a batch of process group messages from the daemon for this file store to handle."""
         for head, body in zip(run.heads, run.bodies, strict=True):
             self.push(CpgDelivered(head.group, run.nodeid, head.pid, body[MCAST_OVERHEAD:]))
 
     def push(self, event: object) -> None:
-        """Queue an event, which the store handles after a small delay."""
+        """Queue an event from the daemon, which this file store handles after a small delay."""
         heard = CpgDelivered | CpgWhispered | CpgMembershipChanged | QuorumNotification | RingMembership
         if isinstance(event, heard) or event is _DISCONNECTED:
             at = self._sim.now + self._random.uniform(*IPC_LATENCY_S)
@@ -542,8 +543,7 @@ class SimulatedStore:
         self._set_timer()
 
     def ended(self, *, survives: bool) -> None:
-        """Finish the disk write in progress if `survives` is true, or else lose it, because the
-        store's process has ended."""
+        """Handle the end of the file store's process. A disk write in progress completes only if `survives` is true."""
         if survives and not self._is_killed:
             self._disk.write(self._writing)
 
@@ -645,9 +645,9 @@ class SimulatedStore:
     # Queries for the simulator
 
     def companions(self) -> list["SimulatedStore"]:
-        """Return the stores that must have applied an operation before this store acknowledges it.
+        """Return the file stores that must apply a write before this store may acknowledge it to the client.
 
-        These are the synchronized members that are not considered slow.
+        These are all stores with an up-to-date replica, except those that have been marked as too slow to wait for.
         """
         return [store for store in self._witness.current_stores() if self.replica.awaits(store._me)]
 
@@ -666,7 +666,9 @@ class SimulatedStore:
 
 
 class SimulatedPresence:
-    """A simulated file store's check-ins with its daemon, which let it extend its clients' locks without a replicated
+    """The keepalive exchange between a simulated file store and its daemon.
+
+    While the daemon confirms the keepalives, the store may renew its clients' locks locally, without a replicated
     write.
 
     An instance lasts for one connection to the daemon. In production, this logic is in `files.store.presence` and
@@ -682,7 +684,7 @@ class SimulatedPresence:
         self._review_at = inf
 
     def review(self) -> None:
-        """Poll the daemon so that it does not disconnect the store."""
+        """Send the daemon a keepalive if one is due, so that the daemon does not disconnect this file store."""
         if self._store.presence is self and (self._review_at == inf or self._review_at <= self._sim.now):
             self._review_at = inf
             self._extensions.review(self._sim.now)

@@ -1,4 +1,4 @@
-"""The trace of a run: one line for each packet, timer, effect and event, byte-identical for the same schedule.
+"""The text log of a simulation, with one line per packet, timer, output and event. It is exactly reproducible.
 
 Lines contain only integers, floats and strings. They never depend on hashes, memory addresses or the order of a set.
 """

@@ -17,8 +17,7 @@ from totemd.totem.core import State
 from totemd.totem.membership.gather import give_up
 
 GUEST_PID: Final = 1_000_000
-"""The first pid of short-lived simulated clients. It is above the incarnation numbers, which other
-clients use as pids."""
+"""The base of the pids of short-lived simulated clients, high enough not to collide with other simulated clients."""
 
 DOWNCHECK_S: Final = 0.1
 """The longest delay before a node notices a change of its interface."""
@@ -31,15 +30,15 @@ def crash(world: Cluster, life: Incarnation, survives: float) -> None:
 
 
 def off(world: Cluster, life: Incarnation, survives: float) -> None:
-    """Power the host off: its kernel stops replying, and no last will is sent."""
+    """Power a simulated host off. Its kernel stops replying, and the other nodes get no crash notice."""
     life.host.is_on = False
     crash(world, life, survives)
 
 
 def will(world: Cluster, life: Incarnation, survives: float, late_s: float, older: float) -> None:
-    """Crash the daemon, and after `late_s` send its last will, the datagram that tells the other nodes of the crash.
+    """Crash a daemon, and `late_s` seconds later send the other nodes its last will (a prepared crash notice).
 
-    If `older` is not 0, send the will that was registered that many updates earlier.
+    `older` selects an outdated notice: 0 is the latest that the daemon prepared, 1 the one before, and so on.
     """
     crash(world, life, survives)
     send_will(world, life, late_s, int(older))
@@ -66,7 +65,7 @@ def rekey(world: Cluster, life: Incarnation, which: float) -> None:
 
 
 def _direct(world: Cluster, host: Host, yes: float) -> None:
-    """Enable or disable the direct token in the node's configuration file, and reload it."""
+    """Set the option `totem.direct_token` in a node's configuration file, and reload the file."""
     world.set_totem(host.nodeid, "direct_token", "yes" if yes else "no")
     _reload_file(world, host)
 
@@ -90,7 +89,7 @@ def write_device(world: Cluster, host: Host, votes: str) -> None:
 
 
 def _reload_file(world: Cluster, host: Host) -> None:
-    """Reload the configuration. A stalled daemon does so later, and sees the file as it is then."""
+    """Make the host's daemon reload its configuration file. If the daemon is stalled, wait until it runs again."""
     if host.busy_until > world.now:
         world.at(host.free_at(world.now), _reload_file, world, host)
         return
@@ -222,8 +221,10 @@ def _choke(world: Cluster, host: Host, share: float, seconds: float) -> None:
 
 
 def _announce(world: Cluster, life: Incarnation, seconds: float, stall_s: float) -> None:
-    """Make the daemon announce a pause of `seconds` to the ring, and stall its host for `stall_s`
-    once all members know."""
+    """Simulate a planned pause: the daemon warns the ring that it may be unresponsive for up to `seconds`.
+
+    Once all members have the warning, its host stalls for `stall_s`.
+    """
     host = life.host
     life.call(
         lambda: life.node.pauses.announce(int(seconds), lambda: world.at(world.now, _stall, world, host, stall_s))

@@ -1,7 +1,7 @@
-"""Simulated last wills, the datagrams that announce a daemon's crash: sending them, and checking their effect.
+"""The simulation and checking of last wills, the prepared datagrams that tell the other nodes of a daemon's crash.
 
-A real crash notifier sends a will only while no other daemon has the port. Here copies arrive at any time, as if the
-network had delayed them.
+In production, a will is never sent after the daemon has restarted. The simulator also delivers it then, as if the
+network had delayed it.
 """
 
 from typing import Final
@@ -16,15 +16,15 @@ SEND_AFTER_S: Final = (0.0005, 0.01, 0.05)
 """The times at which a crashed daemon's last will is sent to the other nodes, in seconds after the crash."""
 
 COPY_S: Final = 0.001
-"""The interval at which stale copies of a crashed daemon's last will are sent while its node restarts."""
+"""The interval at which the simulator replays a node's old crash notice, to test that the node can still rejoin."""
 
 PROPERTY: Final = "last wills"
 
 
 def send_will(world: Cluster, life: Incarnation, late_s: float = 0.0, older: int = 0) -> None:
-    """Send the last will (crash notice) of a daemon that has ended to the other nodes, after a delay of `late_s`.
+    """Send a crashed daemon's last will (a prepared crash notice) to the other nodes, after `late_s` seconds.
 
-    If `older` is not 0, send the will that was registered that many updates earlier.
+    `older` selects an outdated notice: 0 is the latest that the daemon prepared, 1 the one before, and so on.
     """
     data, repeat = life.wills[max(0, len(life.wills) - 1 - older)]
     for after_s in SEND_AFTER_S if repeat else SEND_AFTER_S[:1]:

@@ -55,15 +55,17 @@ LINGER_S: Final = 0.3
 """How long the simulation continues after the cluster has recovered, to check that it stays in one idle ring."""
 
 LINGER_APART_S: Final = 4.0
-"""The time that rings get to form when some nodelists differ permanently. They must then stay
-stable for as long again."""
+"""The time that a simulated cluster with inconsistent nodelists gets to form its final rings.
+
+The rings are then watched for the same time, to check that they no longer change.
+"""
 
 HISTORY_S: Final = 10.0
-"""The time within which all nodes must have exchanged their event histories."""
+"""The time that the nodes get at the end of a simulation to bring their logs of cluster events into agreement."""
 
 
 NOTICED_TOKENS: Final = 4.0
-"""The time, in token timeouts, within which a ring must adapt to a cut link, even if it detects the cut twice."""
+"""The time that a ring gets to adapt to a cut link, in multiples of the token timeout. It allows for two attempts."""
 
 STOP_TOKENS: Final = 0.5
 """The time, in token timeouts, within which the remaining nodes must form a ring without those that
@@ -253,7 +255,7 @@ class World(Cluster):
             self.lives[host.nodeid].dies_in = phase, int(float(effects))
 
     def _note_lasting_cuts(self, seconds: float) -> None:
-        """Record for the checkers that the current cuts will stay for `seconds`."""
+        """Record in the history that the links that are now cut will stay cut for `seconds`."""
         nodes = tuple(life.nodeid for life in self.living if not life.leaving)
         cuts = tuple(sorted(pair for pair in self.network.blocked if set(pair) <= set(nodes)))
         within_s = NOTICED_TOKENS * self.living[0].node.configuration.totem.token_timeout_s if nodes else 0.0
@@ -281,8 +283,9 @@ class World(Cluster):
         self.note(Calm(self.now, tuple(stay)))
 
     def _stop_removed_nodes(self) -> None:
-        """Stop the daemons that were removed from the cluster without learning of it. They would
-        look for their ring forever."""
+        """Stop the daemons that are unaware that their node was removed from the cluster, or they would try to
+        rejoin forever.
+        """
         for life in taken_out(self.living):
             self.lives[life.nodeid].end(End.LEAVE, f"switched off: it {TAKEN_OUT}")
 
@@ -328,7 +331,9 @@ class World(Cluster):
         return self.steps <= STEPS_MAX
 
     def _check_bounds(self) -> None:
-        """Measure the bounded queues and buffers. Record a size when it has doubled or exceeds its bound."""
+        """Measure each daemon's queues and buffers, and record those that have doubled in size or exceed their
+        limit.
+        """
         for life in self.lives.values():
             if not life.alive:
                 continue
@@ -353,7 +358,7 @@ class World(Cluster):
                     self.note(Measured(self.now, life.nodeid, life.number, name, value, bound))
 
     def unexpected_exit(self) -> Ended | None:
-        """Return the first exit of a daemon that neither the schedule nor a host fault explains."""
+        """Return the first event in which a daemon exited without being told to and without a host fault; or None."""
         return next(
             (
                 event

@@ -7,7 +7,7 @@ from totemd.ids import NodeId, RingId
 
 @runtime_checkable
 class Synchronizable(Protocol):
-    """A service that the sync engine calls once per regular membership, in ascending order of `service_id`."""
+    """A service that exchanges its state with the other members after each ring change, in order of `service_id`."""
 
     @property
     def service_id(self) -> int: ...

@@ -36,7 +36,10 @@ _COROSYNC_ONLY_NAMES: Final = {4: "pload"}
 """Display names, by service id, of the services that only corosync has."""
 
 FIRST_SERVICE: Final = 32
-"""The id of the replicated configuration service, which corosync lacks. It goes first because votes depend on it."""
+"""The id of the service that is synchronized first: the replicated configuration, on which the votes depend.
+
+Corosync does not have this service.
+"""
 
 
 def _in_order(services: Iterable[int]) -> list[int]:
@@ -60,14 +63,14 @@ _BARRIER: Final = _Phase.BARRIER
 
 @dataclass(slots=True)
 class SyncStats:
-    """Counters since startup."""
+    """Counts of service synchronizations and of ignored synchronization messages since startup."""
 
     started: int = 0
     completed: int = 0
     aborted: int = 0
     """Synchronizations that were cut short by another membership change."""
     strays: int = 0
-    """Messages from other rings, from non-members, or in the wrong phase."""
+    """The number of synchronization messages ignored for coming from another ring, a non-member or the wrong phase."""
     malformed: int = 0
 
 
@@ -78,8 +81,8 @@ class SyncEngine:
 
     - `send` multicasts a body to the group "sync". If it returns False (queue full), the engine retries after the next
       token.
-    - `request_token` makes a parked token rotate.
-    - `completed` receives the ring id when the round's last service has been activated.
+    - `request_token` asks for the token, in case an idle ring is holding it.
+    - `completed` receives the ring id when all services have been synchronized.
     - `log` takes the name of a syslog priority and a text.
     - `can_at_once` returns whether the given members are known to support synchronizing all services at once.
     """
@@ -96,8 +99,7 @@ class SyncEngine:
     ) -> None:
         self.stats = SyncStats()
         self.collecting = False
-        """True while a service is being asked for its state, so that its multicasts count as synchronization
-        messages."""
+        """Whether a service's sync callback is running, so that its multicasts are sent as synchronization messages."""
         self._services = {service.service_id: service for service in services}
         self._nodeid = nodeid
         self._send = send
@@ -112,14 +114,21 @@ class SyncEngine:
         self._received: set[NodeId] = set()
         self._union: set[int] = set()
         self.at_once = False
-        """Whether all members heard from so far support synchronizing all services together, instead of one after
-        another."""
+        """Whether the services are synchronized together under one barrier, instead of one after another.
+
+        It becomes False as soon as any member turns out not to support this.
+        """
         self._early: set[NodeId] = set()
-        """Members whose barrier arrived before the last SERVICE_BUILD. These barriers count only if all members support
-        synchronizing all services together."""
+        """The members whose barrier message arrived while this node was still collecting the members' service lists.
+
+        Such a barrier is valid only if all members support synchronizing their services together.
+        """
         self._turns: tuple[tuple[int, ...], ...] = ()
-        """The groups of service ids that are synchronized one after another, each ending with a barrier. Until all
-        SERVICE_BUILDs arrive, they hold only this node's services."""
+        """The steps of the current synchronization, in order. Each step is the ids of the services that share a
+        barrier.
+
+        Until the other members' service lists have arrived, only this node's services are included.
+        """
         self._turn = 0
         self._state_sent: set[int] = set()
         """The ids of the services that have multicast their state in the current synchronization."""
@@ -129,8 +138,7 @@ class SyncEngine:
 
     @property
     def phase(self) -> str:
-        """The phase for display: "idle", "waiting" (for the regular membership), "build", or the phase and its
-        services, such as "process cpg" or "barrier cpg, quorum"."""
+        """The current step of service synchronization as text for status output, such as "idle" or "barrier cpg"."""
         name: str = self._phase.value
         if self._phase in (_PROCESS, _BARRIER):
             return f"{name} {', '.join(map(self._service_name, self._turns[self._turn]))}"
@@ -147,7 +155,7 @@ class SyncEngine:
 
     @property
     def missing(self) -> tuple[NodeId, ...]:
-        """The members whose SERVICE_BUILD or BARRIER is awaited, ascending."""
+        """The members whose service list or barrier message the synchronization is waiting for, sorted by node id."""
         return tuple(sorted(self._members - self._received)) if self._phase in (_BUILD, _PROCESS, _BARRIER) else ()
 
     # Inputs
@@ -177,7 +185,10 @@ class SyncEngine:
             self._barrier_received(sender, message)
 
     def token_sent(self) -> None:
-        """Retry a message that the queue rejected, or let the current service multicast its state."""
+        """Advance the synchronization after this node has forwarded the token.
+
+        Retry a message that did not fit into the send queue, or else let the current services multicast their state.
+        """
         if self._unsent is not None:
             self._send_unsent()
         elif self._phase is _PROCESS or self._sends_state_early:
@@ -198,7 +209,10 @@ class SyncEngine:
 
     def _start(self, change: RingMembership) -> None:
         if self._nodeid not in change.members:
-            raise ValueError(f"ring {change.ring} lacks this node ({self._nodeid}): its members are {change.members}")
+            raise ValueError(
+                f"cannot synchronize services: ring {change.ring} lacks this node ({self._nodeid}): "
+                f"its members are {change.members}"
+            )
         self.stats.started += 1
         self._ring = change.ring
         self._members = frozenset(change.members)
@@ -222,7 +236,9 @@ class SyncEngine:
 
     @property
     def _sends_state_early(self) -> bool:
-        """Whether this node multicasts its states before it has received the other members' service lists."""
+        """Whether this node should multicast its services' state now, without waiting for the members' service
+        lists.
+        """
         return self._phase is _BUILD and self.at_once and not self._barrier_sent and bool(self._turns)
 
     def _in_turns(self, ordered: list[int]) -> tuple[tuple[int, ...], ...]:

@@ -63,7 +63,7 @@ ALL: Final[tuple[Checker, ...]] = (
 )
 
 FINDINGS_MAX: Final = 20
-"""Maximum number of findings per checker and history, because one early error causes many follow-up errors."""
+"""Maximum number of violations that one checker reports for a history. One early error causes many more."""
 
 
 def check(checkers: tuple[Checker, ...], history: History, limits: Limits) -> list[Violation]:

@@ -1,11 +1,11 @@
-"""A history indexed by incarnation: the input of all checkers.
+"""The index of a cluster's recorded events that all checkers work on.
 
-One pass over the events gives each incarnation an `IncarnationLog`, divided into `Span`s at its regular
-configurations. A span's deliveries form `Piece`s, one for each uninterrupted period of group membership. A process
-that joins or leaves in the middle of a span receives only part of it, and is checked only for that part.
+It has three levels: an `IncarnationLog` for each run of a daemon, a `Span` for each ring that the daemon installed, and
+a `Piece` for each period that its client spent in the process group during that ring. A client is checked only for the
+periods in which it was in the group.
 
-A recording of real daemons may start late, when a client connects to a daemon that is already in a ring. The story's
-first span then has no ring (`ring` is None), and its first piece is not `from_start`.
+A recording of real daemons may start when a daemon is already in a ring. The ring id and the earlier messages of that
+first ring are then unknown.
 """
 
 from collections import defaultdict
@@ -40,27 +40,30 @@ from totemd.totem.api import MembershipKind
 
 @dataclass(slots=True, eq=False)
 class Piece:
-    """The deliveries to a process during one uninterrupted period of group membership within a span."""
+    """The messages that one client received in one ring, during one uninterrupted stay in the process group."""
 
     from_start: bool
     """Whether the process was already in the group when its daemon installed the ring."""
     to_end: bool = True
-    """Whether the process was still in the group when its daemon installed the next ring, or the history ended."""
+    """Whether the client stayed in the process group until the ring ended or the recording stopped."""
     regular: list[Delivered] = field(default_factory=list)
     transitional: list[Delivered] = field(default_factory=list)
     process: Process | None = None
     ordinal: int = 0
-    """Which of the process's group joins in this ring began this period of membership, counted from 1."""
+    """How often the client had joined the process group in this ring when this period of membership began."""
     joins: dict[tuple[Process, int], int] = field(default_factory=dict)
-    """How many messages this process had received when it saw each group join, by (joining process, its join count)."""
+    """The position of each group join that this client saw, as the number of messages that it had received before.
+
+    The key is (joining process, n) for the n-th join of that process.
+    """
     parted: set[Process] = field(default_factory=set)
     """The processes that left the group in this ring."""
 
     def heard_from(self, other: "Piece") -> int | None:
-        """Return how many messages this process had received when it saw the group join that began the period `other`.
+        """Return how many messages this client had received when the client of `other` joined the process group.
 
-        Return None if it did not see that join, or cannot identify it: a process that has not observed the ring from
-        its start cannot tell one join of another process from the next.
+        Return None if this client did not see the join. Also return None if it may have missed an earlier join of the
+        same client, because it then cannot tell the joins apart.
         """
         if other.process is None or other.from_start or (not self.from_start and other.process in self.parted):
             return None
@@ -77,12 +80,14 @@ class Span:
 
     story: "IncarnationLog"
     index: int
-    """The index of this record in `story.spans`, the list of rings that the daemon went through."""
+    """The position of this ring in the sequence of rings that the daemon went through."""
     configured: Configured | None
     """The event that installed this ring's regular configuration; None for the time before the first recorded one."""
     view: frozenset[Process] | None = None
-    """The process group's members when the ring was installed; None if unknown, or if the process
-    was not in the group."""
+    """The process group's members that the daemon's client saw when the ring was installed.
+
+    None if they were not recorded, or if the client was not in the group.
+    """
     seen_to_form: bool = False
     """Whether the ring was recorded from its start, including the transitional configuration that preceded it."""
     events: list[Event] = field(default_factory=list)
@@ -94,8 +99,10 @@ class Span:
 
     @property
     def last_piece(self) -> Piece | None:
-        """The process's last period of group membership in this ring, or None if it was not in the
-        group at the ring's end."""
+        """The messages that the client received during its final stay in the process group in this ring.
+
+        None if the client was not in the group when the ring ended.
+        """
         return self.pieces[-1] if self.pieces and self.pieces[-1].to_end else None
 
     @property
@@ -155,7 +162,7 @@ class IndexedHistory:
     stories: dict[LifeId, IncarnationLog]
     by_node: dict[NodeId, list[IncarnationLog]]
     by_ring: dict[RingId, list[Span]]
-    """For each ring, the events that each of its daemons saw in it, in the order in which the daemons first appear."""
+    """The events recorded in each ring, as one entry per member daemon. Daemons are in order of first appearance."""
     calm: Calm | None
     """The last `Calm` event, which marks the end of all faults; None if there is none."""
     stops: list[Stopping]
@@ -164,9 +171,10 @@ class IndexedHistory:
 
 
 def common_begin(one: Piece, two: Piece) -> tuple[int, int] | None:
-    """Return the index in each of two processes' deliveries from which both were in the group; None if that is unknown.
+    """Align the lists of messages that two clients received in one ring, so that the lists can be compared.
 
-    From those indexes on, the two sequences of messages can be compared.
+    Return, for each list, the index of the first message delivered after both clients had joined the process group.
+    Return None if the recording does not show that point.
     """
     if one is two or (one.from_start and two.from_start):
         return 0, 0

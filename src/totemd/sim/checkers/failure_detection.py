@@ -30,7 +30,7 @@ def gone_in_time(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]
 
 
 def healthy_stay(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that no running node is excluded from a ring."""
+    """Check that the failure detector excludes no running node, in the test periods that have only tolerable stalls."""
     for watch in chronicle.watches:
         for story in chronicle.stories.values():
             for event in story.events:
@@ -42,12 +42,12 @@ def healthy_stay(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]
 
 
 def _was_running(story: IncarnationLog, time: float) -> bool:
-    """Return whether the incarnation was running at `time`, and had been for more than GONE_S."""
+    """Return whether a daemon had been running for more than GONE_S seconds at `time`."""
     return story.begin < time - GONE_S and (story.ended is None or story.ended.time > time)
 
 
 def _members_at(story: IncarnationLog, time: float) -> tuple[int, ...]:
-    """Return the members of the last ring that the incarnation had synchronized by `time`."""
+    """Return the members of the last ring in which a daemon had completed service synchronization by `time`."""
     members: tuple[int, ...] = ()
     synchronized: tuple[int, ...] = ()
     for event in story.events:

@@ -17,7 +17,7 @@ _Point: TypeAlias = MessageId | str
 
 
 def views_follow(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that each view is the previous view plus `joined` and minus `left`.
+    """Check that each process group view (member list) equals the previous one plus the joins and minus the leaves.
 
     A joining process must be new, and a leaving one must have been a member. A process is in each of its own views
     until it leaves. In a synchronized ring, the sender of each message is in the current view.
@@ -55,12 +55,12 @@ def _follow(story: IncarnationLog) -> Iterator[Finding]:
 
 
 def reasons(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that each join or leave of a process group is reported with the correct reason.
+    """Check that each join or leave of a process group is reported with the correct cpg reason.
 
-    During synchronization, a process leaves with "nodedown" if its node was missing from a transitional configuration
-    since the groups were last synchronized, and otherwise with "procdown"; new processes join with "nodeup". At all
-    other times, processes join and leave on their own. A process that still receives the group's events is never
-    removed against its will.
+    During the synchronization after a ring change, a join must have the reason "nodeup". A leave must then have
+    "nodedown" if the node has dropped out of the ring since the last synchronization, and "procdown" if it has not. At
+    other times, "nodeup" and "nodedown" must not occur. A client may see its own departure only with the reason
+    "leave".
     """
     for story in chronicle.stories.values():
         stayed: set[NodeId] | None = None
@@ -122,13 +122,14 @@ class _SameViews:
     def __init__(self, ring: RingId, *, whole: bool) -> None:
         self.ring = ring
         self.whole = whole
-        """Whether group memberships are compared up to the next ring, or only during the regular configuration."""
+        """Whether the comparison also covers the transitional configuration at the ring's end."""
         self.at: dict[_Point, tuple[View, IncarnationLog]] = {}
         self.between: dict[tuple[_Point, _Point], tuple[list[GroupChanged], IncarnationLog]] = {}
 
     def check(self, span: Span) -> Iterator[Finding]:
-        """Yield a finding wherever one member's group views in this ring differ from those of the
-        members checked before."""
+        """Compare the group memberships that one daemon saw with those of the daemons checked so far; yield
+        mismatches.
+        """
         story = span.story
         view = span.view
         previous: _Point | None = None

@@ -22,15 +22,18 @@ from totemd.sim.history import (
 from totemd.totem.api import MembershipKind
 
 MEMBERSHIPS_MAX: Final = 2
-"""The number of ring changes allowed while links stay cut: one for the cut, and one if a ring noticed it too late."""
+"""Maximum number of ring changes that a lasting link cut may cause.
+
+One change adapts the ring to the cut. A second is allowed in case the first ring formed before the cut was detected.
+"""
 
 SHARE_MIN: Final = 0.95
 
 SLOW_S: Final = 0.3
-"""A ring counts as not working while a process has waited longer than this for its own message."""
+"""The longest time that a client may wait for the delivery of its own message before the ring counts as stalled."""
 
 KNOWN_S: Final = 2.0
-"""The time after which both ends of a working link are assumed to use it."""
+"""The time that two nodes are given to notice that a link between them works, and to start using it."""
 
 PAST_S: Final = 8.0
 """The time after which a link fault, or a node's start or exit, is assumed to cause no more ring changes."""
@@ -96,7 +99,7 @@ def _members_at(story: IncarnationLog, time: float) -> tuple[NodeId, ...]:
 
 
 def _share(story: IncarnationLog, begin: float, end: float) -> float:
-    """Return the fraction of the period in which the node's ring was synchronized and delivered promptly."""
+    """Return the fraction of the time from `begin` to `end` in which a daemon's ring delivered messages promptly."""
     ready = [
         (event.time, end if span.transition is None else span.transition.time)
         for span in story.spans
@@ -127,7 +130,7 @@ def links_carry(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that nodes stay in one ring if each of them has a working link to every other node."""
+    """Check that two nodes are never split into different rings while both have a working link to every node."""
     for event, before, connectivity in _rings(chronicle):
         whole = {
             nodeid
@@ -140,8 +143,10 @@ def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def _rings(chronicle: IndexedHistory) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Connectivity"]]:
-    """Yield each ring change that no recent start or exit of a node explains, with the previous
-    members and the link state."""
+    """Yield the ring changes that only link faults can explain, because no node has recently started or exited.
+
+    Each item is (the change, the previous members, the state of the links).
+    """
     connectivity: _Connectivity | None = None
     members: dict[LifeId, tuple[NodeId, ...]] = {}
     for event in chronicle.history:
@@ -161,7 +166,7 @@ def _rings(chronicle: IndexedHistory) -> Iterator[tuple[Configured, tuple[NodeId
 
 
 class _Connectivity:
-    """Tracks since when each pair of nodes has been connected by a working link that both ends use."""
+    """A record of how long each pair of nodes has been continuously connected by at least one working link."""
 
     def __init__(self, first: LinksChanged) -> None:
         self.running: set[NodeId] = set()
@@ -170,8 +175,7 @@ class _Connectivity:
         self._works_since: dict[tuple[NodeId, NodeId, int], float] = {}
         """When each link that was ever cut began to work again; inf while it is cut."""
         self._connected_since: dict[tuple[NodeId, NodeId], float] = {}
-        """The time since which each pair of nodes had been connected, as of just before the last
-        change of the links."""
+        """The start of each node pair's uninterrupted connection. It is updated whenever a link is cut or repaired."""
 
     def nodes_changed(self, event: Started | Ended) -> None:
         """Record that a node has started or ended."""
@@ -179,7 +183,7 @@ class _Connectivity:
         self._nodes_changed_at = event.time
 
     def nodes_are_stable(self, time: float) -> bool:
-        """Return whether only links can explain a ring change at `time`: no node has started or ended within PAST_S."""
+        """Return whether no node has started or exited recently enough to cause a ring change at `time`."""
         return time - self._nodes_changed_at > PAST_S
 
     def change(self, event: LinksChanged) -> None:
@@ -195,11 +199,11 @@ class _Connectivity:
         self._changed_at = event.time
 
     def connect(self, nodes: Collection[NodeId], time: float) -> bool:
-        """Return whether all pairs of `nodes` have been connected for so long that earlier faults no longer matter."""
+        """Return whether every pair of `nodes` has had a working link for so long that no ring change is justified."""
         return all(time - self._since(pair, time) > PAST_S for pair in combinations(sorted(nodes), 2))
 
     def _since(self, pair: tuple[NodeId, NodeId], time: float) -> float:
-        """Return since when a pair has been connected without a break; inf if it is not connected at `time`."""
+        """Return the time since which two nodes have always had a working link; inf if they have none at `time`."""
         known = KNOWN_S + min(self._works_since.get((*pair, number), self._begin) for number in self._numbers)
         if known > time:
             return inf

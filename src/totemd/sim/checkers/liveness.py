@@ -1,7 +1,7 @@
-"""Checkers for liveness after the last fault, and for bounded queues.
+"""Checkers that the cluster recovers after the last fault, and that its queues stay within their limits.
 
-After recording `Calm`, a recorder must continue until the cluster has settled or `limits.settle_s` has passed, and must
-stop multicasting before the end. Everything is therefore due by the end of the history.
+They assume that the recording continued until the cluster had recovered or its time to recover was up, and that clients
+stopped sending before the end. A message that is undelivered at the end is therefore a violation.
 """
 
 from collections.abc import Iterator
@@ -72,8 +72,10 @@ def leaves_at_once(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findin
 
 
 def _synchronized(span: Span, members: tuple[NodeId, ...]) -> float | None:
-    """Return when a daemon finished synchronizing the ring of `span`; None if it never did, or the
-    ring has other members."""
+    """Return the time at which a daemon completed service synchronization in the ring that `span` records.
+
+    Return None if it never did, or if the ring does not consist of exactly `members`.
+    """
     if span.configured is None or span.configured.members != members:
         return None
     return next((event.time for event in span.events if isinstance(event, Synchronized)), None)

@@ -17,7 +17,7 @@ LATE_SHARE_MAX: Final = 0.05
 
 
 def healthy_majority(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a connected healthy majority gains quorum, keeps it and makes progress.
+    """Check that healthy, connected nodes with a majority of the votes gain quorum, keep it and deliver messages.
 
     Needs `limits.health` and `limits.votes`.
     """
@@ -27,7 +27,7 @@ def healthy_majority(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
 
 
 def _gains_quorum(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that healthy nodes with a majority of the votes are not all without quorum for a whole grace period."""
+    """Check that when the healthy nodes have a majority of the votes, at least one of them gains quorum in time."""
     if not limits.majority_decides:
         return
     health, since = Health(0.0, frozenset(), 0.0), inf
@@ -95,9 +95,10 @@ def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
 
 
 def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
-    """Return when an MTU black hole first stalled the ring after `since`, given the send times of the late messages.
+    """Return the first time after `since` at which the silent loss of oversized packets stalled the ring; inf if never.
 
-    A node is not evicted before it stalls the ring, so drops that delay no message do not start the grace period.
+    `late` holds the send times of the messages that were delivered late. Losses that delayed no message are ignored,
+    because the ring has no reason to evict the faulty node until it stalls.
     """
     begin = previous = -inf
     for drop in (time for time in limits.oversize_drops if time >= since):
@@ -112,10 +113,10 @@ def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
 def _with_majority(
     chronicle: IndexedHistory, limits: Limits
 ) -> Iterator[tuple[Health | Ended | Configured | QuorumChanged, frozenset[NodeId]]]:
-    """Yield each event with the healthy majority that must keep quorum at that moment, which is empty if there is none.
+    """Yield each membership, quorum or health event together with the set of nodes that must have quorum at that time.
 
-    A majority gets this guarantee once its nodes are healthy and quorate in one ring. It shrinks as nodes become
-    faulty, and loses the guarantee when too few votes are left.
+    The set forms when healthy nodes with a majority of the votes are quorate in one ring. Nodes drop out of it when
+    they become faulty. It is empty while there is no such majority.
     """
     if not limits.health or not limits.votes:
         return
@@ -145,9 +146,9 @@ def _with_majority(
 
 
 def _windows(chronicle: IndexedHistory, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float, float]]:
-    """Yield each interval in which a healthy majority must deliver its messages in time.
+    """Yield the time intervals in which a majority of healthy nodes must deliver its messages promptly.
 
-    It is given as the nodes, its begin and end, and the begin of the grace period before it.
+    Each item is (nodes, start, end, start of the preceding grace period in which delays were still allowed).
     """
     current, since = frozenset[NodeId](), 0.0
     progress_from = 0.0
@@ -160,7 +161,7 @@ def _windows(chronicle: IndexedHistory, limits: Limits) -> Iterator[tuple[frozen
 
 
 def _group_members(chronicle: IndexedHistory, begin: float, end: float) -> set[NodeId]:
-    """Return the nodes whose process was in the group from `begin` to `end`."""
+    """Return the nodes whose test client was in the process group for the whole time from `begin` to `end`."""
     nodes: set[NodeId] = set()
     for event in chronicle.history:
         if event.time > end:

@@ -75,9 +75,8 @@ def _own_messages(story: IncarnationLog) -> Iterator[Finding]:
 
 
 def _before(story: IncarnationLog, accepted: Accepted, left: GroupChanged) -> bool:
-    """Return whether the daemon accepted a process's message strictly before it reported that the process left the
-    group.
+    """Return whether a client's message was accepted for sending before the client left the process group.
 
-    A message that is accepted at the same instant may be the first after the process has rejoined.
+    Equal times do not count, because the client may have rejoined and sent the message in the same instant.
     """
     return accepted.time < left.time

@@ -69,9 +69,8 @@ def one_configuration(chronicle: IndexedHistory, limits: Limits) -> Iterator[Fin
 def no_gaps(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that members deliver a ring's messages without gaps.
 
-    In a regular configuration, of any two members' deliveries one is a prefix of the other; a process that joins the
-    group later starts later. In the transitional configuration too, no message is delivered without its sender's
-    earlier ones.
+    In a regular configuration, all members must deliver the same sequence, although a client may join it late or stop
+    early. In a transitional configuration, only each sender's own messages must be free of gaps.
     """
     for ring, spans in chronicle.by_ring.items():
         yield from _same_prefix(ring, spans)

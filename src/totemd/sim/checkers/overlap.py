@@ -9,10 +9,10 @@ from totemd.sim.history import Ended, Exemption, LifeId, Limits, QuorumChanged
 
 
 def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that no node claims quorum while another node claims it for a membership that lacks the first.
+    """Check that a node has stopped claiming quorum by the time that a ring without it claims quorum.
 
-    A merge is not an overlap: a newcomer may claim quorum for the new ring while a member of that ring still claims it
-    for the previous one. Needs `limits.leases`; the weaker `quorum.one_quorate` holds without leases.
+    Merges are allowed: a member of the new ring may briefly still claim quorum for its previous ring. The check runs
+    only if the nodes use quorum leases; otherwise only the weaker `quorum.one_quorate` applies.
     """
     if not limits.leases or limits.quorum_gives_up:
         return
@@ -29,14 +29,15 @@ def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
-    """Return whether quorum `claim` replaces `other`: it excludes the node that made `other`, and
-    its ring is not older."""
+    """Return whether the quorum report `claim` makes the report `other` obsolete.
+
+    It does if its ring is at least as new, and does not contain the node that reported `other`.
+    """
     return other.node not in claim.members and claim.ring.seq >= other.ring.seq
 
 
 def _simultaneous_claims(chronicle: IndexedHistory) -> Iterator[tuple[QuorumChanged, QuorumChanged, float]]:
-    """Yield each pair of quorum claims that were in force at the same time, with the time at which
-    the first one ended."""
+    """Yield each pair of daemons' quorum claims that overlapped in time, and the time at which the overlap ended."""
     claims: dict[LifeId, QuorumChanged] = {}
     for event in chronicle.history:
         if isinstance(event, QuorumChanged | Ended):

@@ -11,13 +11,12 @@ from totemd.sim.history import Ended, LifeId, Limits, QuorumChanged, Synchronize
 
 
 def one_quorate(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that two nodes are quorate at the same instant only in the same ring, or in a ring and its ancestor.
+    """Check that there is no split brain: nodes in unrelated rings are never quorate at the same time.
 
-    In the second case, the node in the earlier ring has not yet learned of the change. A ring's ancestors are the rings
-    that one of its members installed before it, in any incarnation, and their ancestors. A claim in a ring whose
-    installation was not recorded proves nothing.
+    Two rings are related if one descends from the other, meaning that members moved from one to the other, possibly via
+    further rings or restarts. A node in the older ring has then merely not yet learned of the change.
 
-    Nothing is checked if a quorum option gives up this guarantee (`limits.quorum_gives_up`).
+    Rings whose installation was not recorded are skipped. Nothing is checked if a quorum option allows split brain.
     """
     if limits.quorum_gives_up:
         return
@@ -98,10 +97,11 @@ def verdict_in_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
 
 
 def verdict_by_votes(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a ring is quorate exactly if it has more than half of all votes.
+    """Check that a ring is quorate if and only if it has more than half of all votes.
 
-    A synchronized ring with enough votes must be quorate within `limits.quorum_wait_s`, if it lasts that long. With a
-    quorum option, only rings with all votes are checked. Runs in which votes change are not checked.
+    A ring with enough votes has `limits.quorum_wait_s` after its synchronization to become quorate. If an option such
+    as two_node changes the majority rule, only rings that have all votes are checked. Nothing is checked if votes
+    change.
     """
     total = sum(limits.votes)
     for story in chronicle.stories.values() if total else ():
@@ -122,11 +122,10 @@ def verdict_by_votes(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
 
 
 def _quorum_due(chronicle: IndexedHistory, span: Span, limits: Limits) -> float | None:
-    """Return the time by which the ring of `span` must have quorum.
+    """Return the deadline by which a ring with enough votes must report quorum.
 
-    Return None if there is no such deadline: the ring was never synchronized, it ended earlier for some member, or a
-    member stalled or had a faulty network meanwhile. Leases cannot be granted over such a network; the checker
-    "healthy majority" covers the rings that do not need that member.
+    Return None if the ring never completed synchronization, or ended before the deadline. Also return None if a member
+    stalled or had network faults, which can delay quorum; `healthy_majority` checks that case.
     """
     begin = next((event.time for event in span.events if isinstance(event, Synchronized)), None)
     if begin is None or span.configured is None:

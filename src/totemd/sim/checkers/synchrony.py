@@ -11,7 +11,7 @@ from totemd.totem.api import MembershipKind
 
 
 def virtual_synchrony(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that incarnations that move to the next ring together have delivered the same messages in the old one.
+    """Check that daemons that move to the next ring together have delivered the same messages in the old ring.
 
     This includes the transitional configuration. A process that joined the group later is checked from its join on.
     """
@@ -70,7 +70,7 @@ def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span], sure: Delivered) -> Iterator[Finding]:
-    """Find members that survived without ever installing the ring, and so cannot have delivered its SAFE messages."""
+    """Report the members that skipped a ring in which a SAFE message was delivered, and so missed that message."""
     configured = spans[0].configured
     assert configured is not None
     known = {span.story.node for span in spans}
@@ -85,9 +85,9 @@ def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span],
 
 
 def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configured | None:
-    """Return the first ring after `configured` that a daemon installed, as evidence that it skipped `configured`.
+    """Return the first ring that a daemon installed with a higher sequence number than the ring of `configured`.
 
-    Return None if there is no later ring, or the daemon's recording began too late to tell.
+    Return None if there is none, or if the daemon's recording began too late to show whether it skipped that ring.
     """
     before = [span.configured for span in story.spans if span.configured is not None]
     if not before or (story.started is None and before[0].ring.seq > configured.ring.seq):

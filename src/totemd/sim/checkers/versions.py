@@ -19,11 +19,11 @@ from totemd.totem.api import MembershipKind
 
 
 def one_history(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that the committed configuration versions form a single history.
+    """Check that the committed versions of the cluster's configuration form one linear history.
 
-    Each version has the same content everywhere and is based on the previous one, so each commit has its own version.
-    An incarnation's committed version never decreases. If a quorum option gives up the guarantee
-    (`limits.quorum_gives_up`), only this last rule is checked.
+    A version number must stand for the same content on all nodes, and each version must be based on the previous one.
+    These two rules are skipped if a quorum option allows split brain. In any case, a running daemon's committed version
+    must never decrease.
     """
     contents: dict[int, tuple[bytes, int]] = {}
     for story in chronicle.stories.values():
@@ -49,10 +49,7 @@ def one_history(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def one_version(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that the members of a synchronized ring activate the same configuration versions between the same messages.
-
-    This must hold whatever any of them is doing in the meantime.
-    """
+    """Check that all members of a ring switch to each configuration version at the same point in the message order."""
     for ring, spans in chronicle.by_ring.items():
         paths = [path for span in spans if (path := _path(span)) is not None]
         model = max(paths, key=lambda path: len(path.versions), default=None)
@@ -62,8 +59,7 @@ def one_version(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 class _VersionSequence:
-    """The configuration versions that one daemon activated in one ring, each with the last group
-    message delivered before."""
+    """The configuration versions that one daemon activated in one ring, with their positions in the message order."""
 
     def __init__(self, span: Span) -> None:
         self.story: IncarnationLog = span.story

@@ -1,1 +1,1 @@
-"""Fault schedules: their format, the fault sets, generation from a seed, and shrinking."""
+"""Simulation schedules (timed lists of faults and workload): their format, random generation and minimization."""

@@ -1,4 +1,4 @@
-"""Transient disturbances of healthy nodes, with the frequencies and durations of published measurements.
+"""Brief stalls and network outages that healthy nodes must survive, modelled on published measurements.
 
 The benchmark applies the same disturbances to real daemons.
 """
@@ -14,14 +14,15 @@ from totemd.record import record
 from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
 
 SILENCE_S: Final = 1.0
-"""The failure timeout (`totem.silence`) in simulations that disturb healthy nodes."""
+"""The failure timeout (`totem.silence`) in the simulations that test tolerance of brief stalls and outages."""
 
 FORMED_S: Final = 10.0
+"""The time that the simulated ring gets to form before the first stall or outage is injected."""
 LASTS_S: Final = 300.0
-"""The time at which the disturbances begin, once the ring has formed (FORMED_S), and how long they go on (LASTS_S)."""
+"""The length of the period in which the simulation injects brief stalls and outages into healthy nodes."""
 
 HEALTHY: Final = 0.9
-"""The longest disturbance, as a fraction of the timeout after which the node would be excluded.
+"""The maximum length of an injected stall or outage, as a fraction of the timeout that would exclude the node.
 
 The margin covers delays in stopping and waking the node.
 """
@@ -30,22 +31,24 @@ CONSENSUS: Final = 1.2
 """The default consensus timeout, as a multiple of the token timeout."""
 
 TOKEN_REST_S: Final = 0.1
-"""The time that an idle token may already have rested when a disturbance begins, per node in the ring.
+"""The time for which each node may hold the token in an idle ring.
 
-That much of the token timeout has then already elapsed.
+Injected stalls are shortened by this time per node, because it also counts towards the token timeout.
 """
 
 LOSS_PERCENT: Final = 1
-"""The constant packet loss at every node."""
+"""The background packet loss at every node, in percent."""
 
 LONG_S: Final = 0.6
 LONG_ONES_MAX: Final = 2
 FLAPPING_S: Final = 16.0
-"""The time window in which a node with more than LONG_ONES_MAX long disturbances is flapping, and
-may be quarantined."""
+"""The time window within which repeated long outages of one node count as flapping.
+
+The simulation keeps each node below that rate, because a flapping node may rightly be excluded.
+"""
 
 REST_S: Final = (1.0, 4.0)
-"""The range of the pause between two disturbances."""
+"""The minimum and maximum time between two injected stalls or outages."""
 
 
 @record
@@ -68,9 +71,10 @@ def _log_normal(median: float, p99: float, chance: Random) -> float:
 
 
 def draw(chance: Random, *, silence_s: float, token_timeout_s: float, nodes: int) -> Disturbance:
-    """Return a random everyday disturbance that is too short to get the node excluded from the ring.
+    """Return a random stall or network outage that is too short to get a node excluded from the ring.
 
-    The limit is `totem.silence` for a host, and the token plus consensus timeout for a daemon whose host replies.
+    An outage of the whole host stays below the failure timeout `silence_s`. A stall of only the daemon stays below the
+    token timeout plus the consensus timeout.
     """
     # In a two-node cluster, neither node keeps quorum without the other's lease grants.
     daemon_s = (1 + CONSENSUS) * token_timeout_s - TOKEN_REST_S * nodes if nodes > 2 else silence_s
@@ -88,7 +92,7 @@ def draw(chance: Random, *, silence_s: float, token_timeout_s: float, nodes: int
 
 
 def disturbed(seed: int, nodes: int) -> Schedule:
-    """Return a schedule that disturbs one node after another for minutes, in a ring with default timeouts."""
+    """Return a schedule that injects brief stalls and outages into random nodes for minutes, with default timeouts."""
     chance = Random(f"disturbed {seed}")
     token_ms = DEFAULTS["token"] + DEFAULTS["token_coefficient"] * max(0, nodes - 2)
     everyone = range(1, nodes + 1)

@@ -54,32 +54,29 @@ from totemd.errors import OperatorError
 from totemd.record import record
 
 PHASES: Final = ("gather", "commit", "recovery", "sync")
-"""The phases in which the verb `ghost` can crash a node."""
+"""The phases of ring formation in which the simulator can be told to crash a node."""
 
 
 @record
 class Faults:
-    """A fault set: which faults and workloads a simulation may contain, and how often.
+    """A fault set: which faults and workloads a randomly generated simulation may contain, and how often.
 
-    Rates are fractions of all packets, weights are relative to each other, and times are in seconds.
+    Packet rates are fractions of all packets. Integer fields are the weights with which the kinds of fault are drawn.
     """
 
     loss_max: float = 0.0
-    """The highest constant packet loss rate."""
+    """The upper limit for a simulation's randomly chosen background packet loss, as a fraction of all packets."""
     duplication_max: float = 0.0
     late_max: float = 0.0
-    """The highest fraction of packets that are delayed, with a long-tailed distribution."""
+    """The upper limit for the fraction of packets that get a random, long-tailed extra delay."""
     late_s: float = 0.01
-    """The median extra delay of a delayed packet. A tenth of the delayed packets are ten times as late."""
+    """The median extra delay of randomly delayed packets. One in ten is delayed about ten times as long, or more."""
     reordering: bool = True
     """Whether a packet may overtake another one on the same path."""
     counts: tuple[int, int] = (0, 0)
     """The minimum and maximum number of faults in a schedule."""
     partitions: int = 0
-    """The relative frequency of full, one-way and bridge partitions and of merges, among all faults.
-
-    The integer fields that follow are the relative frequencies of the other kinds of fault.
-    """
+    """How often the network is partitioned or healed, as a weight relative to the other kinds of fault."""
     crashes: int = 0
     leaves: int = 0
     pauses: int = 0
@@ -94,68 +91,69 @@ class Faults:
     dislikes: int = 0
     wills: int = 0
     managed: bool = False
-    """Whether the configuration is replicated and changed frequently."""
+    """Whether the simulated cluster replicates its configuration, and clients frequently change that configuration."""
     cuts: bool = False
-    """Whether one link, or all of a node's links in one direction, is cut for a long time, with no other faults."""
+    """Whether to simulate a lasting link cut as the only fault.
+
+    The cut affects either one pair of nodes, or all traffic to or from one node.
+    """
     machines: bool = False
-    """Whether hosts are powered off, stalled or briefly cut off, one at a time, with production timeouts."""
+    """Whether to simulate host failures (power loss, stalls, brief isolation), one at a time.
+
+    Such simulations use production timeouts.
+    """
     disturbed: bool = False
-    """Whether one healthy node after another is disturbed for minutes, with default timeouts."""
+    """Whether to simulate minutes of brief stalls and outages, which must exclude no node at the default timeouts."""
     sealed: bool = False
     """Whether the ring is encrypted."""
     knet: bool = False
     """Whether the ring runs on knet, with one to three links per node."""
     links: int = 0
-    """The relative frequency of faults on a single knet link, among all faults."""
+    """How often a single knet link fails or degrades, as a weight relative to the other kinds of fault."""
     keys: bool = False
     """Whether the knet ring occasionally switches to another key, cipher or hash."""
     everyday: bool = False
     """Whether the ring uses production timeouts instead of the simulator's short ones."""
     nodelists: bool = False
-    """Whether the nodes' nodelists disagree about one node, temporarily or, in one file, permanently."""
+    """Whether to simulate inconsistent configuration files, in which some nodelists omit one of the nodes."""
     device: bool = False
-    """Whether there is a quorum device, which is added to and removed from the configuration files one by one."""
+    """Whether to simulate a quorum device, including its removal from and return to each node's configuration."""
     programs: bool = False
     """Whether the workload includes bursts of messages, short-lived group members, and clients that kill nodes."""
     files: bool = False
-    """Whether clients change the shared files."""
+    """Whether simulated clients write to the cluster's replicated file system."""
+    # The fault set `files`, used alone, also runs the lock scenarios for every fourth seed.
     locks: bool = False
-    """Whether every simulation tests lock leases (`lock_runs.py`). With the fault set `files`
-    alone, every fourth does."""
+    """Whether to run only the scenarios that test how cluster-wide locks are renewed and expire under faults."""
     history: bool = False
-    """Whether the nodes keep an event history."""
+    """Whether the simulated nodes record and exchange their logs of cluster events."""
     lies: bool = False
     """Whether failure detectors give false positives: nodes repeatedly declare others failed for no reason."""
     long_run: bool = False
-    """Whether the simulation lasts minutes and has production timeouts (`long_runs.py`).
-
-    The fields after this one take effect only in such simulations.
-    """
+    """Whether the simulation covers minutes with production timeouts, instead of seconds with short timeouts."""
+    # The remaining fields take effect only with `long_run`.
     sick: bool = False
-    """Whether one node has a network fault for about a minute and then recovers, with a failure timeout of 1 s."""
+    """Whether to give one node a bad network for about a minute. Such simulations set `totem.silence` to 1 s."""
     drops: int = 0
-    """The relative frequency of packet loss at a single node, among all faults.
-
-    The next five fields are the relative frequencies of the other network faults of a single node.
-    """
+    """How often one node suffers packet loss, as a weight relative to the other kinds of fault."""
     delays: int = 0
     flaps: int = 0
     blackholes: int = 0
     thefts: int = 0
     firewalls: int = 0
     restarts: int = 0
-    """The relative frequency, among all faults, of nodes that restart on the other side of a partition."""
+    """How often nodes restart and come back in another partition, as a weight relative to the other kinds of fault."""
     announcements: int = 0
-    """The relative frequency, among all faults, of pauses that a node announces in advance.
+    """How often a node pauses after warning the ring, as a weight relative to the other kinds of fault.
 
     The node may move to the other side of a partition during the pause.
     """
     transport: str = ""
-    """The transport: udp, udpu or knet. If empty, the seed decides."""
+    """The simulated ring's transport: udp, udpu or knet. If empty, one is chosen at random."""
     encrypted: bool = False
-    """Whether the ring is always encrypted, not only for some seeds."""
+    """Whether to force an encrypted ring. If False, encryption is chosen at random for each simulation."""
     replicated: bool = False
-    """Whether the cluster is always managed, not only for some seeds."""
+    """Whether to force a managed cluster, which replicates its configuration. If False, this is chosen at random."""
 
 
 _ALL: Final = Faults(

@@ -12,15 +12,16 @@ from totemd.sim.schedules.faults import PHASES, Faults
 from totemd.sim.schedules.schedule import NODES_MAX, Action, NetworkPath, Schedule, Stop
 
 TOKEN_MS: Final = 300
+"""The token timeout of simulated rings with up to five nodes."""
 TOKEN_COEFFICIENT_MS: Final = 15
-"""The token timeout of simulated rings, and its increase for each node beyond five."""
+"""The amount by which a simulated ring's token timeout grows for each node beyond five."""
 
 EVERYDAY_TOKEN_MS: Final = 3000
 HEALTHY_S: Final = 0.95
-"""The longest that a healthy node is unresponsive, given EVERYDAY_TOKEN_MS and a failure timeout of 1 s."""
+"""The longest simulated host outage that must not get a node excluded. It is just below the 1 s failure timeout."""
 
 STAY_TOKENS: Final = 40
-"""How long links stay cut, in token timeouts."""
+"""The duration of a simulated lasting link cut, in multiples of the token timeout."""
 
 _TOTEM_OPTIONS: Final = (
     ("fail_recv_const", "20"),
@@ -53,6 +54,7 @@ class Generator:
             raise ValueError(f"invalid number of nodes {least}-{most}: expected 1 to {NODES_MAX}")
         self.seed = seed
         self.faults = faults
+        # Optional parts of a schedule have their own random streams, so that they leave the rest unchanged.
         self.random = Random(f"schedule {seed}")
         self.count = self._cluster_size(least, most)
         self.token_ms = TOKEN_MS + TOKEN_COEFFICIENT_MS * max(0, self.count - 5)
@@ -61,7 +63,7 @@ class Generator:
         self.votes = tuple(self._votes())
         self.actions: list[Action] = []
         self.down: set[NodeId] = set()
-        """The nodes that may be down at this point of the schedule."""
+        """The nodes that the faults generated so far may have stopped, and that may therefore need a restart."""
         self.links = Random(f"links {seed}").choice((1, 2, 2, 2, 3)) if faults.knet else 0
 
     def _cluster_size(self, least: int, most: int) -> int:
@@ -157,8 +159,7 @@ class Generator:
 
     @property
     def _unit_s(self) -> float:
-        """The number of seconds by which fault times and durations are scaled: 1 with a token timeout of TOKEN_MS, more
-        with longer ones."""
+        """The unit of time in which faults are scheduled. It is proportional to the token timeout: 1 s for 300 ms."""
         return self.token_ms / TOKEN_MS
 
     def _time(self, at_s: float) -> float:
@@ -248,10 +249,10 @@ class Generator:
             self._add(at_s, "split", 0, parts_text(nodes[:cut], nodes[cut:]))
 
     def _cuts(self) -> float:
-        """Schedule link cuts that begin after the ring has formed and last a long time. Return the time when that
-        period ends.
+        """Schedule link cuts that begin after the ring has formed and last a long time. Return their end time.
 
-        Sometimes a node leaves meanwhile, because some cuts matter only then.
+        Sometimes a node also leaves during the cuts, because a cut may affect only the token's path in the smaller
+        ring.
         """
         random = Random(f"cuts {self.seed}")
         at_s = 3.0 * self._unit_s
@@ -390,7 +391,7 @@ class Generator:
             at_s += random.uniform(0.0, 0.2)
 
     def _link(self, at_s: float) -> None:
-        """Add a fault on one link, for all nodes or some. Most such faults end after a while."""
+        """Schedule a random fault on one knet link, such as a cut, loss or delay. Most are repaired after a while."""
         random, number = self.random, self.random.randrange(self.links)
         nodes, lasts_s = range(1, self.count + 1), random.choice((0.02, 0.1, 0.5, 2.0)) * self._unit_s
         one = self._victim()
@@ -435,16 +436,14 @@ class Generator:
         return options
 
     def _rekey(self, begin_s: float, calm_s: float) -> None:
-        """Schedule changes of knet's key, cipher or hash. A separate random stream keeps the rest
-        of the schedule unchanged."""
+        """Schedule changes of knet's key, cipher or hash."""
         random = Random(f"rekey {self.seed}")
         for _ in range(random.choice((1, 1, 2))):
             which = random.randrange(len(PROTECTIONS))
             self._add(random.uniform(begin_s, calm_s + 0.1), "rekey", random.randint(1, self.count), which)
 
     def _programs(self, begin_s: float, calm_s: float) -> None:
-        """Schedule bursts of messages, short-lived group members and requests to kill nodes, from a
-        separate random stream."""
+        """Schedule client activity: bursts of messages, short-lived group members, and requests to kill nodes."""
         random = Random(f"programs {self.seed}")
         for _ in range(random.randint(2, 12)):
             at_s, nodeid = random.uniform(begin_s, calm_s + 0.2), random.randint(1, self.count)
@@ -461,7 +460,7 @@ class Generator:
                     self._add(at_s + random.choice((0.1, 0.5, 1.5)), "start", other)
 
     def _files(self, begin_s: float, calm_s: float) -> None:
-        """Schedule changes to the shared files and clients that compete for a lock, from a separate random stream."""
+        """Schedule clients that write to the shared files and compete for a lock."""
         random = Random(f"files {self.seed}")
         at_s, pace_s = begin_s, random.choice((0.03, 0.1, 0.3)) * self._unit_s
         while at_s < calm_s + 0.2:
@@ -471,7 +470,7 @@ class Generator:
             self._add(begin_s, "hold", nodeid, random.choice((0.5, 1.0, 2.0)), max(0.0, calm_s - begin_s), 0)
 
     def _lies(self, begin_s: float, calm_s: float) -> None:
-        """Add false positives of the failure detector, from a separate random stream."""
+        """Schedule false alarms of the failure detector, in which nodes declare running peers failed."""
         random = Random(f"lies {self.seed}")
         nodes = range(1, self.count + 1)
         at_s, pace_s = begin_s, random.choice((0.1, 0.2, 0.5)) * self._unit_s
@@ -527,9 +526,10 @@ class Generator:
                         self._add(at_s + random.uniform(0.0, 0.05), "reload", other, token_ms)
 
     def _changes(self, begin_s: float, calm_s: float) -> None:
-        """Add changes of the replicated configuration, proposed by one node or by several at once.
+        """Schedule changes of the cluster's replicated configuration, proposed by one node or by several at once.
 
-        Per-node file edits and run-time vote changes are removed, because a managed cluster replicates those.
+        Local file edits and run-time vote changes that were already scheduled are removed, because such a cluster
+        changes its settings only through replication.
         """
         self.actions = [
             action for action in self.actions if action.verb not in ("reload", "direct", "expect", "vote", "force")
@@ -575,10 +575,10 @@ class Generator:
                 self._add(at_s, "pause", nodes[0], random.choice((0.2, 0.6, 1.5)) * self._unit_s)
 
     def _full_disks(self, begin_s: float, calm_s: float) -> None:
-        """Schedule full disks while the configuration is being changed, from a separate random stream.
+        """Schedule full disks that coincide with changes of the replicated configuration.
 
-        Sometimes only one node can store a change; then all crash and the others restart first. They must not commit a
-        different change under the same version number.
+        In one scenario, only one node can store a change, all nodes crash, and the others restart first. This tests
+        that they do not commit a different change under the same version number.
         """
         random = Random(f"full {self.seed}")
         times = [action.at_s for action in self.actions if action.verb in ("edit", "revote", "unlist")]
@@ -602,11 +602,10 @@ class Generator:
             self._add(calm_s, "start", only)
 
     def _nodelists(self, begin_s: float, calm_s: float) -> None:
-        """Make the nodelists disagree about one node: some do not list it yet, or no longer do.
+        """Schedule configuration edits that remove one node from the nodelists of some other nodes, or add it back.
 
-        At the end all files list it, or one still lacks it, or only one lists it. Each node has one vote, and a node
-        that lacks the disputed one expects one vote less, so any two majorities intersect. With two disputed nodes they
-        might not.
+        In the end, at most one nodelist still omits it. Only one node is ever omitted, and all nodes have one vote, so
+        that any two majorities still overlap.
         """
         random = Random(f"nodelists {self.seed}")
         self.votes = (1,) * self.count
@@ -637,8 +636,7 @@ class Generator:
             write(calm_s + random.uniform(0.0, 0.3), nodeid, without if nodeid == odd else everybody)
 
     def _part_by_device(self, at_s: float) -> float:
-        """Sometimes schedule a partition between nodes that have dropped the quorum device from their configuration and
-        the rest.
+        """Schedule, at random, a partition in which only one side still has the quorum device configured.
 
         Return the time at which the partition heals, or `at_s` if there is none.
         """
@@ -674,7 +672,7 @@ class Generator:
         return (*options, ("device", str(votes)))
 
     def _renumber(self, random: Random, begin_s: float, calm_s: float) -> None:
-        """Make some configuration files give a running node another id for a while."""
+        """Schedule edits that temporarily list a running node under a wrong id in some other nodes' corosync.conf."""
         at_s, other = random.uniform(begin_s, calm_s), random.randint(1, self.count)
         for nodeid in range(1, self.count + 1):
             if nodeid != other and random.random() < 0.6:
@@ -682,10 +680,10 @@ class Generator:
                 self._add(random.uniform(at_s + 0.1, calm_s + 0.1), "renumber", nodeid, other, 0)
 
     def _force(self, begin_s: float, calm_s: float) -> None:
-        """Schedule temporary overrides of the expected votes, with or without the operator's confirmation.
+        """Schedule operator commands that temporarily override the expected votes.
 
-        Managed clusters, whose votes also change, get more overrides, and never confirmed ones: a confirmed override
-        leaves no quorum guarantee to check. A separate random stream is used.
+        Some carry the operator's confirmation that split brain is acceptable. Managed clusters get more overrides, to
+        combine them with vote changes, but no confirmed ones, so that split brain can still be checked for.
         """
         random = Random(f"force {self.seed}")
         total = sum(self.votes)
@@ -696,7 +694,7 @@ class Generator:
             self._add(at_s, "force", nodeid, votes, seconds, 0 if managed else yes)
 
     def _stops(self) -> Iterator[Stop]:
-        """Yield groups of nodes that stop together or in quick succession at the end, from a separate random stream."""
+        """Yield the random groups of nodes that are shut down together at the end of the simulation."""
         random = Random(f"stops {self.seed}")
         left = list(range(1, self.count + 1))
         random.shuffle(left)
@@ -707,8 +705,10 @@ class Generator:
             left = left[count:]
 
     def _token_loans(self, calm_s: float) -> None:
-        """Schedule which nodes use token loans (totem.direct_token): all, none, some, or a set that
-        changes over time."""
+        """Schedule which nodes enable `totem.direct_token`, which lends an idle token directly to a sender.
+
+        It is enabled on all nodes, none, some, or a set that changes over time.
+        """
         random = self.random
         kind = random.choice(("all", "all", "all", "none", "some", "changing", "changing"))
         for nodeid in range(1, self.count + 1):
@@ -718,7 +718,9 @@ class Generator:
             self._add(random.uniform(0.0, calm_s + 0.2), "direct", self._victim(), random.randint(0, 1))
 
     def _low_latency(self, path: NetworkPath) -> NetworkPath:
-        """Return `path` with a latency so low that an idle token is held, and lent back and forth between senders."""
+        """Return the network settings `path` with a very low latency, to exercise the holding and lending of idle
+        tokens.
+        """
         random = self.random
         return replace(path, delay_s=random.choice((0.0003, 0.001)), jitter=0.1, reordering=int(random.random() < 0.2))
 
@@ -740,5 +742,5 @@ def _word(argument: object) -> str:
 
 
 def parts_text(*parts: list[NodeId]) -> str:
-    """Format partitions as the argument of `split` and `bridge`."""
+    """Format groups of node ids in the schedule's notation for a partition, such as `1,2|3`."""
     return "|".join(",".join(map(str, sorted(part))) for part in parts)

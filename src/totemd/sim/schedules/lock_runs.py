@@ -1,8 +1,8 @@
-"""Schedules that test lock leases.
+"""Simulation schedules that test how cluster-wide locks are renewed and expire.
 
-First the other nodes, one by one, suffer faults that the cluster tolerates, and the lock holder must keep its lock.
-Then the holder fails, and the lock must pass on in time while the other nodes' stores keep restarting. In runs with
-older stores or without the quorum lease, the holder may lose its lock early.
+First, the nodes that do not hold the lock suffer tolerable faults, and the holder must keep its lock. Then the holder
+fails, and the lock must be freed in time, even though the other nodes' file store processes keep restarting. The holder
+may lose its lock early only if a file store runs an older release or quorum leases are off.
 """
 
 from random import Random
@@ -16,14 +16,13 @@ LEASES_S: Final = (1.0, 1.0, 2.0, 4.0)
 TOKENS_MS: Final = (400, 1000, 2000)
 
 SLACK_S: Final = 1.0
-"""The time that a failed holder's lock may outlast its lease.
+"""The extra time that the simulation allows for freeing a failed holder's lock after its lease has run out.
 
-It covers the grace period of the lease countdown, a resynchronization of the replicas, and the operation that expires
-the lock.
+It covers the expiry timer's safety margin, a resynchronization of the replicas, and the write that frees the lock.
 """
 
 TURN_S: Final = 1.0
-"""The delay between successive stores' attempts to expire a lock whose lease has run out."""
+"""The time allowed per node for freeing an expired lock, because the nodes attempt this one after another."""
 
 
 class LockRun:
@@ -153,8 +152,10 @@ class LockRun:
         return how != "freeze"
 
     def _keep_restarting(self, seconds: float) -> None:
-        """Schedule restarts of the file stores on one or all nodes that do not hold the lock, more
-        than once per lease."""
+        """Schedule repeated restarts of the file store process on nodes that do not hold the lock.
+
+        The restarts are less than one lock lease apart, to test that they do not postpone the lock's expiry.
+        """
         random = self._random
         victims = self._bystanders if random.random() < 0.5 else [random.choice(self._bystanders)]
         after_s, turn = random.uniform(0.0, 0.5), 0

@@ -16,16 +16,19 @@ from totemd.sim.schedules.schedule import LONG_RUN_S, NetworkPath, Schedule
 from totemd.sim.schedules.timeouts import timeouts_of
 
 SICK_NODES: Final = (3, 7)
-"""The smallest and largest cluster size for the fault set `sick` (one node with a bad network), if `--nodes` allows."""
+"""The preferred minimum and maximum cluster size for simulations in which one node has a bad network."""
 
 SICK_S: Final = (45.0, 75.0)
-"""The shortest and longest duration of the one node's network fault in the fault set `sick`."""
+"""The minimum and maximum duration of the fault, in simulations in which one node has a bad network."""
 
 SEND_EVERY_S: Final = 0.4
-"""The mean interval between messages."""
+"""The mean interval between the test messages that clients multicast in a long simulation."""
 
 UNIT_MAX_S: Final = 10.0
-"""The cap on the factor by which fault durations grow with the timeouts, so that a simulation does not last hours."""
+"""The upper limit of the time unit in which faults are scheduled.
+
+The unit grows with the ring's timeouts, so without a limit a simulation could last hours.
+"""
 
 _REPAIRS: Final = {
     "split": ("heal",),
@@ -40,7 +43,7 @@ _REPAIRS: Final = {
 class LongRunGenerator(Generator):
     """A generator of the random schedule for a simulation that lasts minutes.
 
-    It chooses the transport, encryption and timeouts unless the fault set fixes them, and then periods of faults that
+    It picks a transport, encryption and timeouts where the caller has left them open. It then schedules faults, which
     may overlap.
     """
 
@@ -148,10 +151,9 @@ class LongRunGenerator(Generator):
         return end_s
 
     def _lasts_s(self) -> float:
-        """Return a random duration for a fault.
+        """Return a random duration for a fault: less than the failure timeout, a few times as long, or much longer.
 
-        It is below the failure timeout, a few failure timeouts, or so long that the healthy nodes must make progress
-        meanwhile.
+        The longest faults test that the healthy nodes deliver messages while the fault lasts.
         """
         timeouts = self.random.choice((self.random.uniform(0.1, 0.9), self.random.uniform(1.0, 6.0), 30.0))
         return min(60.0, timeouts * self._failure_s)
@@ -243,8 +245,9 @@ class LongRunGenerator(Generator):
         return until_s
 
     def _sides(self) -> tuple[list[NodeId], list[NodeId], list[NodeId]]:
-        """Split the nodes at random into two equal minorities and the rest, which makes either minority a majority by
-        joining it."""
+        """Split the nodes at random into three groups: two minorities of equal size, and one or two tie-breaking
+        nodes.
+        """
         nodes = self.random.sample(self._nodes, self.count)
         size = (self.count - 1) // 2
         return nodes[:size], nodes[size : 2 * size], nodes[2 * size :]
@@ -254,10 +257,10 @@ class LongRunGenerator(Generator):
             self._add(at_s, "split", 0, parts_text(one, other))
 
     def _restart_on_other_side(self, at_s: float) -> float:
-        """Schedule a partition in which nodes of the majority restart, and return the time at which it heals.
+        """Schedule a partition during which nodes restart, and return the time at which the partition heals.
 
-        Either the nodes that decide the majority come back on the minority's side, or the whole majority restarts right
-        after the split.
+        In one variant, a few nodes restart and come back on the minority's side, which makes it the majority. In the
+        other, all nodes of the majority restart right after the split.
         """
         random = self.random
         left, right, movers = self._sides()

@@ -57,12 +57,14 @@ from totemd.record import record
 from totemd.sim.attacks import ATTACKS
 
 NODES_MAX: Final = 64
-"""The largest simulated cluster. Its rings already take seconds to simulate."""
+"""Maximum number of nodes in a simulated cluster. At this size, simulating one ring already takes seconds."""
 
 LINKS_MAX: Final = 8
 
 LONG_RUN_S: Final = 60.0
-"""The duration of faults from which a simulation counts as long, and so gets extra time to recover."""
+"""The threshold for a long simulation: if faults go on for at least this long, the cluster gets extra time to
+recover.
+"""
 
 TEXT_MAX: Final = 4 * 1024 * 1024
 """Maximum number of characters in a schedule file."""
@@ -70,11 +72,11 @@ TEXT_MAX: Final = 4 * 1024 * 1024
 
 @record
 class NetworkPath:
-    """The quality of the network. Rates are fractions of all packets, and times are in seconds."""
+    """The latency, loss, duplication and reordering of a simulated network. Rates are fractions of all packets."""
 
     delay_s: float = 0.003
     jitter: float = 0.4
-    """The largest deviation of a packet's latency from `delay_s`, as a fraction of it."""
+    """The maximum random variation of a packet's latency, as a fraction of the mean latency."""
     loss: float = 0.0
     duplication: float = 0.0
     late: float = 0.0
@@ -103,7 +105,7 @@ class Stop:
 
     nodes: tuple[NodeId, ...]
     spread_s: float
-    """The time from the first stop request to the last."""
+    """The period over which the shutdown requests to this group of nodes are spread."""
     lost: float
     """The fraction of the other nodes that miss the first leave message of a stopping node."""
     messages: int
@@ -136,10 +138,11 @@ class Schedule:
     links: int = 0
     """The number of knet links per node; 0 if the transport is udp."""
     history: int = 0
-    """Whether the nodes keep an event history."""
+    """Whether the simulated nodes record and exchange their logs of cluster events."""
     locks: int = 0
-    """Whether the simulation checks the timing of locks. If so, file stores stall only when
-    scheduled, never at random."""
+    """Whether the simulation checks that locks are renewed and expire on time. This disables random file store
+    stalls.
+    """
 
     @property
     def token_ms(self) -> int:
@@ -317,7 +320,7 @@ class _Reader:
         return Action(at_s, verb, node, tuple(words))
 
     def check_word(self, verb: str, word: str) -> None:
-        """Raise ConfigError unless `word` is a valid argument for `verb`."""
+        """Raise ConfigError unless `word` is a valid argument for the schedule action named `verb`."""
         if verb in ("split", "bridge"):
             for part in word.split("|"):
                 for nodeid in filter(None, part.split(",")):

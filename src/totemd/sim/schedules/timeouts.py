@@ -1,4 +1,6 @@
-"""The timeouts that a run is checked against, derived from its schedule and not from the code under test."""
+"""The timeouts that the checkers assume. They are computed from the simulation's settings, independently of the
+daemon.
+"""
 
 from typing import Final
 
@@ -6,15 +8,21 @@ from totemd.record import record
 from totemd.sim.schedules.schedule import Schedule
 
 MANAGED_FAILURE_S: Final = 1.0
-"""The failure timeout of a managed cluster that sets neither `silence` nor `token`."""
+"""The default time after which a managed cluster excludes an unreachable node.
+
+It applies if neither `totem.silence` nor `totem.token` is set.
+"""
 
 LEASE_MARGIN_S: Final = 0.6
-"""The maximum time by which a quorum lease outlasts the failure timeout."""
+"""The maximum time beyond the failure timeout for which an isolated node may stay quorate."""
 
 CONSENSUS_TOKENS: Final = 1.2
 
 SLOW_ROTATION_MARGIN_S: Final = 0.75
-"""The margin by which a token rotation must be shorter than the failure timeout for a slow node to stay in the ring."""
+"""The margin between the slowest tolerated token rotation and the failure timeout.
+
+A node that slows the rotation down any further may be excluded from the ring.
+"""
 
 SAFE_ROTATIONS: Final = 3
 
@@ -25,16 +33,16 @@ class Timeouts:
 
     token_s: float
     failure_s: float
-    """The failure timeout; 0 if `silence 0` has switched off the failure detector and the lease."""
+    """The time after which an unreachable node is excluded; 0 if failure detection and quorum leases are disabled."""
 
     @property
     def lease_s(self) -> float:
-        """An upper bound of the duration of a quorum lease."""
+        """The longest time that a node may stay quorate without hearing from its peers (the quorum lease)."""
         return self.failure_s + LEASE_MARGIN_S
 
     @property
     def slow_delivery_s(self) -> float:
-        """The delivery time of a SAFE message in a ring with the slowest node that is still tolerated."""
+        """The time allowed for delivering a SAFE message when a node is slow, but not slow enough to be excluded."""
         return max(self.failure_s, SAFE_ROTATIONS * (self.failure_s - SLOW_ROTATION_MARGIN_S))
 
     @property
