@@ -369,7 +369,10 @@ def test_key_file_checks_with_knet(tmp_path: Path) -> None:
         told += doctor_checks.check_key(configuration(totem=f" {encrypted} {key}\n"))
     told += doctor_checks.check_key(configuration(totem=" transport: knet\n"))
     assert [finding.verdict for finding in told] == ["ok", "PROBLEM", "ok", "advice"]
-    assert told[0].text == f"{tmp_path}/key: encrypted by aes256/sha256; only its owner can read it"
+    assert (
+        told[0].text
+        == f"packets are encrypted by aes256/sha256; the key file {tmp_path}/key is readable only by its owner"
+    )
 
 
 @pytest.mark.parametrize(("free", "verdict"), [(True, "ok"), (False, "PROBLEM")])
@@ -539,7 +542,8 @@ def test_port_too_high_for_a_second_link_is_rejected(tmp_path: Path, capsys: pyt
     (tmp_path / "two").write_text(f"totem {{\n version: 2\n cluster_name: a\n}}\nnodelist {{\n{listed}}}\n")
     words = ["--socket", f"{tmp_path}/none", "cluster", "doctor", "--config", f"{tmp_path}/two", "--node", "1"]
     assert ctl.main([*words, "--seconds", "0.1", "--port", "65534"]) == 64
-    assert "--port 65534 leaves no port for probes on link 1; the maximum is 65533" in capsys.readouterr().err
+    text = "--port 65534 is too high: each link uses a higher port, which leaves no port for probes on link 1"
+    assert f"{text}; the maximum is 65533" in capsys.readouterr().err
 
 
 def test_a_broken_file_falls_back_to_the_active_configuration(
@@ -562,7 +566,7 @@ def test_a_broken_file_falls_back_to_the_active_configuration(
         words = ["--socket", str(daemon.path), "cluster", "doctor", "--config", str(tmp_path / "c"), "--seconds", "0.1"]
         assert ctl.main([*words, "--json"]) == 1
         findings = json.loads(capsys.readouterr().out)["findings"]
-        assert "the active configuration instead" in findings[0]["remedy"]
+        assert "the running daemon's configuration instead" in findings[0]["remedy"]
         assert {"time-outs", "ports", "network"} <= {finding["check"] for finding in findings}
         assert ctl.main(words) == 1
         assert "sending and receiving probes" in capsys.readouterr().err

@@ -72,7 +72,7 @@ def test_an_unusable_version_is_reported_with_a_remedy(machine: Machine, capsys:
     assert machine.run() == 1
     told = capsys.readouterr().err
     assert "this host is not in the nodelist" in told
-    assert "This is version 4 of the cluster's configuration" in told
+    assert "This error is in version 4 of the cluster's configuration" in told
     assert f"move {machine.state / 'changes'} away" in told
 
 

@@ -6,7 +6,7 @@ from typing import TextIO
 
 
 class Colour(Enum):
-    """The meaning of a colour. The values are terminal attributes (ECMA-48)."""
+    """The text styles of totemctl's output, named by purpose (good, bad, heading ...). Values are ANSI SGR codes."""
 
     PLAIN = ""
     BAD = "1;31"

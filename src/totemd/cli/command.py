@@ -43,7 +43,7 @@ def print_json(value: object) -> None:
 
 
 def print_result(arguments: Namespace, text: str, **facts: object) -> None:
-    """Print a command's result: `text` normally, `facts` with --json."""
+    """Print a command's result: the string `text`, or with --json the keyword arguments as a JSON object."""
     if arguments.json:
         print_json(facts)
     else:
@@ -57,7 +57,7 @@ def progress(arguments: Namespace, text: str) -> None:
 
 
 class Reminder:
-    """A callable that prints a message on standard error when it changes, and repeats it every REMIND_S."""
+    """A printer of "still waiting" messages on standard error. An unchanged message is printed only once a minute."""
 
     def __init__(self) -> None:
         self._last = ""

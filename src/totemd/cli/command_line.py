@@ -53,7 +53,7 @@ def version_line(program: str) -> str:
 
 
 class Version(argparse.Action):
-    """The --version action, which never wraps its line. `const` is the program name."""
+    """The argparse action for --version. Unlike argparse's own, it never wraps the output to the terminal width."""
 
     def __init__(self, option_strings: Sequence[str], dest: str, const: str) -> None:
         words = "show program's version number and exit"
@@ -107,9 +107,9 @@ class Parser(argparse.ArgumentParser):
 
 
 def print_error(text: str, status: int, *, as_json: bool, also_as_result: bool = False) -> None:
-    """Print an error on standard error, as a line of text or as a JSON object that includes `status`.
+    """Print an error message on standard error, as plain text or as a JSON object with the exit `status`.
 
-    With `also_as_result`, the JSON object also goes to standard output.
+    If `also_as_result` is true, the JSON object is printed on standard output too.
     """
     if not as_json:
         print(f"totemctl: {text}", file=sys.stderr)
@@ -207,7 +207,7 @@ class Commands:
     def __init__(
         self, parser: argparse.ArgumentParser, common: argparse.ArgumentParser, title: str, *, required: bool = True
     ) -> None:
-        """Add subcommands to `parser`. Pass `required=False` if `parser` has a handler of its own."""
+        """Prepare `parser` to take subcommands. Pass `required=False` if it can also run without a subcommand."""
         self._common = common
         self._commands = parser.add_subparsers(title=title, metavar="COMMAND", required=required)
 
@@ -220,7 +220,10 @@ class Commands:
         epilog: str = "",
         common: argparse.ArgumentParser | None = None,
     ) -> argparse.ArgumentParser:
-        """Add a subcommand and return its parser. `common` replaces the shared options for this subcommand."""
+        """Add a subcommand and return its parser.
+
+        `common` is a parent parser to use instead of the default one, which provides --socket and --json.
+        """
         has_exit_help = target == "cli.commands_ring:status" or "Exit status:" in epilog
         parser: argparse.ArgumentParser = self._commands.add_parser(
             name,
@@ -242,10 +245,10 @@ def common_options(
     variable: str = "TOTEMD_SOCKET",
     socket: str = "/run/totemd/totemd.sock",
 ) -> argparse.ArgumentParser:
-    """Return a parent parser with --socket and --json.
+    """Return an argparse parent parser with --socket and --json, which may come before or after the subcommand.
 
-    Both options are accepted before and after the subcommand. Subcommands pass `default=False`, so that they do not
-    overwrite a value given earlier.
+    Pass `default=False` for a subcommand's parser, so that its defaults do not overwrite options given before the
+    subcommand.
     """
     common = argparse.ArgumentParser(add_help=False)
     common.add_argument(
@@ -258,7 +261,7 @@ def common_options(
         "--json",
         action="store_true",
         default=False if default else argparse.SUPPRESS,
-        help="print JSON; commands that follow events print one object per line",
+        help="print JSON; commands that stream events print one object per line",
     )
     return common
 
@@ -271,7 +274,7 @@ def add_config_option(parser: argparse.ArgumentParser) -> None:
 
 
 def add_file_options(parser: argparse.ArgumentParser) -> None:
-    """Add `totemd`'s --config and --state-dir, for commands that read or write the node's local files."""
+    """Add the options --config and --state-dir to a command that reads or writes the node's local files."""
     add_config_option(parser)
     parser.add_argument(
         "--state-dir",

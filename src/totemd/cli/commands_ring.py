@@ -46,7 +46,7 @@ def status(arguments: Namespace) -> int:
 
 
 def _notes(found: Status) -> Iterator[str]:
-    """Yield the notes and warnings that do not fit into corosync-quorumtool's layout."""
+    """Yield the notes and warnings that `totemctl status` prints in addition to corosync-quorumtool's output."""
     if not _output_is_discarded():
         yield from timeout_lines(found.failure_timeout)
     if found.forced is not None:
@@ -57,7 +57,7 @@ def _notes(found: Status) -> Iterator[str]:
 
 
 def _output_is_discarded() -> bool:
-    """Return whether standard output is /dev/null, as in a cron job that must stay quiet while all is well."""
+    """Return whether standard output is /dev/null, which suggests a script that wants only the exit status."""
     try:
         return os.path.samestat(os.fstat(sys.stdout.fileno()), Path(os.devnull).stat())
     except OSError:

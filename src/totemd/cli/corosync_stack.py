@@ -50,8 +50,9 @@ class Resources:
         """Raise CommandError if stopping pacemaker on this node would stop resources."""
         if self.here and not self.maintenance:
             raise CommandError(
-                f"pacemaker would stop what runs here ({counted(self.here, 'resource')}). Enable maintenance mode: "
-                "crm_attribute --name maintenance-mode --update true (with pcs: pcs property set maintenance-mode=true)"
+                "cannot restart the daemon, because pacemaker would stop what runs here "
+                f"({counted(self.here, 'resource')}). Enable maintenance mode: crm_attribute --name maintenance-mode "
+                "--update true (with pcs: pcs property set maintenance-mode=true)"
             )
 
 

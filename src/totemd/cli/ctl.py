@@ -1,8 +1,7 @@
-"""`totemctl`: query and control the local daemon over its native socket.
+"""`totemctl`: query and control the local daemon over its Unix socket.
 
-This module defines the command line and its help. The `cluster`, `files`, `web` and `alerts` subcommands are defined in
-parsers.py of the packages with those names. These parsers and all command handlers are imported on demand, because
-monitoring calls `totemctl status` often.
+This module defines the command line and its help. The command handlers, and the parsers of `cluster`, `files`, `web`
+and `alerts`, are imported only when needed. That keeps startup fast, because monitoring calls `totemctl status` often.
 """
 
 import argparse
@@ -126,7 +125,7 @@ _COMMAND_GROUPS: Final = {
 
 
 class _GroupedHelp(Help):
-    """A help formatter that lists the commands by task."""
+    """A help formatter that lists totemctl's commands under headings such as "monitoring" and "node control"."""
 
     def _format_action(self, action: argparse.Action) -> str:
         if not isinstance(action, argparse._SubParsersAction):
@@ -143,8 +142,8 @@ class _GroupedHelp(Help):
 def build_parser(words: Collection[str] | None = None) -> Parser:
     """Build the argument parser of `totemctl`.
 
-    If the command line is passed as `words`, the subcommands of `cluster`, `files`, `web` and `alerts` are added only
-    if they are needed for it, which keeps startup fast.
+    `words` are the command-line arguments. If they are given, the large parsers of `cluster`, `files`, `web` and
+    `alerts` are built only when the arguments name that command, which keeps startup fast.
     """
     parser = Parser(
         prog="totemctl",
@@ -225,7 +224,11 @@ retransmissions it has requested since it started, and LINKS the number of its l
 several). If standard output is not a terminal, the view is printed once. --json prints {time, status, nodes, rates},
 one object per line unless --once is given, or {time, error} while the daemon does not answer.""",
     )
-    top.add_argument("--once", action="store_true", help="measure for one second, print the view once and exit")
+    top.add_argument(
+        "--once",
+        action="store_true",
+        help="print one snapshot of the cluster, with rates measured over one second, and exit",
+    )
     top.add_argument(
         "--every", metavar="SECONDS", type=time_up_to(3600, 0.1), default=2.0, help="refresh interval (default: 2)"
     )
@@ -285,7 +288,7 @@ examples:
         "--since",
         metavar="TIME",
         type=parse_time,
-        help="only events since TIME: 2026-12-24 18:00, 18:00, or 10m, 2h, 3d ago",
+        help="show only events since TIME: a date (2026-12-24 18:00), a time today (18:00) or an age (10m, 2h, 3d)",
     )
     history.add_argument(
         "--node",
@@ -349,7 +352,7 @@ example (on two nodes):
   totemctl cpg send chat hello""",
     )
     join.add_argument("group", metavar="GROUP")
-    join.add_argument("--count", metavar="N", type=number(1, "count"), help="exit after N messages")
+    join.add_argument("--count", metavar="N", type=number(1, "count"), help="exit after receiving N messages")
     send = actions.add(
         "send",
         "cli.commands_data:cpg_send",
@@ -358,7 +361,7 @@ example (on two nodes):
     )
     send.add_argument("group", metavar="GROUP")
     send.add_argument("text", metavar="TEXT")
-    send.add_argument("--safe", action="store_true", help="deliver only after every node has received it")
+    send.add_argument("--safe", action="store_true", help="deliver the message only after every node has received it")
     send.add_argument("--timeout", metavar="SECONDS", type=seconds, default=10.0, help="time limit (default: 10)")
 
 
@@ -390,10 +393,13 @@ example:
     list_.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
     track = actions.add("track", "cli.commands_data:cmap_track", "follow changes until Ctrl-C")
     track.add_argument("prefix", metavar="PREFIX", nargs="?", default="")
-    track.add_argument("--exact", action="store_true", help="track only the key whose full name is PREFIX")
+    track.add_argument("--exact", action="store_true", help="treat PREFIX as a full key name, and track only that key")
     for reading in (get, list_, track):
         reading.add_argument(
-            "--map", choices=("icmap", "stats"), default="icmap", help="the configuration map or the statistics map"
+            "--map",
+            choices=("icmap", "stats"),
+            default="icmap",
+            help="the map to read: icmap (configuration, the default) or stats (statistics)",
         )
 
 
@@ -421,7 +427,12 @@ example:
         "Tell a member's daemon, through the ring, to exit, and wait until it has left. Does not ask for confirmation.",
     )
     kill.add_argument("node", metavar="NODE", help="node id or name")
-    kill.add_argument("--reason", metavar="TEXT", default="totemctl kill", help="reason to write to the node's log")
+    kill.add_argument(
+        "--reason",
+        metavar="TEXT",
+        default="totemctl kill",
+        help="the reason for the kill, which is written to the killed node's log",
+    )
     kill.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="time to wait (default: 10)")
     shutdown = commands.add(
         "shutdown",
@@ -455,7 +466,9 @@ If a file is invalid, nothing changes on that node, and the error gives the line
 
 Exit status: 0 success, 1 a node rejected its file, or error, 64 usage error, 130 interrupted.""",
     )
-    reload.add_argument("--local", action="store_true", help="reload this node only, as systemctl reload does")
+    reload.add_argument(
+        "--local", action="store_true", help="reload corosync.conf on this node only, as systemctl reload does"
+    )
     replace = commands.add(
         "replace-corosync",
         "cli.replace_corosync:replace_corosync",
@@ -476,8 +489,16 @@ examples:
   totemctl replace-corosync --undo         switch back to corosync""",
     )
     replace.add_argument("--undo", action="store_true", help="restore corosync.service and unmask totemd.service")
-    replace.add_argument("--now", action="store_true", help="stop this node, switch daemons and start it again")
-    replace.add_argument("--force", action="store_true", help="with --now: proceed even if it disrupts the cluster")
+    replace.add_argument(
+        "--now",
+        action="store_true",
+        help="switch a running node between corosync and totemd, restarting its cluster services",
+    )
+    replace.add_argument(
+        "--force",
+        action="store_true",
+        help="with --now: restart this node even if that breaks quorum or disrupts DLM or pacemaker resources",
+    )
 
 
 def _add_cluster_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
@@ -569,7 +590,11 @@ examples:
     decode.add_argument("source", metavar="PCAP-or-HEX")
     decode.add_argument("--limit", metavar="N", type=number(0, "count"), help="stop after N packets")
     decode.add_argument(
-        "--key", metavar="FILE", action="append", default=[], help="key file of a knet ring; may be repeated"
+        "--key",
+        metavar="FILE",
+        action="append",
+        default=[],
+        help="key file for decrypting knet packets; may be repeated",
     )
     commands.add(
         "demo",
@@ -640,19 +665,38 @@ examples:
     )
     simulate.add_argument("--seeds", metavar="N", type=number(1, "count"), help="number of runs (default: 100)")
     simulate.add_argument(
-        "--seed", metavar="S", type=number(0, "seed"), help="first random seed; without --seeds, run only this one"
+        "--seed",
+        metavar="S",
+        type=number(0, "seed"),
+        help="random seed of the first simulation; without --seeds, only this one simulation runs",
     )
     simulate.add_argument("--nodes", metavar="A-B", default="2-5", help="cluster sizes, up to 64 (default: 2-5)")
-    simulate.add_argument("--faults", metavar="FAULTS", default="all", help="fault sets to inject (default: all)")
+    simulate.add_argument(
+        "--faults",
+        metavar="FAULTS",
+        default="all",
+        help="comma-separated kinds of faults to inject, as listed below (default: all)",
+    )
     simulate.add_argument("--schedule", metavar="FILE", help="replay a saved fault schedule")
-    simulate.add_argument("--trace", metavar="FILE", help="write every packet, timer, effect and event (-: to stdout)")
+    simulate.add_argument(
+        "--trace", metavar="FILE", help="log every simulated packet, timer and event to FILE (- for standard output)"
+    )
     simulate.add_argument("--jobs", metavar="J", type=number(1, "count"), help="processes (default: one per CPU)")
-    simulate.add_argument("--keep-going", action="store_true", help="do not stop at the first violation")
-    simulate.add_argument("--no-shrink", action="store_true", help="do not minimize a failing fault schedule")
+    simulate.add_argument(
+        "--keep-going",
+        action="store_true",
+        help="continue with the remaining simulations after one violates a guarantee",
+    )
+    simulate.add_argument(
+        "--no-shrink",
+        action="store_true",
+        help="after a failed simulation, do not search for a shorter fault schedule that also fails",
+    )
     simulate.add_argument(
         "--save",
         metavar="FILE",
-        help="where to save the fault schedule (default: ./simulate-SEED.txt); also saves a single run that passes",
+        help="file for the fault schedule of a failed simulation (default: ./simulate-SEED.txt). If only one "
+        "simulation is run, this option saves its schedule even if it passes",
     )
 
 

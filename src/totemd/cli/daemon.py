@@ -155,7 +155,7 @@ def _test(options: argparse.Namespace) -> int:
 
 
 def _check_state_dir(state_dir: Path) -> None:
-    """Raise MachineError if a regular file is in the way of the state directory."""
+    """Raise MachineError if the state directory's path, or one of its parents, is a regular file."""
     for path in (state_dir, *state_dir.parents):
         if os.path.isfile(path):
             raise MachineError(f"cannot use the state directory {state_dir}: {path} is a file; choose a directory")
@@ -172,10 +172,10 @@ def protection(configuration: Configuration) -> str:
 
 
 def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
-    """Wait until this host has its node's address, and return the configuration that the daemon should run with.
+    """Wait until this node's ring address is assigned to an interface, since at boot the network may come up late.
 
-    The second value is the last committed configuration change if the cluster is managed, or else None. The wait is
-    needed because at boot the daemon may start before the network is configured.
+    Return the configuration to run with, and the last configuration change that the cluster committed. The change is
+    None unless the cluster is managed (replicates its configuration).
     """
     from totemd.host.address_wait import wait_for_own_address
     from totemd.host.addresses import may_bind
@@ -192,10 +192,10 @@ def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration
 
 
 def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
-    """Return the configuration to run with, and the committed change if the cluster is managed.
+    """Return the configuration to run with, and the last configuration change that the cluster committed (or None).
 
-    In a managed cluster the committed version takes precedence over the file. Raise ConfigError or MachineError if
-    there is no usable configuration.
+    A managed cluster replicates its configuration, and the version saved in the state directory takes precedence over
+    corosync.conf. Raise ConfigError or MachineError if there is no usable configuration.
     """
     configuration: Configuration | None = None
     problem: OperatorError | MachineError | None = None
@@ -217,9 +217,9 @@ def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, 
         _check_not_removed(committed, _state_dir(options, configuration))
         where = _state_dir(options, configuration) / "changes"
         raise ConfigError(
-            f"{error.text}. (This is version {committed.version} of the cluster's configuration, from {where}, "
-            "not the file. If that version no longer works on any node: stop all daemons and, on every node, "
-            f"write the file, raise config_version in it, and move {where} away)",
+            f"{error.text}. This error is in version {committed.version} of the cluster's configuration, which the "
+            f"daemon loads from {where} instead of corosync.conf. If no node can run with that version, stop all "
+            f"daemons. Then, on every node, fix corosync.conf, raise config_version in it, and move {where} away",
             file=error.file,
             line=error.line,
             key=error.key,
@@ -228,14 +228,15 @@ def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, 
     if cluster_id not in (None, active.cluster_id):
         raise ConfigError(
             f"this configuration is for a different cluster: the state directory {_state_dir(options, configuration)} "
-            f"belongs to {active.cluster_name}; leave that cluster (totemctl cluster separate), or restore the file",
+            f"belongs to {active.cluster_name}; leave that cluster (totemctl cluster separate), or restore that "
+            "cluster's corosync.conf",
             file=options.config,
         )
     return active, committed
 
 
 def _check_not_removed(committed: "Change", state_dir: Path) -> None:
-    """Raise Removed if the cluster's committed configuration no longer lists this host, judging by the nodes' UUIDs."""
+    """Raise Removed if this host's UUID is no longer in the nodelist that the cluster last committed."""
     from totemd.daemon.managed.node_files import load_identity
 
     identity = load_identity(state_dir)
@@ -301,7 +302,9 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument("--run-dir", type=Path, default=Path(DEFAULT_RUN_DIR), metavar="DIR", help="socket directory")
     parser.add_argument(
-        "--node", metavar="NODE", help="this node's nodelist entry (name, id or address), if it cannot be detected"
+        "--node",
+        metavar="NODE",
+        help="name, id or address of this host in the nodelist; needed only if it cannot be detected",
     )
     parser.add_argument(
         "--keyfile", metavar="FILE", help="key file for an encrypted ring (default: totem.keyfile in the configuration)"
@@ -369,9 +372,9 @@ def _serve(
 
 
 def _ignore_signals_after_shutdown(daemon: "Daemon") -> tuple[int, ...]:
-    """Keep a late SIGTERM or SIGHUP from killing a daemon that has already left the ring.
+    """Install handlers that ignore SIGTERM and SIGHUP once the daemon has shut down, and return the two signals.
 
-    Until the daemon installs its own handlers, these signals still terminate the process. Return the signal numbers.
+    This keeps a late signal from spoiling a clean exit. During startup, the signals still terminate the process.
     """
 
     def handle(number: int, frame: FrameType | None) -> None:
@@ -386,9 +389,9 @@ def _ignore_signals_after_shutdown(daemon: "Daemon") -> tuple[int, ...]:
 
 
 def _log_settings(configuration: Configuration, state_dir: Path) -> "LoggingSettings":
-    """Return the daemon's logging settings, limited in a managed cluster to the log paths that this host allows.
+    """Return the daemon's logging settings. May raise MachineError.
 
-    May raise MachineError.
+    In a managed cluster other nodes can change the configuration, so only log files on this host's allowlist are used.
     """
     if configuration.cluster_id is None:
         return configuration.logging

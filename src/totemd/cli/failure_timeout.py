@@ -1,4 +1,7 @@
-"""Text about the failure timeout and failover time, for `totemd -t`, `status`, `cluster status` and `doctor`."""
+"""Status text on how soon a failed node is detected (failure timeout) and the others resume (failover time).
+
+It is printed by `totemd -t`, and by totemctl's `status`, `cluster status` and `cluster doctor`.
+"""
 
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
@@ -35,9 +38,9 @@ def configured(configuration: "Configuration") -> FailureTimeout:
 
 
 def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
-    """Yield status lines with the failure timeout, the setting it comes from, and the expected failover time.
+    """Yield status lines that say how soon a failed node is detected, and how soon the others resume without it.
 
-    If the ring cannot use quorum leases (time-limited vote promises that prevent split brain), a last line says why.
+    If the ring has to fall back to corosync's slower token and consensus timeouts, a last line says why.
     """
     if timeout is None:
         return

@@ -97,7 +97,8 @@ def _parser() -> argparse.ArgumentParser:
     serve.add_argument(
         "--init",
         action="store_true",
-        help="start with empty shared files if no member has a replica, even while nodes are offline",
+        help="if no running node has a replica of the shared files, start with empty ones instead of waiting for "
+        "offline nodes",
     )
     mount = commands.add_parser(
         "mount",
@@ -135,8 +136,12 @@ def _parser() -> argparse.ArgumentParser:
         help=f"mount point (default: {MOUNTPOINT})",
     )
     mode = guard.add_mutually_exclusive_group()
-    mode.add_argument("--move-aside", action="store_true", help="move local files in DIR to DIR.local-TIME")
-    mode.add_argument("--undo", action="store_true", help="make the mount point writable again")
+    mode.add_argument(
+        "--move-aside",
+        action="store_true",
+        help="if the mount point DIR contains local files, move them to DIR.local-TIME first",
+    )
+    mode.add_argument("--undo", action="store_true", help="remove the write protection from the mount point")
     return parser
 
 

@@ -23,10 +23,10 @@ FIRST_STEPS: Final = (
 FILE_SIZE_MAX: Final = 1024 * 1024
 
 NAMES_MAX: Final = 1000
-"""The maximum number of host names whose addresses are remembered."""
+"""The maximum number of host names whose last DNS result is remembered."""
 
 _looked_up: Final[dict[tuple[str, str], list[str]]] = {}
-"""The last DNS result for each host name and totem.ip_version, kept so that the order of addresses stays stable."""
+"""The last DNS result for each (host name, IP version). It keeps the order of addresses stable across lookups."""
 
 CPUINFO_SIZE: Final = 4096
 """The number of bytes read from /proc/cpuinfo to detect a hypervisor, which is enough to cover the first CPU."""
@@ -40,11 +40,12 @@ def read_configuration(
     text: str | None = None,
     running_at: str | None = None,
 ) -> Configuration:
-    """Read and validate the configuration. Raise ConfigError or MachineError with the problem and its fix.
+    """Read and validate corosync.conf. Raise ConfigError or MachineError with the problem and its fix.
 
-    `more_addresses` are treated as local, so that a running node keeps its identity while its interface is down.
-    `keyfile` overrides the configured key file for this node. `text` is parsed instead of the file's content.
-    `running_at` is passed to `load`.
+    If `text` is given, it is parsed instead of the file. `keyfile` overrides the configured key file.
+
+    On a reload, `running_at` is the address that the daemon is using. `more_addresses` count as this host's addresses,
+    so that the daemon still finds its nodelist entry while its interface is down.
     """
     file = Path(path)
     try:
@@ -81,10 +82,10 @@ def read_configuration(
 
 
 def _with_zones_checked(configuration: Configuration, *, running: bool) -> Configuration:
-    """Check the interface names (zones) in this node's IPv6 link-local addresses.
+    """Check the %INTERFACE suffix (zone) of each IPv6 link-local address of this node.
 
-    Return the configuration with a warning added for each address whose interface is ambiguous or wrong. Raise
-    AddressAway if the node is not `running` and every one of its addresses names the wrong interface.
+    Return the configuration with a warning added for each address whose interface is ambiguous or wrong. At startup
+    (`running` is false), raise AddressAway if all of the node's addresses name a wrong interface.
     """
     from totemd.host.addresses import interfaces_with
 
@@ -130,7 +131,7 @@ def read_text(file: Path) -> str:
     with file.open("rb") as opened:
         data = opened.read(FILE_SIZE_MAX + 1)
     if len(data) > FILE_SIZE_MAX:
-        raise ConfigError(f"the file is too large: the limit is {FILE_SIZE_MAX} bytes", file=str(file))
+        raise ConfigError(f"the configuration file is too large: the limit is {FILE_SIZE_MAX} bytes", file=str(file))
     return decode(data, str(file))
 
 

@@ -28,7 +28,10 @@ def report_interrupt(arguments: Namespace, what: Callable[[], str]) -> Iterator[
 
 @contextmanager
 def report_pending_change(arguments: Namespace) -> Iterator[None]:
-    """Report whether a cluster change is still pending if the `with` block is interrupted or loses the daemon."""
+    """Tell the user whether a configuration change is still pending if the `with` block is cut short.
+
+    This covers Ctrl-C and a lost connection to the daemon.
+    """
     with report_interrupt(arguments, lambda: _query_pending_change(arguments)):
         try:
             yield

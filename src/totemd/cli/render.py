@@ -34,7 +34,7 @@ NodeAndLink: TypeAlias = tuple[Node, NodeLink]
 """A node, paired with the state of one network link from the local node to it."""
 
 NOT_CONFIGURED: Final = "Not configured"
-"""The quorum provider shown when none is configured."""
+"""The text that `totemctl status` shows as "Quorum provider" if none is configured."""
 
 
 def status_text(status: Status, date: str | None = None) -> str:
@@ -78,7 +78,7 @@ def exclusion_lines(kept_out: KeptOut | None) -> Iterable[str]:
 
 
 def members_text(members: Iterable[Member]) -> str:
-    """Format the table of `totemctl nodes`, with decimal ids and names, and quorumtool's leading empty line."""
+    """Format the member table of `totemctl nodes` exactly as `corosync-quorumtool -l` does."""
     rows = [
         (str(member.nodeid), member.votes, member.name or member.address, member.local) for member in _by_id(members)
     ]
@@ -137,7 +137,7 @@ def loss_text(loss_percent: float) -> str:
 
 
 def by_network(ways: Iterable[NodeAndLink]) -> dict[int, list[NodeAndLink]]:
-    """Group links by link number, in ascending order."""
+    """Group (node, link status) pairs by link number, in ascending order."""
     found: dict[int, list[NodeAndLink]] = {}
     for way in sorted(ways, key=lambda way: way[1].number):
         found.setdefault(way[1].number, []).append(way)
@@ -145,7 +145,7 @@ def by_network(ways: Iterable[NodeAndLink]) -> dict[int, list[NodeAndLink]]:
 
 
 def network_facts(networks: Mapping[int, Iterable[NodeAndLink]]) -> list[dict[str, object]]:
-    """Return JSON data for each network, with the state of the link to each node."""
+    """Return the JSON output for the ring's links: for each link number, its state towards every node."""
     return [{"number": number, "nodes": [_link_json(*way) for way in there]} for number, there in networks.items()]
 
 
@@ -259,7 +259,10 @@ def flattened(value: Mapping[str, Any], prefix: str = "") -> Iterable[tuple[str,
 
 
 def jsonable(value: object) -> Any:
-    """Convert a value for JSON: records to objects, ring ids to {rep, seq, id}, and bytes through `escape`."""
+    """Convert a value to JSON-compatible types.
+
+    Dataclasses become dicts, ring ids become {rep, seq, id}, and bytes become strings with backslash escapes.
+    """
     if isinstance(value, RingId):
         return {"rep": value.rep, "seq": value.seq, "id": str(value)}
     if is_dataclass(value):

@@ -48,7 +48,10 @@ def replace_corosync(arguments: Namespace) -> int:
 
 
 def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> None:
-    """Switch a running node between corosync and totemd: stop the cluster services, call `change`, and start them."""
+    """Switch a running node between corosync and totemd.
+
+    Stop the cluster services, call `change` to swap the systemd units, and start the services again.
+    """
     if arguments.undo != replaces_corosync():
         state = "does not run totemd" if arguments.undo else "already runs totemd"
         raise CommandError(f"{REPLACING_UNIT} {state}: there is nothing to do")
@@ -57,8 +60,8 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
     is_stuck = before is None and arguments.undo and bool(running)
     if before is None and not is_stuck:
         raise CommandError(
-            "this node is not in a ring: run the command without --now, which starts nothing, and then: systemctl "
-            f"start {' '.join((REPLACING_UNIT, *filter(is_enabled, REQUIRING)))}"
+            "this node is not in a ring: run totemctl replace-corosync without --now, then start the services: "
+            f"systemctl start {' '.join((REPLACING_UNIT, *filter(is_enabled, REQUIRING)))}"
         )
     _check_configuration(undo=arguments.undo)
     if not arguments.undo:
@@ -112,9 +115,9 @@ def _start(units: list[str], *, undo: bool) -> None:
 
 
 def _check_configuration(*, undo: bool) -> None:
-    """Raise CommandError if the daemon about to take over would reject corosync.conf.
+    """Raise CommandError if totemd (or corosync, if `undo` is set) would fail to start with the current corosync.conf.
 
-    That daemon is totemd, or corosync with `undo`. This is checked before any service is stopped.
+    This is checked before any service is stopped.
     """
     if undo:
         asked = subprocess.run(
@@ -135,8 +138,8 @@ def _check_safe_to_stop(before: Votes, pacemaker: Resources | None) -> None:
     """Raise CommandError if briefly stopping this node would affect quorum, DLM or pacemaker resources."""
     if before.quorate and not before.others_keep_quorum:
         raise CommandError(
-            f"the others would lose quorum without this node: {before.total} votes are present, {before.quorum} are "
-            "needed. Bring all nodes back first, or use --force"
+            f"the other nodes would lose quorum without this node: {before.total} votes are present, {before.quorum} "
+            "are needed. Bring all nodes back first, or use --force"
         )
     check_no_locks()
     if pacemaker is not None:
@@ -144,9 +147,9 @@ def _check_safe_to_stop(before: Votes, pacemaker: Resources | None) -> None:
 
 
 def _wait_for_rejoin(before: Votes | None, pacemaker: Resources | None) -> None:
-    """Wait until the cluster again has the votes, quorum and online pacemaker nodes it had before this node stopped.
+    """Wait until this node is back in the cluster after its restart. Raise CommandError on timeout.
 
-    Raise CommandError on timeout.
+    The node is back when the votes, quorum and pacemaker's online nodes have recovered to their earlier state.
     """
     if before is None:
         before = Votes(total=0, quorum=0, own=0, quorate=False, survives_alone=False)
@@ -160,7 +163,8 @@ def _wait_for_rejoin(before: Votes | None, pacemaker: Resources | None) -> None:
         time.sleep(POLL_S)
     raise CommandError(
         f"this node has not rejoined after {REJOIN_TIMEOUT_S:.0f} s: see journalctl -u corosync -u pacemaker. "
-        "Replace no other node until it has. To revert, repeat the command with --undo (or without, if you used it)"
+        "Do not switch another node until it has. totemctl replace-corosync --now switches this node to totemd; with "
+        "--undo, it switches to corosync"
     )
 
 
@@ -169,7 +173,9 @@ def _check_units() -> None:
     if not is_installed(OWN_UNIT):
         raise CommandError(f"{OWN_UNIT} is not installed: run make install in totemd's source tree")
     if not replaces_corosync() and REPLACING_FILE.exists() and not REPLACING_FILE.is_symlink():
-        raise CommandError(f"{REPLACING_FILE} is a custom unit: move it out of the way first")
+        raise CommandError(
+            f"{REPLACING_FILE} is a custom unit that this command would overwrite: move it out of the way first"
+        )
 
 
 def _install_replacement() -> dict[str, Any]:
@@ -211,7 +217,7 @@ def _restore_corosync() -> dict[str, Any]:
 
 
 def _check_stopped() -> None:
-    """Raise CommandError if a daemon is running, because its unit is about to change."""
+    """Raise CommandError if corosync.service or totemd.service is running. Both must be stopped to swap the units."""
     for unit in (REPLACING_UNIT, OWN_UNIT):
         if _runs(unit):
             raise CommandError(

@@ -9,10 +9,10 @@ T = TypeVar("T")
 
 
 def run(main: Callable[[], Awaitable[T]]) -> T:
-    """Call `trio.run(main)` and unwrap an exception group where possible.
+    """Call `trio.run(main)`, raising a plain exception instead of an exception group where possible.
 
-    Raise KeyboardInterrupt if the group contains one, or else the group's only exception. A group with several other
-    exceptions propagates unchanged.
+    A group that contains a KeyboardInterrupt is replaced by that interrupt. A group of one exception is replaced by
+    that exception. Any other group is raised unchanged.
     """
     try:
         return trio.run(main)

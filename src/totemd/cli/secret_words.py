@@ -12,7 +12,7 @@ from totemd.cli.command import CommandError
 from totemd.errors import OperatorError
 
 _ARGUMENTS_AT: Final = 45
-"""The index of arg_start in /proc/self/stat, counted from the field after the program name. arg_end follows."""
+"""The index of arg_start (the command line's address) among the fields after the program name in /proc/self/stat."""
 
 _NAMES: Final = r"(?:(?:private_?|secret_?|pre_?shared_?)?key|secret|pass(?:word|phrase)?)"
 _SECRETS: Final = (
@@ -34,11 +34,13 @@ def without_secrets(text: str) -> str:
 
 
 def read_secret(given: str | None, name: str, size_max: int, parse: Callable[[str], object] | None = None) -> str:
-    """Return the secret called `name`, from the argument `given`, a prompt or standard input.
+    """Return a secret, such as a join ticket, from the command-line argument `given`, standard input or a prompt.
 
-    Read standard input if `given` is "-", or if it is None and standard input is not a terminal. Reading stops as soon
-    as `parse` no longer raises OperatorError, because the command writing to the pipe may be waiting for this one.
-    Raise CommandError if the prompt gets no input.
+    The argument "-" selects standard input. Without an argument, a terminal is prompted for `name`, and any other
+    standard input is read. Raise CommandError if the prompt gets no input.
+
+    Reading stops as soon as `parse` accepts the text. Waiting for end of file could deadlock, because the program
+    writing to the pipe may be waiting for this command.
     """
     if given not in (None, "-"):
         hide_argument(given)

@@ -44,9 +44,9 @@ def daemon_unit() -> str:
 
 
 def left_without_corosync(system: Path = REPLACING_FILE.parent) -> list[str]:
-    """Return the enabled units that cannot start at boot because they require corosync.service.
+    """Return the enabled systemd units, such as pacemaker, that will fail at boot for lack of corosync.service.
 
-    corosync.service does not start while totemd.service is enabled.
+    This happens if totemd.service is enabled, because that keeps corosync.service from starting.
     """
     started = system / "multi-user.target.wants"
     if not (started / OWN_UNIT).is_symlink() or (system / REPLACING_UNIT).exists():
@@ -83,8 +83,8 @@ def is_enabled(unit: str) -> bool:
 def systemctl(*words: str) -> "subprocess.CompletedProcess[str]":
     """Run systemctl(1) with the arguments `words`, and return its exit status and output.
 
-    It runs after setsid(2), so that Ctrl-C reaches only this process, which may have to restart the units that it has
-    stopped.
+    systemctl runs in its own session, so that Ctrl-C interrupts only totemctl, which can then restart any stopped
+    units.
     """
     return subprocess.run(
         ["systemctl", *words],

@@ -11,7 +11,7 @@ class Table:
     """
 
     def __init__(self, columns: Mapping[str, str], separator: str = " ") -> None:
-        """`columns` maps each column's title to its alignment and width, such as ">10", or to "" for no padding."""
+        """Define the columns. `columns` maps each title to a format spec such as ">10", or to "" for no padding."""
         self._columns = columns
         self._separator = separator
 

@@ -288,7 +288,7 @@ def test_raising_expected_votes_also_needs_yes(run, daemon, capsys):
 
 def test_expected_votes_that_would_cost_quorum_are_refused(run, daemon, capsys):
     assert run("expected", "9") == 1
-    assert "to 9: quorum would need 5 votes and be lost, with only 3 votes present" in capsys.readouterr().err
+    assert "to 9: quorum would need 5 votes and would be lost, with only 3 votes present" in capsys.readouterr().err
     assert "force_expected" not in [name for name, _ in daemon.seen]
 
 

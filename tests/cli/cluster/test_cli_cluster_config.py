@@ -234,7 +234,8 @@ def test_nodes_that_have_not_stored_a_change_are_named(
     full = [{"nodeid": 3, "name": "tope", "reason": "No space left on device"}]
     accept(daemon, "config_propose", {**ACCEPTED, "reasons": full})
     assert run("config", "apply", file) == 0
-    told = "tope cannot store this version and cannot vote on changes until it does: No space left on device.\n"
+    told = "tope cannot store this version of the configuration and cannot vote on changes until it does: "
+    told += "No space left on device.\n"
     assert told in capsys.readouterr().out
 
 
@@ -337,7 +338,7 @@ def test_a_version_that_loses_quorum_is_reported(
 
     daemon.handlers["config_propose"] = gone_back
     assert run("config", "apply", file) == 2
-    assert "no quorum with this version yet" in capsys.readouterr().err
+    assert "no quorum with this version of the configuration yet" in capsys.readouterr().err
 
 
 def test_daemon_exit_is_reported_in_one_line(

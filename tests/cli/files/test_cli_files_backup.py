@@ -202,7 +202,8 @@ def test_a_tree_that_does_not_fit_changes_nothing(store):
     set_tree(files, before := {**EMPTY, "/a": FILE._replace(data=b"y")})
     limit_to(files, before)
     status, told = totemctl(socket, "import", "--replace", archive)
-    assert (status, "would have 4 entries with 2 bytes, and the limits are 3 and 1" in told["error"]) == (1, True)
+    text = "would have 4 entries with 2 bytes, and the limits are 3 entries and 1"
+    assert (status, text in told["error"]) == (1, True)
     assert tree_of(files) == before
 
 

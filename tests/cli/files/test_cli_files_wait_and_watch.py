@@ -179,4 +179,5 @@ def test_wait_says_that_the_other_replicas_do_not_answer(tmp_path, capsys):
             connection.send({"id": ident, "error": refusal}) or SILENCE
         )
         status, text = waited(capsys, "--socket", cut_off.path, "--no-mount", "--timeout", "0")
-    assert (status, text.rpartition(": ")[2]) == (2, "the other replicas do not answer")
+    reason = "the other replicas do not answer, so this node cannot confirm that its shared files are up to date"
+    assert (status, text.rpartition(": ")[2]) == (2, reason)

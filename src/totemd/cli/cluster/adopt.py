@@ -1,7 +1,7 @@
-"""`totemctl cluster adopt`: convert a manually configured ring into a managed cluster.
+"""`totemctl cluster adopt`: convert a hand-configured ring into a managed cluster, which replicates corosync.conf.
 
-Each node is in either the old or the new ring, and both rings expect the votes of all nodes. So wherever the conversion
-is interrupted, at most one ring has quorum, and nodes left behind can follow later.
+During the conversion each node is in either the old ring or the new one, and both rings expect the votes of all nodes.
+So if the conversion is interrupted, at most one ring has quorum, and the remaining nodes can be converted later.
 """
 
 import subprocess
@@ -34,9 +34,10 @@ from totemd.managed.adoption import GROUP, parse_code
 from totemd.services.changes.majorities import can_go_back
 
 CODE_SIZE_MAX: Final = 65536
-"""The maximum number of characters read from standard input when looking for the adoption code.
+"""The maximum number of characters that `totemctl cluster adopt -` reads from stdin to find its secret code.
 
-It is large because the input may be the output of the first node's command, which lists all node names before the code.
+The limit is large because the user may pipe in the whole output of the node that printed the code, which lists all node
+names first.
 """
 POLL_S: Final = 0.05
 
@@ -81,7 +82,10 @@ def _state_dir(arguments: Namespace) -> Path:
 
 
 def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
-    """Switch this node to the managed cluster. If interrupted, running the command again resumes the switch."""
+    """Install the managed cluster's configuration and keys on this node, restart the daemon, and wait for quorum.
+
+    If this is interrupted, running `totemctl cluster adopt` again resumes it.
+    """
     document = Document(files.new, arguments.config)
     cluster_id, count = document.table("totem").text("cluster_id"), len(document.nodes)
     begun = time.monotonic()
@@ -97,10 +101,10 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
     without_quorum_for_s = time.monotonic() - begun
     if found is None or not found.quorate:
         raise NoQuorumError(
-            f"this node has switched over but has no quorum after {arguments.timeout:g} s: too few other nodes have "
-            "switched. On each node where totemctl cluster status does not show the managed cluster, run totemctl "
-            "cluster adopt --finish. To go back instead, run totemctl cluster adopt --undo on each node that has "
-            "switched"
+            f"this node has switched over to the managed cluster but has no quorum after {arguments.timeout:g} s: too "
+            "few other nodes have switched. On each node where totemctl cluster status does not show the managed "
+            "cluster, run totemctl cluster adopt --finish. To go back instead, run totemctl cluster adopt --undo on "
+            "each node that has switched"
         )
     found = _await(arguments, cluster_id, lambda status: len(status.members) == count) or found
     files.finish()
@@ -123,9 +127,9 @@ def _names(document: Document) -> dict[int, str]:
 
 
 def _await(arguments: Namespace, cluster_id: str | None, enough: Callable[[Status], bool]) -> Status | None:
-    """Poll the daemon until its status is for `cluster_id` and satisfies `enough`, or the timeout expires.
+    """Poll the daemon until it runs in the cluster `cluster_id` and `enough(status)` is true; return that status.
 
-    Return the last status seen for that cluster, or None.
+    On timeout, return the last status that the daemon reported in that cluster, or None if there was none.
     """
     deadline = time.monotonic() + arguments.timeout
     found = None
@@ -173,9 +177,9 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
         old, now = (read_configuration(arguments.config, files.nodeid, text=text) for text in (before, committed.text))
         if not can_go_back(now, old):
             raise CommandError(
-                "nodes, votes or quorum options have changed since the adoption, so reverted and unreverted nodes "
-                "could both have quorum. Revert those changes first with totemctl cluster config edit or totemctl "
-                "cluster remove"
+                "cannot undo: nodes, votes or quorum options have changed since totemctl cluster adopt, so reverted "
+                "and unreverted nodes could both have quorum. Revert those changes first with totemctl cluster config "
+                "edit or totemctl cluster remove"
             )
     check_pacemaker()
     question = "This node will leave the managed cluster and return to its previous ring. Continue? [y/N] "

@@ -31,10 +31,10 @@ _MANAGED: Final = (CHANGES_DIRECTORY, WRITTEN, KEYS_WRITTEN, ALLOWLIST_FILE, IDE
 
 @dataclass(frozen=True)
 class AdoptionFiles:
-    """The files that one node keeps while its ring is converted to a managed cluster (adopted).
+    """The files that `totemctl cluster adopt` keeps on a node while it converts the ring to a managed cluster.
 
-    They are the staged new configuration, keys and identity, and a backup of the old files. All methods may raise
-    MachineError.
+    They are the new configuration, cluster keys and node key pair, and a backup of the old configuration and key. All
+    methods may raise MachineError.
     """
 
     state_dir: Path
@@ -57,17 +57,17 @@ class AdoptionFiles:
 
     @property
     def prepared(self) -> bool:
-        """Whether the configuration, keys and identity for the managed cluster have been staged on this node."""
+        """Whether `totemctl cluster adopt` has saved this node's new configuration and keys, ready to be installed."""
         return (self._new / _PATHS_FILE).exists()
 
     @property
     def agreed(self) -> bool:
-        """Whether all nodes were told to switch to the managed cluster, and this node has not finished switching."""
+        """Whether this node has begun its switch to the managed cluster and not yet finished it."""
         return self.prepared and self._agreed.exists()
 
     @property
     def new(self) -> str:
-        """The text of the staged corosync.conf for the managed cluster."""
+        """The text of the new corosync.conf that `totemctl cluster adopt` has saved for installation on this node."""
         return self._read(self._new / _CONFIGURATION).decode()
 
     @property
@@ -78,13 +78,13 @@ class AdoptionFiles:
 
     @property
     def nodeid(self) -> str:
-        """This host's node id, as recorded when the files for the managed cluster were staged."""
+        """This host's node id, as `totemctl cluster adopt` saved it with the backup of the old configuration."""
         return self._read_paths(self._before)[2]
 
     def prepare(self, config: Path, key: Path, nodeid: NodeId, text: str, key_ring: bytes, identity: Identity) -> None:
-        """Back up the current corosync.conf and key, and stage the managed cluster's configuration, keys and identity.
+        """Back up the current corosync.conf and key, and save the managed cluster's files in a staging directory.
 
-        The staged files have no effect until `install` is called.
+        The daemon does not use the staged files until `install` copies them into place.
         """
         remove(self.state_dir / DIRECTORY)
         paths = json.dumps([str(config), str(key), str(nodeid)]).encode()
@@ -104,7 +104,7 @@ class AdoptionFiles:
         remove(self.state_dir / DIRECTORY)
 
     def agree(self) -> None:
-        """Record on disk that all nodes have agreed to switch to the managed cluster, so that a rerun can finish."""
+        """Record on disk that the switch to the managed cluster is decided, so that it resumes if interrupted."""
         write_file(self._agreed, b"", PUBLIC)
 
     def install(self) -> None:
@@ -124,7 +124,7 @@ class AdoptionFiles:
         write_file(self._installed, b"", PUBLIC)
 
     def finish(self) -> None:
-        """Remove the staged files and progress markers once the node runs in the managed cluster. Keep the backup."""
+        """Delete the temporary files of a completed `totemctl cluster adopt`, but keep the backup for --undo."""
         remove(self._agreed)
         remove(self._new)
         remove(self._installed)
@@ -159,5 +159,5 @@ class AdoptionFiles:
 
 
 def _mode(file: Path) -> int:
-    """Return the file's permission bits, or PUBLIC if it does not exist."""
+    """Return the file's permission bits, or a world-readable default if the file does not exist."""
     return file.stat().st_mode & 0o777 if file.exists() else PUBLIC

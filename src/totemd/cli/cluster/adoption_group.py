@@ -1,7 +1,7 @@
-"""Coordination of the `totemctl cluster adopt` commands on all nodes, with one leader and several followers.
+"""Coordination between the `totemctl cluster adopt` commands that the user runs on all nodes at the same time.
 
-They communicate through a process group on the ring that they are about to leave. The messages are defined in
-`managed.adoption`.
+The command started first is the leader, and the others follow it. They communicate through a process group (cpg) on the
+existing ring. The messages are defined in `managed.adoption`.
 """
 
 import os
@@ -48,14 +48,14 @@ FOLLOWERS_TIMEOUT_S: Final = 1800.0
 """How long the first `totemctl cluster adopt` waits for the command to be run on all other nodes."""
 
 SETTLE_S: Final = 0.1
-"""How long `totemctl cluster adopt` waits for further messages from other nodes before it orders the switch."""
+"""How long `totemctl cluster adopt` listens for a late cancellation by another node after the user confirms."""
 
 
 class _Participant:
-    """The base class for the leader and the followers of `totemctl cluster adopt`.
+    """The base class for one node's `totemctl cluster adopt` command, as either the leader or a follower.
 
-    It stores the leader's offer (the managed cluster's configuration and keys), and recognizes the order to switch to
-    it.
+    It saves the new configuration and keys that the leading node sends, and recognizes the message that tells all nodes
+    to start using them.
     """
 
     def __init__(
@@ -67,16 +67,17 @@ class _Participant:
         self.group = group
         self.secret = secret
         self.stored = b""
-        """The id of the leader's offer (the new configuration and keys) that this node has staged on disk, or empty."""
+        """The id of the proposed configuration and keys that this node has saved to disk. Empty until it saves some."""
 
     def send(self, message: Message) -> None:
         # Use safe delivery, so that no node acts on a message before all nodes have it.
         self.group.multicast(encode(self.secret, self.machine.nodeid, message), safe=True)
 
     def read(self, event: Delivered) -> Message | None:
-        """Decode a message from another `totemctl cluster adopt` command, or return None if it is malformed.
+        """Decode a message from a node's `totemctl cluster adopt` command, or return None if it is malformed.
 
-        Raise WrongCode if the sender uses a different adoption code, the secret that the leader prints.
+        Messages are authenticated with a secret code that the user copies to each node. Raise WrongCode if the sender
+        has a different code.
         """
         try:
             return decode(self.secret, event.nodeid, event.data)
@@ -85,10 +86,7 @@ class _Participant:
             return None
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Stage the configuration and keys offered by the leader on disk, and report the result to the group.
-
-        The report is a Ready message, or an Unfit message with the reason for the failure.
-        """
+        """Save the new configuration and keys from the leading node, and tell all nodes whether that succeeded."""
         try:
             self.machine.store(offer, same_file=same_file)
         except (BadPacket, OperatorError, MachineError, CommandError) as error:
@@ -99,9 +97,9 @@ class _Participant:
         self.send(Ready(offer.ident))
 
     def goes(self, message: Message | None) -> bool:
-        """Return whether `message` orders this node to switch to the configuration that it has staged.
+        """Return whether `message` tells this node to start using the new configuration that it has saved.
 
-        If so, record the order on disk, so that an interrupted command can finish the switch.
+        If so, record that decision on disk, so that `totemctl cluster adopt` can resume after an interruption.
         """
         if isinstance(message, Go) and message.ident == self.stored:
             self.files.agree()
@@ -110,10 +108,10 @@ class _Participant:
 
 
 class AdoptionFollower(_Participant):
-    """The follower role in `totemctl cluster adopt`, taken by each node where the first node's code is entered."""
+    """A node that runs `totemctl cluster adopt CODE` to follow a conversion to a managed cluster begun elsewhere."""
 
     def run(self) -> None:
-        """Stage the configuration that the leader sends, and return when it orders the switch to the managed cluster.
+        """Save the new configuration from the leading node, and wait until that node says to start using it.
 
         Raise CommandError on failure.
         """
@@ -133,17 +131,20 @@ class AdoptionFollower(_Participant):
                 name = self.machine.name_of(leader)
                 if gone[0].reason == "nodedown":
                     raise CommandError(
-                        f"lost contact with {name}; nothing was changed on this node. If the other nodes have "
-                        "switched over, run totemctl cluster adopt --finish"
+                        f"lost contact with {name}, which leads the conversion to a managed cluster; nothing was "
+                        "changed on this node. If the other nodes have switched over, run totemctl cluster adopt "
+                        "--finish"
                     )
                 # The leader left cleanly, so an order to switch would have been delivered before this event.
                 self.files.forget()
-                raise CommandError(f"{name} cancelled the adoption; nothing was changed")
+                raise CommandError(
+                    f"{name} cancelled the adoption (the conversion to a managed cluster); nothing was changed"
+                )
 
     def _wait_for_leader(self, deadline: float) -> tuple[NodeId, bytes]:
-        """Wait for the node that leads the adoption to announce itself, and send it this node's name and identity.
+        """Wait to hear from the node that started `totemctl cluster adopt`, and send it our name and public key.
 
-        Return the leader's node id and the digest of its configuration.
+        Return that node's id and the hash of its corosync.conf.
         """
         while (event := self.group.next_event(max(0.0, deadline - time.monotonic()))) is not None:
             if not isinstance(event, Delivered):
@@ -152,7 +153,8 @@ class AdoptionFollower(_Participant):
                 message = self.read(event)
             except WrongCode:
                 raise CommandError(
-                    f"wrong code: it is not the one that {self.machine.name_of(event.nodeid)} printed"
+                    f"wrong code: it is not the one that {self.machine.name_of(event.nodeid)} printed; copy the code "
+                    "from the output of totemctl cluster adopt on that node"
                 ) from None
             if isinstance(message, LeaderAnnouncement):
                 self.send(self.machine.card)
@@ -197,7 +199,10 @@ class AdoptionLeader(_Participant):
                     self._handle_event(event)
                 else:
                     minutes = f"{FOLLOWERS_TIMEOUT_S / 60:.0f} minutes"
-                    raise CommandError(f"not all nodes were ready within {minutes}; nothing was changed")
+                    raise CommandError(
+                        f"totemctl cluster adopt timed out: not all nodes were ready within {minutes}; nothing was "
+                        "changed"
+                    )
         finally:
             if not self._begun:
                 self.files.forget()
@@ -215,7 +220,9 @@ class AdoptionLeader(_Participant):
             self.send(Go(self._leader.offer.ident))
 
     def _proceed(self) -> None:
-        """Print which nodes have yet to run the command. Once all have, send them the new configuration and keys."""
+        """Print which nodes have yet to run `totemctl cluster adopt`. Once all have, send the new configuration and
+        keys.
+        """
         missing = self._leader.missing
         if missing and missing != self._waits_for:
             names = ", ".join(self.machine.name_of(nodeid) for nodeid in sorted(missing))
@@ -227,9 +234,9 @@ class AdoptionLeader(_Participant):
             self.send(offer)
 
     def _handle_event(self, event: Delivered | MembersChanged | None) -> bool:
-        """Handle a message or membership change of the adoption's process group.
+        """Handle a message or membership change in the process group of the nodes' `totemctl cluster adopt` commands.
 
-        Return whether it is the order to switch to the managed cluster.
+        Return True if the event is the final message, which tells all nodes to switch to the managed cluster.
         """
         if event is None:
             return False
@@ -245,15 +252,16 @@ class AdoptionLeader(_Participant):
             message = self.read(event)
         except WrongCode:
             raise CommandError(
-                f"{self.machine.name_of(event.nodeid)} is already leading an adoption: run this command here with the "
-                "code that it printed"
+                f"{self.machine.name_of(event.nodeid)} is already leading an adoption: run totemctl cluster adopt "
+                "here with the code printed on that node"
             ) from None
         if message is None:
             return False
         self._leader.receive(event.nodeid, message)
         for nodeid, reason in self._leader.unfit.items():
             raise CommandError(
-                f"adoption cancelled because {self.machine.name_of(nodeid)} cannot switch over: {reason}"
+                f"adoption cancelled because {self.machine.name_of(nodeid)} cannot switch over to the managed "
+                f"cluster: {reason}"
             )
         if isinstance(message, Offer):
             self.store(message, same_file=True)

@@ -28,12 +28,12 @@ DIFFERENCES: Final = ("nodelist", "options", "transport")
 
 
 class AdoptedHost:
-    """The local node during its conversion to a managed cluster: its current configuration and its new identity."""
+    """The local node during `totemctl cluster adopt`: its current configuration, and its new UUID and key pair."""
 
     def __init__(self, arguments: Namespace, client: BlockingClient, files: AdoptionFiles) -> None:
-        """Read this node's configuration and generate its identity for the managed cluster.
+        """Read this node's configuration, and generate the UUID and key pair that it needs in a managed cluster.
 
-        Raise CommandError, with the fix, if the node cannot be converted now.
+        Raise CommandError, with advice for the user, if the node cannot be converted now.
         """
         status = client.status()
         _check_daemon(arguments, status)
@@ -63,10 +63,11 @@ class AdoptedHost:
         return self.names.get(nodeid, f"node {nodeid}")
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Validate the configuration and keys that the leading node has sent, and stage them on this node's disk.
+        """Validate the new configuration and keys sent by the node that leads `totemctl cluster adopt`, and save them.
 
-        `same_file` says whether this node's corosync.conf is equivalent to the leader's, from which the new one was
-        made. Raise BadPacket, OperatorError or MachineError if they are unusable here.
+        `same_file` is true if both nodes currently have an equivalent corosync.conf. Otherwise the key, state and log
+        paths in the new configuration are checked too. Raise BadPacket, OperatorError or MachineError if the
+        configuration or keys are unusable on this node.
         """
         key_ring = KeyRing.parse(keys_in(offer, self.nodeid, self.identity)).to_bytes()
         keyfile = None if self._arguments.keyfile is None else str(Path(self._arguments.keyfile).absolute())
@@ -91,7 +92,9 @@ def _check_daemon(arguments: Namespace, status: Status) -> None:
     if not status.cluster_name:
         raise CommandError("the cluster has no name: set totem.cluster_name on all nodes and restart the daemons")
     if arguments.restart is None and not has_unit():
-        raise CommandError("the daemon is not run by a systemd unit: use --restart COMMAND to restart it")
+        raise CommandError(
+            "the daemon is not run by a systemd unit: use --restart COMMAND to tell totemctl how to restart it"
+        )
 
 
 def check_pacemaker() -> None:
@@ -132,13 +135,13 @@ def _check_quorum(status: Status, votes: int, quorum: QuorumSettings) -> None:
     }
     for option in (name for name, given in unsafe.items() if given):
         raise CommandError(
-            f"with {option}, nodes that have switched over and nodes that have not could both have quorum: remove it "
-            "from the quorum section on all nodes and restart the daemons one by one. You can restore it afterwards "
-            "with totemctl cluster config edit"
+            f"cannot convert to a managed cluster: with {option}, nodes that have switched over and nodes that have "
+            "not could both have quorum: remove it from the quorum section on all nodes and restart the daemons one "
+            "by one. You can restore it afterwards with totemctl cluster config edit"
         )
     if status.votes.expected < votes:
         raise CommandError(
-            f"expected votes is {status.votes.expected} but the nodes have {votes}, so nodes that have switched over "
-            f"and nodes that have not could both have quorum. Run totemctl expected {votes} and remove expected_votes "
-            "from the quorum section first"
+            f"cannot convert to a managed cluster: expected votes is {status.votes.expected} but the nodes have "
+            f"{votes}, so nodes that have switched over and nodes that have not could both have quorum. Run totemctl "
+            f"expected {votes} and remove expected_votes from the quorum section first"
         )

@@ -36,7 +36,7 @@ from totemd.managed.text import difference, digest
 
 POLL_S: Final = 0.1
 CONFIRM_EXTRA_S: Final = 10.0
-"""The extra time, beyond the rollback timeout, that totemctl waits for a new configuration to reach quorum."""
+"""A margin added to the automatic rollback timeout when totemctl waits for a new configuration to gain quorum."""
 
 ROLLBACK_AFTER_S: Final = 30
 
@@ -125,10 +125,10 @@ async def _propose(client: Client, text: str, base: int, what: str, rollback_aft
 
 
 def _base_version(text: str, path: str, now: ConfigurationVersion, *, force: bool) -> int:
-    """Return the configuration version that the proposed file `text` replaces, which is the committed one.
+    """Check that the proposed corosync.conf `text` is not outdated, and return the cluster's committed config_version.
 
-    The file's config_version may be the committed version or, if raised by hand, a higher one. Raise CommandError if it
-    is not a number, or if it is older and `force` is not set.
+    Raise CommandError if the file's config_version is not a number. Unless `force` is set, also raise it if the file's
+    version is lower than the cluster's. A higher version is accepted, since users may raise it by hand.
     """
     number = value_of(parse(text, path), "totem", "config_version")
     try:
@@ -173,9 +173,10 @@ def _print_dry_run(
 
 
 def _edited(copy: Path, now: ConfigurationVersion, arguments: Namespace) -> str | None:
-    """Let the user edit `copy` until the nodes accept it and the user confirms, and return the edited configuration.
+    """Open a temporary copy of corosync.conf in the user's editor, and return the edited text, or None if unchanged.
 
-    Return None if the text is unchanged. Raise CommandError if the user gives up or declines.
+    If the nodes reject the text, the user can edit it again. Raise CommandError if the user gives up or does not
+    confirm the change.
     """
     assert now.text is not None
     while True:
@@ -249,7 +250,7 @@ class _Change:
             for reason in outcome.reasons:
                 name = printable(reason.name or f"node {reason.nodeid}")
                 self._print(
-                    f"{name} cannot store this version and cannot vote on changes until it does: "
+                    f"{name} cannot store this version of the configuration and cannot vote on changes until it does: "
                     f"{printable(reason.reason)}."
                 )
             confirmed = await self._confirmed(client, outcome.version)
@@ -262,8 +263,8 @@ class _Change:
             print_restart_notice(outcome)
         else:
             print(
-                "totemctl: no quorum with this version yet; nodes roll back to the previous version automatically "
-                "where that is safe. See totemctl cluster config history",
+                "totemctl: no quorum with this version of the configuration yet; nodes roll back to the previous "
+                "version automatically where that is safe. See totemctl cluster config history",
                 file=sys.stderr,
             )
         return 0 if confirmed else NOT_QUORATE
@@ -293,9 +294,10 @@ class _Change:
             await trio.sleep(POLL_S)
 
     async def _confirmed(self, client: Client, version: int) -> bool:
-        """Wait until the cluster has had quorum with configuration `version`, or a later version is active.
+        """Wait until the cluster has quorum with the new configuration `version`, and return True.
 
-        Return True then, or False if the version is rolled back or the wait times out.
+        Being superseded by a later version also counts as success. Return False if the version is rolled back or the
+        wait times out.
         """
         with trio.move_on_after(getattr(self._arguments, "rollback_after", ROLLBACK_AFTER_S) + CONFIRM_EXTRA_S):
             while True:

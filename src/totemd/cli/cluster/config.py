@@ -182,9 +182,9 @@ def read_text(path: str) -> str:
 
 
 def new_warnings(client: BlockingClient, text: str, path: str) -> list[str]:
-    """Print and return the warnings that the proposed configuration `text` causes and the active one does not.
+    """Print and return the warnings about the proposed corosync.conf `text`, except those the current one also has.
 
-    Whether the text is valid is left for the nodes to decide.
+    Errors in the text are not reported here, because each node's daemon validates it later.
     """
     node = str(client.welcome.nodeid)
     known = {(warning.key, warning.text) for warning in _warnings(client.config_show().text or "", path, node)}

@@ -67,7 +67,12 @@ example:
 Exit status: 0 equivalent, 1 different or error, 64 usage error.""",
     )
     diff.add_argument("file", metavar="FILE", nargs="?", help=_FILE_HELP)
-    diff.add_argument("--version", metavar="N", type=number(0, "version"), help="compare with version N")
+    diff.add_argument(
+        "--version",
+        metavar="N",
+        type=number(0, "version"),
+        help="compare the file with version N of the cluster's configuration",
+    )
     validate = actions.add(
         "validate",
         "cli.cluster.config:validate",
@@ -89,7 +94,9 @@ are reported with file and line before any node is asked. (`totemd -t -c FILE` c
 Outcomes: committed, rejected (a node refused it), aborted (not decided in time), reverted (this node went back on its
 own because there was no quorum), rolled-back (the cluster agreed to go back).""",
     )
-    history.add_argument("--limit", metavar="N", type=number(1, "count"), help="show only the last N changes")
+    history.add_argument(
+        "--limit", metavar="N", type=number(1, "count"), help="show only the last N configuration changes"
+    )
 
 
 def _add_changes(actions: Commands) -> None:
@@ -106,7 +113,9 @@ are saved, and the command prints where.
 {_EXIT}""",
     )
     _add_change_options(edit)
-    edit.add_argument("--yes", action="store_true", help="apply without asking for confirmation")
+    edit.add_argument(
+        "--yes", action="store_true", help="apply the edited configuration without asking for confirmation"
+    )
     apply = actions.add(
         "apply",
         "cli.cluster.change:apply",
@@ -129,7 +138,11 @@ examples:
     )
     apply.add_argument("file", metavar="FILE", nargs="?", help=_FILE_HELP)
     _add_change_options(apply)
-    apply.add_argument("--dry-run", action="store_true", help="only show the diff and whether the nodes accept it")
+    apply.add_argument(
+        "--dry-run",
+        action="store_true",
+        help="only show the diff and whether the nodes would accept the new configuration",
+    )
     apply.add_argument("--force", action="store_true", help="accept a file with an outdated config_version")
     rollback = actions.add(
         "rollback",
@@ -152,13 +165,15 @@ Removed nodes stay removed and keys do not change. A version from before a node'
 
 
 def _add_change_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("-m", "--message", metavar="TEXT", help="description to record in the history")
+    parser.add_argument(
+        "-m", "--message", metavar="TEXT", help="description of the change, for the configuration history"
+    )
     parser.add_argument(
         "--rollback-after",
         metavar="SECONDS",
         type=seconds,
         default=30.0,
-        help="roll back after this long without quorum (default: 30)",
+        help="roll back the new configuration if it has no quorum after this many seconds (default: 30)",
     )
 
 

@@ -89,7 +89,7 @@ def _report(arguments: Namespace, files: NodeFiles, name: str, addresses: list[s
 
 
 def _own_addresses(arguments: Namespace) -> list[str]:
-    """Return this host's address on each network. Raise CommandError if the given addresses are unusable."""
+    """Return this host's address for each link of the new cluster. Raise CommandError if an address is unusable."""
     given = given_addresses(arguments)
     if len(given) > LINKS_MAX:
         raise CommandError(f"{len(given)} addresses given, but a cluster has at most {LINKS_MAX} links")
@@ -103,9 +103,9 @@ def _own_addresses(arguments: Namespace) -> list[str]:
 
 
 def _own_address(given: str | None) -> str:
-    """Return the address that this host will use in the new ring: `given`, or else its only suitable address.
+    """Return this host's ring address for the new cluster: the address `given` by the user, or else a detected one.
 
-    Raise CommandError if `given` is unusable, or if there is no suitable address or more than one.
+    Raise CommandError if the given address is unusable, or if detection does not find exactly one candidate.
     """
     from totemd.host.addresses import machine_addresses
 
@@ -143,7 +143,7 @@ def _resolved_hostname() -> list[str]:
 
 
 def _subnet_warnings(addresses: list[str]) -> list[str]:
-    """Return warnings about addresses in the same subnet, which are likely to fail together."""
+    """Return a warning for each link address that shares a subnet with another, as those links may fail together."""
     from totemd.host.addresses import machine_subnets
 
     subnets = {address: ip_interface(f"{address}/{prefix}").network for address, prefix in machine_subnets()}
@@ -158,7 +158,7 @@ def _subnet_warnings(addresses: list[str]) -> list[str]:
 
 
 def _multicast_warnings(arguments: Namespace, address: str) -> list[str]:
-    """Return warnings if the multicast address is prone to collisions or is already in use."""
+    """Return warnings if the new cluster's multicast address is in use, or unusually many cluster names map to it."""
     if arguments.transport != "udp":
         return []
     ipv6 = ":" in address

@@ -26,7 +26,7 @@ from totemd.managed.identity import IDENTITY_FILE, Identity
 from totemd.seal.keys import KeyRing, new_key
 
 KEPT_SUFFIX: Final = ".package"
-"""The suffix for the backup of a configuration file that a package installed."""
+"""The file name suffix under which a distribution's sample corosync.conf is kept when totemctl replaces it."""
 
 _MARK_SIZE_MAX: Final = 64 * 1024
 
@@ -63,15 +63,19 @@ class NodeFiles:
         self.identity = state_dir / IDENTITY_FILE
         self.joining = state_dir / JOINING_FILE
         self.aside = state_dir / time.strftime("separated-%Y%m%d-%H%M%S")
-        """The directory to which the files of a previous cluster are moved."""
+        """The backup directory for the configuration, key and state of the cluster that this host belonged to
+        before.
+        """
         self._moved: list[Path] = []
-        """The original paths of the previous cluster's files, for restoring them from the backup if a join fails."""
+        """The original paths of the files that were moved to the backup directory. A failed join moves them back."""
         self._joins = False
-        """Whether this command has begun to join a cluster, so that undoing the join must remove the identity file."""
+        """Whether this run of `totemctl cluster join` has started to write files, so that there is something to
+        undo.
+        """
 
     @staticmethod
     def of(arguments: Namespace) -> "NodeFiles":
-        """Return the files named by the options --config, --state-dir and --keyfile."""
+        """Create a NodeFiles from the command-line options --config, --state-dir and --keyfile."""
         from totemd.cli.daemon import DEFAULT_STATE_DIR
 
         return NodeFiles(
@@ -95,9 +99,9 @@ class NodeFiles:
         found = self.leftovers()
         if found:
             raise CommandError(
-                f"this host is already a node, and {command} would overwrite its files: {'; '.join(found)}. Run "
-                "totemctl cluster leave to remove it from its cluster, or totemctl cluster separate to move the "
-                "files aside"
+                f"this host is already a node of a cluster, and {command} would overwrite its files: "
+                f"{'; '.join(found)}. Run totemctl cluster leave to remove it from its cluster, or totemctl cluster "
+                "separate to move the files aside"
             )
 
     def put_aside(self) -> None:
@@ -112,12 +116,12 @@ class NodeFiles:
                     self._moved.append(path)
         except OSError as error:
             raise MachineError(
-                f"cannot move all files to {self.aside}: {error.strerror or error}; run the command again to move the "
-                "rest"
+                f"cannot move all of this node's cluster files to {self.aside}: {error.strerror or error}; run the "
+                "command again to move the rest"
             ) from error
 
     def check_text(self, text: str, node: str) -> Configuration:
-        """Parse the configuration `text` as the daemon of `node` would here. Raise ConfigError if it is invalid."""
+        """Parse the corosync.conf `text` with this host as the nodelist entry `node`. Raise ConfigError if invalid."""
         from totemd.cli.host_configuration import resolve
         from totemd.config import load
         from totemd.host.addresses import machine_addresses
@@ -151,11 +155,10 @@ class NodeFiles:
             raise
 
     def check_paths(self, configuration: Configuration, *, state_dir_given: bool) -> None:
-        """Raise CommandError if a configuration received from a cluster puts the key, state or logs in unapproved
-        paths.
+        """Check the key, state and log paths in a corosync.conf received from the cluster that this host is joining.
 
-        A key or state path is approved if it is the default or was given on the command line. Logs must be under the
-        log directory. The cluster that this host is joining is not yet trusted to choose where root writes.
+        That cluster is not yet trusted to choose where root writes. Key and state paths must be the defaults or be
+        given on the command line, and log files must be under the standard log directory. Raise CommandError otherwise.
         """
         found = []
         if configuration.seal is not None and self.keyfile_setting is None:
@@ -188,7 +191,10 @@ class NodeFiles:
         self._write_configuration(text)
 
     def _write_configuration(self, text: str) -> None:
-        """Write the configuration, keeping a packaged sample as a backup. Raise MachineError on failure."""
+        """Write corosync.conf, after backing up the existing file if that is a distribution's sample.
+
+        Raise MachineError on failure.
+        """
         if describes_no_cluster(self.config):
             kept = self.config.with_name(self.config.name + KEPT_SUFFIX)
             if not kept.exists():
@@ -206,7 +212,7 @@ class NodeFiles:
         return mark == mine or (not self.key.exists() and mark.split(b"\n")[:2] == mine.split(b"\n")[:2])
 
     def begin_joining(self, identity: Identity, cluster: str) -> None:
-        """Mark a join as in progress and store the identity, so that a retry joins as the same node.
+        """Record on disk that a join is in progress, and save this node's UUID and key pair for reuse by a retry.
 
         May raise MachineError.
         """
@@ -219,9 +225,10 @@ class NodeFiles:
         remove(self.joining)
 
     def forget_joining(self) -> None:
-        """Undo a failed join: remove the new identity and the join marker, and put back the previous cluster's files.
+        """Undo a `totemctl cluster join` that failed before any data from the cluster was written.
 
-        This is for a join that failed before any data from the cluster was written. May raise MachineError.
+        Delete the node's new key pair and the join-in-progress marker, and restore the files that --replace moved away.
+        May raise MachineError.
         """
         if not self._joins:
             return
@@ -265,5 +272,7 @@ class NodeFiles:
         ]
 
     def _histories(self) -> list[Path]:
-        """Return the existing state directories of the replicated configuration service."""
+        """Return a list with the directory that stores this host's configuration history, or [] if it does not
+        exist.
+        """
         return [path for path in (self.state_dir / CHANGES_DIRECTORY,) if path.exists()]

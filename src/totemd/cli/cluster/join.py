@@ -1,7 +1,7 @@
-"""`totemctl cluster join`: make this host a node of the cluster that issued a ticket.
+"""`totemctl cluster join`: add this host to a cluster, using a one-time credential (ticket) issued by a member.
 
-The protocol logic is in `managed.join.joiner`. This module does the I/O: the connection, the probes, the files and
-starting the daemon.
+The protocol logic is in `managed.join.joiner`. This module does the I/O: connecting to the member, testing the network,
+writing files and starting the daemon.
 """
 
 import os
@@ -45,12 +45,15 @@ from totemd.seal.verdict import Reason
 
 CONNECT_TIMEOUT_S: Final = 10.0
 EXPIRED_TIMEOUT_S: Final = 2.0
-"""The connect timeout used instead of CONNECT_TIMEOUT_S if the ticket has expired by this host's clock."""
+"""The shorter timeout for connecting to the cluster when the join ticket appears to have expired.
+
+The connection is still attempted, because this host's clock may be wrong.
+"""
 
 ANSWER_TIMEOUT_S: Final = 60.0
-"""How long a joining host waits for each message from the member that issued its ticket.
+"""How long a joining host waits for each reply from the cluster member that invited it.
 
-The member may itself have to wait for a configuration change.
+The time is long because that member may have to wait for a cluster-wide configuration change before it replies.
 """
 
 RETRY_S: Final = 1.0
@@ -66,7 +69,7 @@ class JoinFailed(CommandError):
 
 
 class JoinLacksQuorum(JoinFailed, NoQuorumError):
-    """The cluster has no quorum."""
+    """The join failed because the cluster has no quorum."""
 
 
 def join(arguments: Namespace) -> int:
@@ -135,7 +138,7 @@ def _finish(
 
 
 def _replica_hint(files: NodeFiles) -> str:
-    """Return instructions for starting the replica of the shared files, if the user has to do that."""
+    """Return instructions for starting totemd-files (the replicated file service), or "" if systemd starts it."""
     hint = replica_setup.start_hint(files.config)
     return f"\nTo run a replica of the shared files:\n  {hint}" if hint else ""
 
@@ -151,7 +154,7 @@ def _check_options(arguments: Namespace, ticket: Ticket) -> None:
     if arguments.votes is not None and arguments.votes > ticket.votes:
         raise WrongUsage(
             f"--votes: this ticket allows at most {ticket.votes} vote{'' if ticket.votes == 1 else 's'}, not "
-            f"{arguments.votes}; get another with invite --votes {arguments.votes}"
+            f"{arguments.votes}; get another ticket with totemctl cluster invite --votes {arguments.votes}"
         )
 
 
@@ -186,10 +189,10 @@ def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
 
 @contextmanager
 def _undone_unless_listed(attempt: "_Attempt", begun: bool) -> Iterator[None]:
-    """Undo the changes that a join made to this host's files if the `with` block fails or is interrupted.
+    """Restore this host's files if the cluster join in the `with` block fails before the host can be in the nodelist.
 
-    Nothing is undone if an earlier command has `begun` the join, or if this host has told the cluster that its probes
-    succeeded. The cluster may then have added it to the nodelist.
+    The files are left in place once this host has reported a successful network test, because the cluster may then have
+    added it. They are also left if this run resumes an earlier join (`begun`).
     """
     try:
         yield
@@ -293,8 +296,8 @@ class _Attempt:
     def _probe(self, order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs, Links]:
         """Send test packets to the cluster's members on every link, to verify that this host can join their ring.
 
-        Return the problems found, the values that prove to the inviting node that the members' replies arrived, and
-        this host's addresses on the additional links.
+        Return (problems, proofs, links). The proofs are values taken from the members' replies, which show the inviting
+        node that the replies arrived. The links are this host's addresses on all links but the first.
         """
         try:
             links = choose_links(order, given_addresses(self._arguments)[1:], machine_subnets())
@@ -398,7 +401,10 @@ def _receive_exactly(connection: ssl.SSLSocket, size: int) -> bytes:
 
 
 def _start(arguments: Namespace, files: NodeFiles) -> str | None:
-    """Start the daemon and return None, or return the start command if the user has to run it. May raise JoinFailed."""
+    """Start the daemon on the newly joined host. Raise JoinFailed if systemctl fails.
+
+    With --no-start or without a way to start it, return the command for the user to run instead. Otherwise return None.
+    """
     if problem := replica_setup.begin(files.config):
         progress(arguments, problem)
     if arguments.start is not None or (has_unit() and not arguments.no_start):
@@ -413,7 +419,9 @@ def _start(arguments: Namespace, files: NodeFiles) -> str | None:
     for word in ("enable", "restart"):
         done = systemctl(word, unit)
         if done.returncode:
-            raise JoinFailed(f"systemctl {word} {unit} failed: {done.stderr.strip()}; start the daemon by other means")
+            raise JoinFailed(
+                f"systemctl {word} {unit} failed: {done.stderr.strip()}; fix the unit or start totemd manually"
+            )
     return None
 
 
@@ -442,19 +450,24 @@ def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -
             problem = f"its daemon is not responding ({error})"
         time.sleep(POLL_S)
     raise JoinFailed(
-        f"this host was added as node {nodeid} but has no votes yet: {problem}. See the daemon's log. The reservation "
-        f"lasts {JOIN_TIMEOUT_S} s; to resume, run totemctl cluster join with the same ticket (without --replace)"
+        f"this host was added as node {nodeid} but has no votes yet: {problem}. See the daemon's log. Its reservation "
+        f"in the nodelist lasts {JOIN_TIMEOUT_S} s; to resume, run totemctl cluster join with the same ticket "
+        "(without --replace)"
     )
 
 
 def _why_not_voting(client: blocking.BlockingClient, nodeid: NodeId) -> str:
-    """Return why this node's votes do not count yet, or "" if they do. Raise JoinFailed if they never will."""
+    """Return why this newly joined node's votes do not count towards quorum yet, or "" if they do.
+
+    Raise JoinFailed if the cluster has already removed the node from its nodelist.
+    """
     status = client.status()
     if any(refusal.reason == Reason.UNLISTED for refusal in status.refused_by):
         # A node that rejects us as unlisted has a newer configuration than the one this host received.
         raise JoinFailed(
-            "the cluster dropped this host's reservation because its daemon did not become a member within "
-            f"{JOIN_TIMEOUT_S} s. Stop the daemon (systemctl stop {daemon_unit()}) and run totemctl cluster join again"
+            "the cluster dropped this host's reservation in the nodelist because its daemon did not become a member "
+            f"within {JOIN_TIMEOUT_S} s. Stop the daemon (systemctl stop {daemon_unit()}) and run totemctl cluster "
+            "join again"
         )
     if len(status.members) < 2:
         return "it has found no other node"

@@ -45,7 +45,9 @@ examples:
         "--votes", metavar="V", type=number(1, "number of votes"), default=1, help="this node's votes (default: 1)"
     )
     _add_address(create)
-    create.add_argument("--mcast-addr", metavar="A", help="the ring's multicast address (default: derived from NAME)")
+    create.add_argument(
+        "--mcast-addr", metavar="A", help="the ring's multicast address (default: derived from the cluster's name)"
+    )
     create.add_argument(
         "--mcast-port", metavar="P", type=number(2, "port", 65535), help="the ring's UDP port (default: 5405)"
     )
@@ -53,7 +55,8 @@ examples:
         "--token-ms",
         metavar="M",
         type=number(100, "timeout"),
-        help="totem.token in ms, which then also sets the failure timeout (default: 1 s, 5 s in VMs)",
+        help="set totem.token, in ms. It also determines how long a node may be unreachable before it counts as "
+        "failed; without this option, that takes 1 s (5 s in virtual machines)",
     )
     create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp) or unicast (udpu)")
     create.add_argument("--dry-run", action="store_true", help="print the configuration and write nothing")
@@ -78,16 +81,20 @@ examples:
   totemctl cluster invite --revoke 3f9a0c21""",
     )
     about = invite.add_mutually_exclusive_group()
-    about.add_argument("--list", action="store_true", help="list issued tickets and who used them")
     about.add_argument(
-        "--revoke", metavar="ID", help='revoke a ticket: its id, the ticket, "-" for standard input, or "all"'
+        "--list", action="store_true", help="list the join tickets that this node has issued, and who used them"
+    )
+    about.add_argument(
+        "--revoke",
+        metavar="ID",
+        help='revoke a join ticket, given in full or by id; "-" reads it from standard input, "all" revokes all',
     )
     invite.add_argument(
         "--ttl",
         metavar="SECONDS",
         type=time_up_to(TICKET_TTL_MAX_S, 1),
         default=600.0,
-        help="how long the ticket is valid (default: 600)",
+        help="how many seconds the join ticket is valid (default: 600)",
     )
     invite.add_argument("--node-name", metavar="N", help="only a node of this name may use the ticket")
     invite.add_argument(
@@ -122,10 +129,18 @@ examples:
   totemctl cluster join --address 192.0.2.2 --node-name ling < ticket
   totemctl cluster join --link 192.0.2.2 --link 198.51.100.2""",
     )
-    join.add_argument("ticket", metavar="TICKET", nargs="?", help="the ticket that invite printed (default: prompt)")
+    join.add_argument(
+        "ticket",
+        metavar="TICKET",
+        nargs="?",
+        help="the join ticket printed by `totemctl cluster invite` (default: prompt for it)",
+    )
     join.add_argument("--node-name", metavar="N", help="this node's name (default: the host name)")
     join.add_argument(
-        "--node-id", metavar="I", type=number(1, "node id"), help="this node's id (default: lowest never used)"
+        "--node-id",
+        metavar="I",
+        type=number(1, "node id"),
+        help="this node's id (default: the lowest id that the cluster has never used)",
     )
     join.add_argument(
         "--votes",
@@ -135,17 +150,21 @@ examples:
     )
     _add_address(join)
     start = join.add_mutually_exclusive_group()
-    start.add_argument("--start", metavar="COMMAND", help="how to start the daemon (default: systemctl, if available)")
+    start.add_argument(
+        "--start", metavar="COMMAND", help="shell command that starts the daemon (default: systemctl, if available)"
+    )
     start.add_argument("--no-start", action="store_true", help="do not start the daemon; print how to start it")
     join.add_argument(
-        "--replace", action="store_true", help="move a previous cluster's files aside and join as a new node"
+        "--replace",
+        action="store_true",
+        help="if this host was in a cluster before, move its old files to a backup directory and join as a new node",
     )
     join.add_argument(
         "--timeout",
         metavar="SECONDS",
         type=seconds,
         default=120.0,
-        help="how long to wait for membership (default: 120)",
+        help="seconds to wait for this node to become a voting member (default: 120)",
     )
     _add_files(join)
 
@@ -173,24 +192,35 @@ examples:
   totemctl cluster adopt CODE       on each other node""",
     )
     adopt.add_argument(
-        "code", metavar="CODE", nargs="?", help='the code that the first node printed ("-": standard input)'
+        "code",
+        metavar="CODE",
+        nargs="?",
+        help='the secret code that `totemctl cluster adopt` printed on the first node; "-" reads standard input',
     )
     adopt.add_argument(
         "--transport",
         choices=("udp", "udpu"),
-        help="the managed cluster's transport (default: unchanged, except that knet becomes udpu)",
+        help="the transport to use after the conversion (default: the current one, but udpu instead of knet)",
     )
     adopt.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     way = adopt.add_mutually_exclusive_group()
-    way.add_argument("--finish", action="store_true", help="complete an interrupted adoption on this node")
-    way.add_argument("--undo", action="store_true", help="return to the previous ring (run on each node)")
-    adopt.add_argument("--restart", metavar="COMMAND", help="how to restart the daemon (default: systemctl restart)")
+    way.add_argument(
+        "--finish", action="store_true", help="complete this node's interrupted conversion to a managed cluster"
+    )
+    way.add_argument(
+        "--undo",
+        action="store_true",
+        help="restore the corosync.conf and key from before `totemctl cluster adopt` (run on each node)",
+    )
+    adopt.add_argument(
+        "--restart", metavar="COMMAND", help="shell command that restarts the daemon (default: systemctl restart)"
+    )
     adopt.add_argument(
         "--timeout",
         metavar="SECONDS",
         type=seconds,
         default=60.0,
-        help="how long to wait for quorum after the restart (default: 60)",
+        help="seconds to wait for quorum after the daemon restarts (default: 60)",
     )
     _add_files(adopt)
 
@@ -226,7 +256,9 @@ example:
   totemctl cluster remove pike""",
     )
     remove.add_argument("node", metavar="NODE", help="node id or name")
-    remove.add_argument("--force", action="store_true", help="stop the node's daemon first if it is running")
+    remove.add_argument(
+        "--force", action="store_true", help="remove the node even if it is running, by stopping its daemon first"
+    )
     remove.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
 
 
@@ -237,7 +269,8 @@ def _add_address(parser: argparse.ArgumentParser) -> None:
         metavar="A",
         action="append",
         default=[],
-        help="this node's address on an additional link, or on the first link without --address; up to eight",
+        help="this node's address on one link; repeat for up to eight links. If --address is given, it is the first "
+        "link",
     )
 
 

@@ -16,7 +16,7 @@ from totemd.client.records import Node, NodeLink
 from totemd.errors import printable
 
 LINK_UP_TIMEOUT_S: Final = 5.0
-"""How long to wait for a new link to come up. After a successful probe, pings are answered within a second."""
+"""How long `totemctl cluster link add` waits for the new link to be reported up, which normally takes a second."""
 POLL_S: Final = 0.1
 _NODES: Final = Table({"Name": "<15", "Address": "<15"})
 
@@ -85,7 +85,7 @@ def _by_node(given: list[str]) -> dict[str, str]:
     for words in given:
         node, equals, address = words.partition("=")
         if not (node and equals and address):
-            raise WrongUsage(f'"{words}" is not NODE=ADDRESS, as in ling=198.51.100.2')
+            raise WrongUsage(f'"{words}" is not NODE=ADDRESS, as in node2=198.51.100.2')
         if node in found:
             raise WrongUsage(f"{node} is named twice: give one NODE=ADDRESS per node")
         found[node] = address
@@ -93,9 +93,9 @@ def _by_node(given: list[str]) -> dict[str, str]:
 
 
 def _only_link(node: Node) -> NodeLink:
-    """Return the state of the link to `node` in a ring that has one network and does not monitor it.
+    """Build a link status for `node` in a single-link ring, where the daemon reports none.
 
-    The link counts as up if the node is a ring member or the local node.
+    The link is shown as up if the node is a ring member or the local node.
     """
     up = node.local or node.state == "member"
     return NodeLink(0, node.address, up, "" if up else "the node is not in the ring")

@@ -59,8 +59,12 @@ tested, which also requires --force.
 example:
   totemctl cluster link add hake=198.51.100.1 ling=198.51.100.2""",
     )
-    add_one.add_argument("addresses", metavar="NODE=ADDRESS", nargs="+", help="a node's name or id, and its address")
-    add_one.add_argument("--force", action="store_true", help="add the link even if it does not work everywhere")
+    add_one.add_argument(
+        "addresses", metavar="NODE=ADDRESS", nargs="+", help="each node's address on the new link; NODE is a name or id"
+    )
+    add_one.add_argument(
+        "--force", action="store_true", help="add the link even if some nodes cannot reach each other over it"
+    )
     add_one.add_argument("--timeout", metavar="SECONDS", type=seconds, default=60.0, help="time limit (default: 60)")
     remove = actions.add(
         "remove",

@@ -1,4 +1,4 @@
-"""`totemctl cluster invite`, `remove` and `leave`: membership changes carried out by a member's daemon."""
+"""`totemctl cluster invite`, `remove` and `leave`: ask the local daemon to invite or remove a cluster node."""
 
 import time
 from argparse import Namespace

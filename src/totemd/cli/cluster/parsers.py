@@ -1,6 +1,6 @@
-"""Parsers and help of `totemctl cluster`, imported only when that command is used.
+"""The argument parsers and help texts of `totemctl cluster`, imported only when that command is used.
 
-Each group of commands has a function that adds it. The handlers are in the modules that the targets name.
+Each subcommand names its handler as a `module:function` string.
 """
 
 import argparse
@@ -38,7 +38,9 @@ def _add_views(commands: Commands) -> None:
 example:
   totemctl cluster status --json | jq .configuration.version""",
     )
-    status.add_argument("--compat", action="store_true", help="print the layout of `pvecm status`")
+    status.add_argument(
+        "--compat", action="store_true", help="print the status in the format of Proxmox's `pvecm status`"
+    )
     nodes = commands.add(
         "nodes",
         "cli.cluster.status:nodes",
@@ -74,16 +76,21 @@ example:
   totemctl cluster expected 1 --yes --for 3600""",
     )
     expected.add_argument(
-        "votes", metavar="N", type=number(1, "number of votes"), help="expected votes, at least the votes present"
+        "votes",
+        metavar="N",
+        type=number(1, "number of votes"),
+        help="the new number of expected votes; must not be below the votes currently present",
     )
-    expected.add_argument("--yes", action="store_true", help="apply the change (default: only show its effect)")
+    expected.add_argument(
+        "--yes", action="store_true", help="really set the expected votes (default: only show the effect)"
+    )
     expected.add_argument(
         "--for",
         dest="for_s",
         metavar="SECONDS",
         type=time_up_to(86400, 1),
         default=600.0,
-        help="restore the configured expected votes after this time (default: 600)",
+        help="restore the configured expected votes after this many seconds (default: 600)",
     )
     wait = commands.add(
         "wait-quorum",
@@ -97,7 +104,12 @@ examples:
   totemctl cluster wait-quorum --timeout 60 && echo quorate
   totemctl cluster wait-quorum -- systemctl start guests.target""",
     )
-    wait.add_argument("--timeout", metavar="SECONDS", type=seconds, help="give up after this time (default: never)")
+    wait.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=seconds,
+        help="stop waiting for quorum after this many seconds (default: wait forever)",
+    )
     wait.add_argument(
         "command", metavar="-- CMD ...", nargs=argparse.REMAINDER, help="the command to run once there is quorum"
     )
@@ -120,7 +132,12 @@ example:
   totemctl cluster mcast-addr cluster1 cluster2""",
     )
     mcast.add_argument("name", metavar="NAME")
-    mcast.add_argument("others", metavar="OTHER", nargs="*", help="names of other clusters in this network")
+    mcast.add_argument(
+        "others",
+        metavar="OTHER",
+        nargs="*",
+        help="names of other clusters on this network, to check for a multicast address collision",
+    )
     add_config_option(mcast)
     doctor = commands.add(
         "doctor",
@@ -136,12 +153,21 @@ managed cluster with several links, each link is checked in turn.
 Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""",
     )
     doctor.add_argument(
-        "--seconds", metavar="S", type=seconds, default=5.0, help="how long to listen for other nodes (default: 5)"
+        "--seconds",
+        metavar="S",
+        type=seconds,
+        default=5.0,
+        help="seconds to listen for test packets from other nodes (default: 5)",
     )
     doctor.add_argument(
-        "--port", metavar="P", type=number(2, "port", 65535), help="UDP port for probes (default: the ring's port + 10)"
+        "--port",
+        metavar="P",
+        type=number(2, "port", 65535),
+        help="UDP port for the doctor's test packets (default: the ring's port + 10)",
     )
-    doctor.add_argument("--node", metavar="NODE", help="this host's nodelist entry, if it cannot be detected")
+    doctor.add_argument(
+        "--node", metavar="NODE", help="which node in the nodelist this host is; needed only if that cannot be detected"
+    )
     doctor.add_argument("--keyfile", metavar="FILE", help=_KEYFILE)
     add_file_options(doctor)
     readmit = commands.add(
@@ -160,7 +186,11 @@ Exit status: 0 the wait was ended, 1 the node is unknown or not quarantined, or 
 example:
   totemctl cluster readmit pike    after its cable was replaced""",
     )
-    readmit.add_argument("node", metavar="NODE", help="name or id of the quarantined node")
+    readmit.add_argument(
+        "node",
+        metavar="NODE",
+        help="name or id of the node to readmit, which was excluded (quarantined) for unreliable links",
+    )
     separate = commands.add(
         "separate",
         "cli.cluster.separate:separate",
@@ -175,7 +205,10 @@ example:
   totemctl cluster separate --yes""",
     )
     separate.add_argument(
-        "--yes", "--i-know", action="store_true", help="detach this node (default: only show what would be done)"
+        "--yes",
+        "--i-know",
+        action="store_true",
+        help="really detach this node from its cluster (default: only show what would be done)",
     )
     separate.add_argument("--keyfile", metavar="FILE", help=_KEYFILE)
     add_file_options(separate)

@@ -1,4 +1,4 @@
-"""Connectivity probes of a joining host, sent from the same kind of ring sockets that its daemon will use."""
+"""The network test of `totemctl cluster join`: exchange packets with the members on the ring's own UDP ports."""
 
 import select
 import time
@@ -13,13 +13,17 @@ from totemd.managed.join.messages import TEXT_MAX, TEXTS_MAX
 from totemd.managed.join.probe import PERIOD_S, PROBE_TIMEOUT_S, ProbeOrder, Prober, Proofs
 
 BATCH_MAX = 1000
-"""The most datagrams read from one socket before the deadline is checked again, since a busy ring sends many."""
+"""The maximum number of datagrams that the join's network test reads from a socket between checks of its timeout.
+
+Without a limit, the traffic of a busy ring could keep the test from ending.
+"""
 
 
 def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:
     """Exchange test packets with the cluster's members from this host's `address`, before this host joins.
 
-    Return the problems found (empty if all is well) and the proofs of connectivity to send to the inviting member.
+    Return (problems, proofs). The proofs are values taken from the members' replies, which show the inviting member
+    that the replies arrived.
     """
     settings = TransportSettings(
         kind=TransportKind.UDPU if order.mcast_address is None else TransportKind.UDP,

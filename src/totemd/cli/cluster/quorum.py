@@ -25,7 +25,7 @@ def expected(arguments: Namespace) -> int:
         if status.quorate and votes // 2 + 1 > present and "2Node" not in status.flags:
             # The daemon would reject this, so report it even without --yes.
             raise CommandError(
-                f"cannot set expected votes to {votes}: quorum would need {votes // 2 + 1} votes and be lost, "
+                f"cannot set expected votes to {votes}: quorum would need {votes // 2 + 1} votes and would be lost, "
                 f"with only {counted(present, 'vote')} present"
             )
         configured = configured_votes(status)

@@ -17,16 +17,23 @@ def readmit(arguments: Namespace) -> int:
         node, names = find_node(known, arguments.node), names_of(known)
         label = render.node_label(node.nodeid, names)
         if status.excluded_by:
-            raise CommandError(f"{with_names(exclusion_text(status), names)}: run the command there")
+            raise CommandError(
+                f"{with_names(exclusion_text(status), names)}: run totemctl cluster readmit on a node that imposed "
+                "the quarantine"
+            )
         if any(member.nodeid == node.nodeid for member in status.members):
             raise CommandError(f"node {label} is not quarantined: it is a member of this node's ring")
         try:
             client.readmit(node.nodeid)
         except Refused as refusal:
             if refusal.code == "not_exist":
-                raise CommandError(f"node {label} is not quarantined; totemctl why explains its absence") from None
+                raise CommandError(
+                    f"node {label} is not quarantined; run `totemctl why` to see why it is not in the ring"
+                ) from None
             if refusal.code == "bad_request":
-                raise CommandError("the running daemon is an older totemd, which has no quarantine") from None
+                raise CommandError(
+                    "cannot readmit the node: the running daemon is an older totemd, which never quarantines nodes"
+                ) from None
             raise
     text = f"Ended the quarantine wait of node {label}. It rejoins after a probation of about a second if its links"
     print_result(arguments, f"{text} are clean.", nodeid=node.nodeid, name=node.name)

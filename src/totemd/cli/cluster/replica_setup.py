@@ -23,10 +23,10 @@ from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE
 
 START: Final = "totemd-files serve"
-"""The command that starts the replica when there is no systemd service for it."""
+"""The shell command that starts totemd-files, suggested to the user if no systemd service starts it."""
 
 REPLY_TIMEOUT_S: Final = 2.0
-"""How long to wait for a reply from totemd-files. It is short because the cluster commands work without the reply."""
+"""How long `totemctl cluster` commands wait for totemd-files to reply. It is short, as the reply is optional."""
 
 NAMED_MAX: Final = 20
 
@@ -39,9 +39,9 @@ def start_hint(config: str | Path) -> str:
 
 
 def begin(config: str | Path, state: Path = Path(STATE)) -> str:
-    """Set up the replica on a new node, moving away any database from a previous cluster.
+    """Enable totemd-files on a new node, after moving away any shared files database of a previous cluster.
 
-    Return an error message, or an empty string. An error does not keep this host from being a node.
+    Return an error message, or "" on success. Such an error does not make `cluster create` or `cluster join` fail.
     """
     if start_hint(config):
         return ""
@@ -54,9 +54,9 @@ def begin(config: str | Path, state: Path = Path(STATE)) -> str:
 
 
 def switch_on(config: str | Path, state: Path = Path(STATE)) -> str:
-    """Enable totemd-files.service, so that it starts with the daemon. Return an error message, or an empty string.
+    """Enable totemd-files.service, so that it starts with the daemon. Return an error message, or "" on success.
 
-    If the state directory exists but the service is disabled, the administrator has turned it off, and it stays off.
+    A disabled service that already has a state directory stays disabled, because the administrator turned it off.
     """
     if start_hint(config):
         return ""
@@ -92,7 +92,7 @@ def connect_store() -> Files:
 
 
 def secrets() -> list[str]:
-    """Return the paths of the files under /private, or an empty list if the local store cannot list them."""
+    """Return the paths of the secret shared files (those under /private), or [] if totemd-files cannot list them."""
     try:
         with connect_store() as store:
             return [entry.path for entry in store.list(f"/{PRIVATE}", whole=True) if entry.kind == "file"]

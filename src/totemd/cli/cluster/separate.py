@@ -29,7 +29,10 @@ def separate(arguments: Namespace) -> int:
     found = [path for path in (configuration, keyfile) if path.is_file() and path not in kept]
     name = value_of(document, "totem", "cluster_name") or "its cluster"
     if not found and not kept:
-        raise CommandError(f"there is nothing to move aside: no {configuration}, nothing in {state_dir}")
+        raise CommandError(
+            f"this host is not a cluster node, so there is nothing to move aside: {configuration} does not exist, and "
+            f"{state_dir} holds no state"
+        )
     _check_stopped(arguments.socket)
     files = NodeFiles(configuration, state_dir, str(keyfile))
     if not arguments.yes:
@@ -47,7 +50,7 @@ def separate(arguments: Namespace) -> int:
 
 
 def _options(arguments: Namespace) -> str:
-    """Return the file options given on the command line, quoted for use in a suggested command."""
+    """Return the user's --config, --state-dir and --keyfile options, shell-quoted for a suggested command line."""
     given = {"--config": arguments.config, "--state-dir": arguments.state_dir, "--keyfile": arguments.keyfile}
     return "".join(f" {option} {quote(path)}" for option, path in given.items() if path not in (None, DEFAULT_FILE))
 

@@ -41,7 +41,10 @@ def status(arguments: Namespace) -> int:
 
 
 def _version(client: BlockingClient, status: Status) -> ConfigurationVersion | None:
-    """Return the state of the replicated configuration, or None if unmanaged or the daemon cannot tell."""
+    """Ask the daemon for the version and pending changes of the cluster-wide corosync.conf.
+
+    Return None if the cluster does not replicate its configuration, or if the daemon refuses the request.
+    """
     if status.configuration is None or status.configuration.cluster_id is None:
         return None
     try:
@@ -74,7 +77,7 @@ def compat_text(status: Status, date: str | None = None) -> str:
 
 
 def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVersion | None = None) -> str:
-    """Format the status as text, from the cluster as a whole down to individual nodes."""
+    """Format the output of `totemctl cluster status`: configuration, quorum, warnings, members and absent nodes."""
     known = list(nodes)
     lines = [*cluster_lines(status, change_lines(version, quorate=status.quorate)), *quorum_lines(status)]
     names = names_of(known or status.members)
@@ -164,7 +167,7 @@ def _version_lines(status: Status) -> Iterable[tuple[str, str]]:
 
 
 def _refusal_lines(status: Status) -> Iterable[tuple[str, str]]:
-    """Yield lines about the nodes that reject this node, grouped by reason."""
+    """Yield status lines that name the nodes that refuse to admit this node to their ring, grouped by reason."""
     by_text: dict[tuple[str, str], list[str]] = {}
     for refusal in status.refused_by:
         by_text.setdefault((refusal.text, refusal.remedy), []).append(str(refusal.nodeid))
@@ -214,7 +217,10 @@ def nodes(arguments: Namespace) -> int:
 
 
 def _versions_text(nodes: Iterable[Node], local_version: str) -> str:
-    """Format the table of `totemctl cluster nodes --versions`. An older daemon reports only its own `local_version`."""
+    """Format the table of `totemctl cluster nodes --versions`, which shows the totemd version of each node.
+
+    The local node's version is passed separately, because an older daemon omits versions from its node list.
+    """
     lines = [_VERSIONS.header()]
     for node in nodes:
         version = printable((local_version if node.local else node.version) or "unknown")

@@ -19,7 +19,7 @@ from totemd.diagnosis.detector_messages import lease_text
 RETRY_S: Final = 0.5
 """The interval between attempts to reach a daemon that is not running."""
 ANSWER_MIN_S: Final = 0.5
-"""The minimum time that a running daemon gets to reply, even when the timeout has almost passed."""
+"""The minimum time that `totemctl cluster wait-quorum` gives the daemon to reply, even if --timeout is shorter."""
 
 
 def wait_quorum(arguments: Namespace) -> int:

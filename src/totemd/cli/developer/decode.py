@@ -27,7 +27,10 @@ _MEANINGLESS_FIELDS: Final = frozenset(
 
 @record
 class DecodedPacket:
-    """A decoded datagram. For hex input, `frame` and `time_s` are 0 and the addresses are empty."""
+    """A datagram decoded by `totemctl decode`, with its frame number, time and addresses from the capture file.
+
+    For a packet given in hex on the command line, the number and time are 0 and the addresses are empty.
+    """
 
     frame: int
     time_s: float
@@ -40,8 +43,8 @@ class DecodedPacket:
 def decode_input(text_or_path: str, keys: Sequence[bytes] = ()) -> Iterator[DecodedPacket]:
     """Decode every UDP datagram of a capture file, or a single packet given in hex.
 
-    knet packets encrypted with one of `keys` are decrypted. Raise OperatorError if the input is neither a file nor hex.
-    If the file is damaged, raise it after yielding the packets before the damage.
+    Encrypted knet packets are decrypted with `keys`. Raise OperatorError if the input is neither a file nor hex. A
+    damaged file yields its packets up to the damage, and then raises OperatorError.
     """
     if os.path.exists(text_or_path):
         yield from _decode_capture(text_or_path, keys)
@@ -86,7 +89,7 @@ def render(packet: DecodedPacket, start_s: float = 0.0) -> str:
 
 
 def has_error(value: Any) -> bool:
-    """Return whether any part of a packet description failed to parse."""
+    """Return whether a decoded packet, given as nested dicts and lists, contains a parse error at any level."""
     if isinstance(value, dict):
         return isinstance(value.get("error"), dict) or any(has_error(item) for item in value.values())
     return isinstance(value, list) and any(has_error(item) for item in value)
@@ -139,7 +142,7 @@ def _endpoint(address: str, port: int) -> str:
 
 
 def _lines(fields: dict[str, Any], name: str, depth: int) -> Iterator[str]:
-    """Yield one line with the scalar values of `fields`, then its nested parts, indented."""
+    """Format a decoded packet as text: one line with its simple fields, then indented lines for nested structures."""
     kind = fields.get("kind", name)
     words = [name] if name and name != kind else []
     words += [kind] if kind else []

@@ -33,7 +33,7 @@ POLL_S: Final = 0.05
 
 
 class Narrator:
-    """The narrator, which prints the demo's text (except with --json) and collects its results."""
+    """The printer of the demo's step-by-step commentary. It also collects the results for --json output."""
 
     def __init__(self, signals: Signals, *, as_json: bool) -> None:
         self.signals = signals
@@ -49,13 +49,13 @@ class Narrator:
         self.say(f"\n== {title}")
 
     def start(self, *daemons: Daemon) -> None:
-        """Start the daemons together, deferring signals until every process is recorded for cleanup."""
+        """Start the demo's daemons. Ctrl-C is deferred meanwhile, so that cleanup knows every started process."""
         with self.signals.held():
             for daemon in daemons:
                 daemon.start()
 
     def limit_s(self) -> float:
-        """Return the timeout for the demo's next step: STEP_LIMIT_S, capped by the demo's remaining time."""
+        """Return the timeout for the demo's next step: the limit per step, or the demo's remaining time if less."""
         return max(0.0, min(STEP_LIMIT_S, self._deadline_s - time.monotonic()))
 
     def wait(self, what: str, done: Callable[[], bool]) -> float:
@@ -133,14 +133,14 @@ def _form(narrator: Narrator, cluster: Cluster) -> None:
 def _one_order(narrator: Narrator, cluster: Cluster) -> None:
     total = MESSAGES_PER_CLIENT * len(cluster.daemons)
     narrator.step(f"2. Three clients multicast {MESSAGES_PER_CLIENT} messages each, all at once")
-    narrator.say("   Each node numbers what it receives and hashes it, order included.")
+    narrator.say("   Each node counts the messages that it receives, and hashes them in the order of delivery.")
     senders = SenderGroup(cluster.daemons, narrator.limit_s())
     narrator.wait(f"{total} deliveries on each node", senders.finished)
     for name, (count, digest) in senders.results.items():
         narrator.say(f"   {name:<8} {count} messages, sha256 {digest[:32]}...")
     if len(set(senders.results.values())) != 1:
         raise DemoFailed("the nodes do not agree on the order of messages")
-    narrator.say("   The same messages in the same order everywhere.")
+    narrator.say("   All nodes received the same messages in the same order.")
     narrator.facts["order"] = {name: {"messages": n, "sha256": h} for name, (n, h) in senders.results.items()}
 
 
@@ -148,7 +148,9 @@ def _crash(narrator: Narrator, cluster: Cluster) -> None:
     first, second, victim = cluster.daemons
     narrator.step(f"3. {victim.name} is killed (kill -9 {victim.pid})")
     took_s = _kill(narrator, victim, [first, second])
-    narrator.say(f"   {first.name} and {second.name} agree on a membership without it, {took_s:.1f} s after the kill.")
+    narrator.say(
+        f"   {first.name} and {second.name} agree on a membership without {victim.name}, {took_s:.1f} s after the kill."
+    )
     narrator.say("   Two of three votes are a majority: the cluster stays quorate.")
     narrator.facts["crash_noticed_s"] = round(took_s, 2)
 
@@ -182,7 +184,7 @@ def _stop(narrator: Narrator, cluster: Cluster) -> None:
 
 
 def _kill(narrator: Narrator, victim: Daemon, survivors: list[Daemon]) -> float:
-    """SIGKILL `victim` and return the seconds until all survivors have a regular configuration without it."""
+    """Kill the daemon `victim` with SIGKILL, and return the seconds that the others take to form a ring without it."""
     watchers = [MembershipWatcher(survivor, victim.nodeid, narrator.limit_s()) for survivor in survivors]
     begin_s = time.monotonic()
     victim.kill()
@@ -225,7 +227,7 @@ def quorate(daemon: Daemon) -> bool:
 
 
 class Worker:
-    """A thread that runs a client of one daemon. `finished` raises DemoFailed if the thread failed."""
+    """The base class for the demo's client threads, each connected to one of the demo's daemons."""
 
     def __init__(self, daemon: Daemon, limit_s: float) -> None:
         self.daemon = daemon
@@ -264,7 +266,7 @@ class Worker:
 
 
 class MembershipWatcher(Worker):
-    """A worker that records when a given node disappears from its daemon's membership."""
+    """A demo client thread that records the time at which a given node disappears from the ring membership."""
 
     def __init__(self, daemon: Daemon, gone: int, limit_s: float) -> None:
         super().__init__(daemon, limit_s)
@@ -321,5 +323,5 @@ class SenderGroup:
 
     @property
     def results(self) -> dict[str, tuple[int, str]]:
-        """The message count and the hash of the ordered messages, by node name."""
+        """For each node's name, the number of messages delivered there and a hash of them in delivery order."""
         return {sender.daemon.name: (sender.count, sender.digest.hexdigest()) for sender in self._senders}

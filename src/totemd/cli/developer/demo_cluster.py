@@ -146,7 +146,7 @@ class Cluster:
 
 
 def configuration(daemons: list[Daemon], group: str, port: int) -> str:
-    """Return the corosync.conf of all nodes. Its short token timeout is also the failure timeout."""
+    """Return the corosync.conf for the demo's nodes. Its token timeout is short, so failures are detected quickly."""
     nodes = "".join(
         f"    node {{\n        ring0_addr: {daemon.address}\n        name: {daemon.name}\n"
         f"        nodeid: {daemon.nodeid}\n    }}\n"

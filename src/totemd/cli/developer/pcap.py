@@ -35,7 +35,8 @@ _UDP_HEADER: Final = Struct(">HHHH")
 class Datagram:
     """A UDP datagram from a capture file, with its time and addresses.
 
-    `frame` is the number of the frame that completed it, counting from 1 as Wireshark does.
+    `frame` is its frame number as shown by Wireshark. A fragmented datagram has the number of the last fragment to
+    arrive.
     """
 
     frame: int

@@ -1,4 +1,4 @@
-"""`totemctl simulate`: run simulated clusters by seed and report violations.
+"""`totemctl simulate`: simulate one cluster with random faults per seed, and report violated protocol guarantees.
 
 The simulator is in `totemd.sim`. This module has the worker processes, the progress display and the report.
 """
@@ -32,15 +32,17 @@ EXIT_VIOLATION: Final = 1
 EXIT_INTERRUPTED: Final = 130
 
 CHUNK: Final = 8
-"""The number of seeds that a worker process takes at a time."""
+"""The number of simulation runs (one per random seed) that are handed to a worker process at a time."""
 
 PROGRESS_S: Final = 1.0
-"""The interval between progress updates on a terminal. If standard error is not one, it is ten times as long."""
+"""The interval between progress updates of `totemctl simulate` on a terminal. Otherwise it is ten times as long."""
 
 
 @record
 class Job:
-    """The range of cluster sizes and the fault sets that apply to all seeds of one `totemctl simulate` command."""
+    """The settings shared by all runs of one `totemctl simulate` command: cluster sizes and kinds of faults to
+    inject.
+    """
 
     nodes: tuple[int, int]
     faults: str
@@ -164,7 +166,7 @@ def _prepare_worker() -> None:
 
 
 class _Progress:
-    """Totals over the finished seeds, with a periodic progress line."""
+    """The running totals of finished simulation runs, which are printed periodically as a progress line."""
 
     def __init__(self, total: int, *, quiet: bool) -> None:
         self.total = total
@@ -323,7 +325,7 @@ def _report(job: Job, schedule: Schedule, violations: list[Violation], arguments
 
 
 def _save(path: Path, text: str, out: TextIO) -> None:
-    """Write a schedule to a file and print the command that replays it."""
+    """Write a simulation's fault schedule to a file, and print the command that replays it."""
     try:
         path.write_text(text, encoding="utf-8")
     except OSError as error:

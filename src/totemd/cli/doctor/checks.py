@@ -37,7 +37,10 @@ IGMP_TIMEOUT_S: Final = 260
 """The time without a query after which a snooping switch drops group members (RFC 3376, group membership interval)."""
 FAILOVER_LONG_S: Final = 30.0
 DISK_NEEDED_BYTES: Final = 1024 * 1024
-"""The number of bytes that the disk check writes: the space that a large configuration takes with its history."""
+"""The size of the test file that the doctor writes to check for disk space.
+
+It approximates the space needed by a large corosync.conf and its earlier versions.
+"""
 DISK_LOW_MIB: Final = 64
 
 SEE_RULES: Final = (
@@ -70,7 +73,7 @@ def check_service() -> Iterator[Finding]:
     """Check that the units that require corosync.service can start."""
     if units := left_without_corosync():
         text = f"{', '.join(units)} cannot start: corosync.service is required, but the daemon runs as totemd.service"
-        yield problem("service", text, "on a stopped node: totemctl replace-corosync")
+        yield problem("service", text, "stop the cluster services on this node, then run totemctl replace-corosync")
 
 
 def check_names(configuration: Configuration) -> Iterator[Finding]:
@@ -84,13 +87,21 @@ def check_names(configuration: Configuration) -> Iterator[Finding]:
             found = resolve(name, family)
         except OSError as error:
             failed = True
-            yield problem("names", f"{name} cannot be resolved: {error}", "add it to /etc/hosts, or use its address")
+            yield problem(
+                "names",
+                f"{name} cannot be resolved: {error}",
+                "add the node's host name to /etc/hosts, or use its IP address in the nodelist",
+            )
             continue
         address = choose(found, family)
         if address is not None and is_loopback(address) and len(configuration.nodes) > 1:
             failed = True
             text = f"{name} resolves to the loopback address {address}"
-            yield problem("names", text, f"remove {name} from the loopback line of /etc/hosts, or use its address")
+            yield problem(
+                "names",
+                text,
+                f"remove {name} from the loopback line of /etc/hosts, or use its IP address in the nodelist",
+            )
     if not by_name:
         yield ok("names", "all nodes are listed by address; no names need to be resolved")
     elif not failed:
@@ -137,9 +148,9 @@ def _check_interface(configuration: Configuration, interface: Interface) -> Iter
 
 
 def _check_mtu(configuration: Configuration, interface: Interface) -> Finding:
-    """Check that a full-size packet fits the interface's MTU.
+    """Check that the ring's largest packet fits the MTU of the local interface.
 
-    A larger packet is still sent, in fragments. The network probes test whether those arrive.
+    A packet that does not fit is sent in IP fragments. The doctor's network test checks separately that those arrive.
     """
     netmtu, mtu = configuration.totem.netmtu_bytes, interface.mtu_bytes
     needed = full_datagram_bytes(configuration) + IP_UDP_HEADERS[configuration.transport.ipv6]
@@ -166,7 +177,10 @@ def _check_bridge(interface: str, *, ipv6: bool = False) -> Iterator[Finding]:
             "igmp", f"the bridge {bridge} uses snooping but is not a querier: {snooping_warning(ipv6=ipv6)}", remedy
         )
     else:
-        yield ok("igmp", f"the bridge {bridge} {'is a querier' if found[1] else 'does not snoop'}")
+        yield ok(
+            "igmp",
+            f"the bridge {bridge} {'is a querier for multicast groups' if found[1] else 'does not snoop multicast'}",
+        )
 
 
 def full_datagram_bytes(configuration: Configuration) -> int:
@@ -175,7 +189,10 @@ def full_datagram_bytes(configuration: Configuration) -> int:
 
 
 def check_timeouts(configuration: Configuration, status: Status | None = None) -> Iterator[Finding]:
-    """Report the failure timeout and the failover time, from the daemon if it runs, else from corosync.conf."""
+    """Report how soon a failed node is detected (failure timeout) and the others resume without it (failover time).
+
+    The values come from the running daemon, or else from corosync.conf.
+    """
     running = None if status is None else status.failure_timeout
     timeout = running or configured(configuration)
     text = "; ".join(timeout_lines(timeout))
@@ -210,18 +227,18 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
 
 
 def may_fail(votes: Iterable[int], spare: int) -> int:
-    """Return how many nodes may fail in the worst case without losing more than `spare` votes.
+    """Return how many nodes can fail without loss of quorum, assuming that those with the most votes fail first.
 
-    `votes` holds the number of votes of each node.
+    `votes` holds each node's votes, and `spare` is the number of votes that the cluster has beyond quorum.
     """
     lost = accumulate(sorted(votes, reverse=True))
     return sum(1 for _ in takewhile(lambda votes: votes <= spare, lost))
 
 
 def check_ports(configuration: Configuration, status: Status | None, *, refused: bool = False) -> Iterator[Finding]:
-    """Check that the ring's ports are free or used by the daemon, and check the firewall.
+    """Check that the ring's UDP ports are free or used by totemd, and that the firewall does not block them.
 
-    `refused` means that a daemon may be running but denies access to this user.
+    `refused` is true if this user may not connect to the daemon, so that it is unknown whether the daemon is running.
     """
     transport = configuration.transport
     ports = (transport.port,) if transport.kind is TransportKind.UDPU else (transport.port - 1, transport.port)
@@ -236,17 +253,24 @@ def check_ports(configuration: Configuration, status: Status | None, *, refused:
             yield unknown("ports", text, "run as root")
         elif free:
             text = f"the daemon is running, but nothing is bound to UDP {port} on {transport.local_address}"
-            yield problem("ports", text, "check whether it uses another configuration: totemctl cluster status")
+            yield problem(
+                "ports", text, "check whether the running daemon uses another configuration: totemctl cluster status"
+            )
         else:
             text = f"UDP {port} on {transport.local_address} is in use, but no totemd responds on this host"
-            yield problem("ports", text, f"stop the process that uses it (corosync?): ss -ulpn 'sport = {port}'")
+            yield problem(
+                "ports",
+                text,
+                f"stop the process that uses the port, possibly corosync; to find it, run ss -ulpn 'sport = {port}'",
+            )
     yield _check_firewall(configuration, status, " and ".join(map(str, ports)))
 
 
 def _check_firewall(configuration: Configuration, status: Status | None, ports: str) -> Finding:
-    """Check that the firewall admits the ring's ports and the join port.
+    """Check whether the local firewall may block the ring's UDP ports, or the TCP port on which new nodes join.
 
-    A ring of all nodes proves that ring traffic passes. Beyond that, this only detects whether any rule drops packets.
+    The UDP ports count as open if all nodes are in the ring. For ports not known to be open, the check warns if any
+    firewall rule drops incoming packets. It does not work out which ports a rule matches.
     """
     whole = status is not None and len(status.members) == len(configuration.nodes) > 1
     join = f"TCP {configuration.join_port}" if configuration.cluster_id else ""
@@ -286,7 +310,9 @@ def check_key(configuration: Configuration) -> Iterator[Finding]:
         yield unknown("key", f"{path} cannot be accessed: {error.strerror}", "run as root")
         return
     except OSError as error:
-        yield problem("key", f"{path}: {error.strerror}", "copy the key file from another node, or join again")
+        yield problem(
+            "key", f"{path}: {error.strerror}", "copy the key file from another node, or join the cluster again"
+        )
         return
     if stat.S_IMODE(status.st_mode) & 0o077:
         yield problem("key", f"{path} is accessible to users other than its owner", f"chmod 600 {path}")
@@ -310,12 +336,12 @@ def _check_key_content(path: Path, configuration: Configuration, how: str) -> Fi
             which = f", key {keys.sending.ident.hex()}"
             which += f", and {len(keys.accepted)} more are accepted" if keys.accepted else ""
     except TotemdError as error:
-        return problem("key", str(error), "copy the key file from another node, or join again")
-    return ok("key", f"{path}: {how}{which}; only its owner can read it")
+        return problem("key", str(error), "copy the key file from another node, or join the cluster again")
+    return ok("key", f"packets are {how}{which}; the key file {path} is readable only by its owner")
 
 
 def check_disk(directory: Path) -> Iterator[Finding]:
-    """Check that the state directory has room for ring numbers and configuration changes."""
+    """Check that the state directory has disk space for saving the ring id and new configuration versions."""
     remedy = f"free up space: df -h {directory}; df -i {directory}"
     try:
         with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
@@ -359,18 +385,25 @@ def check_clock() -> Iterator[Finding]:
 
 
 def check_daemon(configuration: Configuration, status: Status | None, reason: str) -> Iterator[Finding]:
-    """Check that the daemon is running with this configuration version and has quorum."""
+    """Check that the daemon is running, uses the config_version found in corosync.conf, and has quorum."""
     if status is None:
         yield unknown("daemon", f"skipped the checks that need a running daemon: {reason}")
         return
     in_force = status.configuration
     if in_force is not None and in_force.version != configuration.config_version:
         text = f"running with version {in_force.version}, but the file is version {configuration.config_version}"
-        yield problem("daemon", text, "totemctl cluster config diff shows the difference; then apply or reload")
+        yield problem(
+            "daemon",
+            text,
+            "compare corosync.conf with the running configuration (totemctl cluster config diff), then activate the "
+            "file with totemctl cluster config apply or totemctl reload",
+        )
     elif status.quorate:
         yield ok("daemon", f"running with quorum: {status.votes.total} of {status.votes.expected} votes")
     elif lease := lease_text(status):
         yield problem("daemon", f"running without quorum: {lease}", "wait, then check again")
     else:
         text = f"running without quorum: {status.votes.total} of {status.votes.expected} votes are present"
-        yield problem("daemon", text, "start the missing nodes; if they are running, see `network` below")
+        yield problem(
+            "daemon", text, "start the missing nodes; if they are running, see the results of the `network` check below"
+        )

@@ -86,21 +86,28 @@ def examine(
     except (OperatorError, MachineError) as error:
         in_force = _active_configuration(arguments)
         if in_force is None:
-            yield problem("configuration", str(error), "run totemd -t; checks that need the file were skipped")
+            yield problem(
+                "configuration",
+                str(error),
+                "fix corosync.conf and test it with totemd -t; the checks that need this file were skipped",
+            )
             yield from check_clock()
             yield from check_links(networks)
             return
         yield problem(
             "configuration",
             str(error),
-            "check the file with totemd -t; the checks below use the active configuration instead",
+            "check corosync.conf with totemd -t; the checks below use the running daemon's configuration instead",
         )
         configuration = in_force
     links = list(each_link(configuration, status))
     last = links[-1][0]
     if arguments.port and link_port(arguments.port, last) > PORT_MAX:
         most = PORT_MAX - link_port(0, last)
-        raise WrongUsage(f"--port {arguments.port} leaves no port for probes on link {last}; the maximum is {most}")
+        raise WrongUsage(
+            f"--port {arguments.port} is too high: each link uses a higher port, which leaves no port for probes on "
+            f"link {last}; the maximum is {most}"
+        )
     yield from check_configuration(configuration)
     yield from check_names(configuration)
     for number, on_link, _ in links:
@@ -135,7 +142,7 @@ def ask_daemon(arguments: Namespace) -> DaemonReply:
 
 
 def _active_configuration(arguments: Namespace) -> Configuration | None:
-    """Return the configuration that a managed node's daemon is using, or None if it cannot be obtained."""
+    """Fetch the configuration in use from the running daemon of a managed cluster. Return None if that fails."""
     try:
         with connect(arguments) as client:
             node = arguments.node or str(client.welcome.nodeid)
@@ -146,10 +153,7 @@ def _active_configuration(arguments: Namespace) -> Configuration | None:
 
 
 def probe_port(ring_port: int) -> int:
-    """Return the default UDP port for the doctor's probes.
-
-    It is PORT_DISTANCE above the ring's port, or that far below it if the result would exceed the highest port.
-    """
+    """Return the default UDP port for the doctor's test packets: the ring's port + 10, or - 10 if that is too high."""
     above = ring_port + PORT_DISTANCE
     return above if above <= PORT_MAX else ring_port - PORT_DISTANCE
 
@@ -157,11 +161,15 @@ def probe_port(ring_port: int) -> int:
 def check_network(
     configuration: Configuration, status: Status | None, port: int | None, seconds: float
 ) -> Iterator[Finding]:
-    """Check connectivity to each other node, from ring membership and by UDP probes if it also runs `doctor`."""
+    """Check connectivity between this node and every other node.
+
+    Nodes that run `totemctl cluster doctor` at the same time are tested with UDP packets. Any other node counts as
+    reachable if it is in the ring.
+    """
     others = {node.nodeid: node for node in configuration.nodes if node.nodeid != configuration.local.nodeid}
     names = {nodeid: f"{node.name or node.address} ({nodeid})" for nodeid, node in others.items()}
     if not others:
-        yield ok("network", "this is the only node")
+        yield ok("network", "this is the only node, so there are no connections to test")
         return
     in_ring = {member.nodeid for member in status.members} if status is not None else set()
     exchange = Exchange(
@@ -221,7 +229,8 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
         yield problem(
             "network",
             text,
-            f"open the ring's UDP ports there, and {port} for these probes; check the route from here to there",
+            f"in the firewall of {name}, open the ring's UDP ports and the doctor's test port {port}; also check the "
+            "route to that node",
         )
         return
     if multicast:
@@ -232,7 +241,7 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
             remedy = "enable an IGMP querier or disable snooping on the switches, or use transport: udpu"
             yield problem("multicast", text, remedy)
         else:
-            yield ok("multicast", f"works both ways between this node and {name}")
+            yield ok("multicast", f"multicast works both ways between this node and {name}")
     else:
         yield ok("network", f"unicast works both ways between this node and {name}")
     small_only = [
@@ -249,11 +258,16 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
 
 
 def _check_size(found: Echo, name: str) -> Finding:
-    """Report whether full-size pings reach a node and return: the MTU check for nodes that do not run doctor."""
+    """Report whether a node answered pings as large as the ring's largest packet.
+
+    This tests the path MTU to nodes that are not running `totemctl cluster doctor` at the same time.
+    """
     if found.full:
         return ok("mtu", f"full packets pass to {name} and back")
     text = f"full packets to {name} or back are lost, small ones pass"
-    return problem("mtu", text, "use the same MTU on all nodes and between them, or lower totem.netmtu")
+    return problem(
+        "mtu", text, "use the same MTU on all nodes and on the switches and routers between them, or lower totem.netmtu"
+    )
 
 
 def _check_offset(peer: Peer, name: str) -> Iterator[Finding]:
@@ -267,7 +281,11 @@ def _check_offset(peer: Peer, name: str) -> Iterator[Finding]:
         difference = f"{duration(abs(ahead_s))} {'ahead' if ahead_s > 0 else 'behind'}"
     text = f"the clock of {name} is {difference} (round trip {duration(round_trip_s)})"
     if abs(ahead_s) >= CLOCK_PROBLEM_S:
-        yield problem("clock", text, "synchronize both clocks (chrony, ntpd): ticket expiry depends on them")
+        yield problem(
+            "clock",
+            text,
+            "synchronize the clocks of both nodes (chrony, ntpd), or join tickets will expire at the wrong time",
+        )
     elif abs(ahead_s) >= CLOCK_ADVICE_S:
         yield advice("clock", text, "synchronize both clocks (chrony, ntpd) so that logs can be compared")
     else:
@@ -281,11 +299,14 @@ def _check_snooping(
     if status is not None and members and status.last_change is not None:
         age_s = status.last_change.time_ago_s
         if age_s > IGMP_TIMEOUT_S:
-            return ok("igmp", f"the ring has been stable for {duration(age_s)}, longer than the snooping timeout")
+            return ok(
+                "igmp",
+                f"the ring has been stable for {duration(age_s)}, longer than a switch's multicast snooping timeout",
+            )
         if lasted_s <= IGMP_TIMEOUT_S:
             text = f"the ring is {duration(age_s)} old, too young to tell: {snooping_warning(ipv6=ipv6)}"
             return unknown("igmp", text, f"check again after {duration(IGMP_TIMEOUT_S)}")
     if heard and lasted_s > IGMP_TIMEOUT_S:
-        return ok("igmp", f"probes arrived for {duration(lasted_s)}, longer than the snooping timeout")
+        return ok("igmp", f"probes arrived for {duration(lasted_s)}, longer than a switch's multicast snooping timeout")
     text = f"not checked, because that takes more than {duration(IGMP_TIMEOUT_S)}: {snooping_warning(ipv6=ipv6)}"
     return unknown("igmp", text, "run doctor --seconds 300 on two nodes at once, or check again when the ring is older")

@@ -50,11 +50,13 @@ def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def _check_replicas(count: int, absent: int, start_hint: str) -> Finding:
-    """Report how many more replicas may fail. Writes need more than half of all replicas."""
+    """Report how many more replicas can fail before the shared files lose their majority and become read-only."""
     text = f"{count - absent} of {_replicas(count)}" if absent else _replicas(count)
     may_fail = count - absent - count // 2 - 1
     if may_fail > 0:
-        return ok("files", f"the shared files are writable; {text}, of which {may_fail} may fail")
+        return ok(
+            "files", f"the shared files are writable; {text}, of which {may_fail} may fail without blocking writes"
+        )
     remedy = start_hint if absent else "run replicas on three nodes: systemctl enable --now totemd-files"
     return advice("files", f"the shared files are writable; {text}, but read-only if one more fails", remedy)
 

@@ -13,9 +13,9 @@ from totemd.knet.link import MTU_MIN
 def each_link(
     configuration: Configuration, status: Status | None
 ) -> Iterator[tuple[int, Configuration, Status | None]]:
-    """Yield each link's number, with the configuration and status as if it were the only link.
+    """Yield (link number, configuration, status) for each link, so that single-link checks can run on every link.
 
-    The configuration has the link's addresses and port. The status has only the members reachable over the link.
+    Each configuration has only that link's addresses and port. Each status has only the members reachable over it.
     """
     transport = configuration.transport
     knet = transport.knet
@@ -37,9 +37,9 @@ def each_link(
 
 
 def _as_udpu(configuration: Configuration, mtu_bytes: int) -> Configuration:
-    """Return the configuration of one knet link rewritten as udpu (one port, unicast only), for the doctor's checks.
+    """Return a single-link knet configuration with its transport changed to udpu, so that the udpu checks apply to it.
 
-    If `mtu_bytes` is 0, knet discovers the link's MTU at run time, so the minimum MTU is assumed.
+    `mtu_bytes` is the link's configured MTU. If it is 0 (automatic discovery), the minimum MTU is assumed.
     """
     transport = replace(configuration.transport, kind=TransportKind.UDPU, knet=None)
     netmtu_bytes = mtu_bytes or MTU_MIN[transport.ipv6]
@@ -75,10 +75,10 @@ def named(configuration: Configuration, number: int, findings: Iterable[Finding]
 
 
 def check_links(networks: Mapping[int, Iterable[render.NodeAndLink]]) -> Iterator[Finding]:
-    """Report latency and loss of the links that are up. The daemon's own warnings cover those that are down.
+    """Report the latency and packet loss of each link that is up.
 
-    The daemon considers a link up, whatever its loss, until no ping has been answered for a while. It has no loss
-    threshold, so this check does not invent one and leaves the figures for the user to judge.
+    Loss is never flagged as a problem, because the daemon has no loss threshold either: a link is up as long as it
+    answers some pings. Links that are down are reported by the daemon's own warnings.
     """
     for number, there in networks.items():
         for node, link in there:

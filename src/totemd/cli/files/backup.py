@@ -37,7 +37,7 @@ COMPRESSIONS: Final[Mapping[str, Callable[..., Any]]] = {
     ".bz2": bz2.open,
     ".xz": lzma.open,
 }
-"""The function that opens a compressed archive, by file name suffix."""
+"""A map from an archive's file name suffix, such as ".gz", to the function that opens it with that compression."""
 
 NOBODY: Final = 65534
 
@@ -87,7 +87,7 @@ def backup(arguments: Namespace) -> int:
 
 
 def _why_not_current(files: Files) -> str:
-    """Wait until the replica has every acknowledged write. Return why that cannot be confirmed, or "" on success."""
+    """Wait until the local replica of the shared files is up to date. Return "", or the reason why it may not be."""
     # The status alone may predate a network partition.
     try:
         files.barrier()
@@ -99,7 +99,11 @@ def _why_not_current(files: Files) -> str:
 
 
 def _check_replica(files: Files, status: Mapping[str, Any], outdated: str, file: str) -> None:
-    """Raise CommandError if a backup of this replica would be worthless, or could destroy a better one in `file`."""
+    """Raise CommandError if the local replica of the shared files is unfit for a backup to `file`.
+
+    A replica that is both empty and out of date is never backed up. A replica that is empty, damaged or from another
+    cluster may not overwrite an existing non-empty archive.
+    """
     is_empty = status["entries"] <= 2 and all(entry.path == f"/{PRIVATE}" for entry in files.list(whole=True))
     if is_empty and outdated:
         raise CommandError(f"no backup was written, because this node's replica is empty and not current: {outdated}")
@@ -126,7 +130,7 @@ def _is_archive_with_entries(path: Path) -> bool:
 
 
 def _sync_name(archive: Path) -> None:
-    """Make the archive's directory entry durable. May raise OSError."""
+    """Call fsync on the directory of the backup archive, so that the new file survives a crash. May raise OSError."""
     try:
         sync_directory(archive.parent)
     except OSError as error:

@@ -43,7 +43,13 @@ or may differ, and exits with status 1. Try another node then.
 example:
   totemctl files restore --at 10m /web      after `rm -r` of the wrong directory""",
     )
-    restore.add_argument("--at", metavar="TIME", required=True, type=parse_time, help="the time to restore to")
+    restore.add_argument(
+        "--at",
+        metavar="TIME",
+        required=True,
+        type=parse_time,
+        help="restore the files to the state that they had at this time",
+    )
     add_path(restore)
     outcome = commands.add(
         "outcome",
@@ -54,7 +60,9 @@ example:
         """\
 Exit status: 0 applied, 1 not applied (and never will be) or error, 2 no quorum, 4 unknown, 64 usage error.""",
     )
-    outcome.add_argument("name", metavar="CHANGE", help="the change's name, from the timeout error message")
+    outcome.add_argument(
+        "name", metavar="CHANGE", help="the id of the write to look up, as printed in its timeout error"
+    )
 
 
 def _add_archive_commands(commands: Commands) -> None:
@@ -75,7 +83,7 @@ replica never replaces an archive that has entries.
 example:
   totemctl files backup /var/backups/files.tar.gz""",
     )
-    backup.add_argument("file", metavar="FILE", help="the archive, - for standard output")
+    backup.add_argument("file", metavar="FILE", help="the tar archive to write, or - for standard output")
     import_ = commands.add(
         "import",
         "cli.files.backup:import_",
@@ -96,8 +104,16 @@ examples:
   totemctl files import /srv/configuration
   totemctl files import /var/lib/pve-cluster/config.db""",
     )
-    import_.add_argument("--replace", action="store_true", help="replace top-level entries that have the same names")
-    import_.add_argument("--without-private", action="store_true", help="do not import secrets")
     import_.add_argument(
-        "source", metavar="FILE", help="the archive, the directory or the database; - for an archive on standard input"
+        "--replace",
+        action="store_true",
+        help="replace existing top-level files and directories that also occur in the imported source",
+    )
+    import_.add_argument(
+        "--without-private", action="store_true", help="do not import the secret files that would go under /private"
+    )
+    import_.add_argument(
+        "source",
+        metavar="FILE",
+        help="the tar archive, directory or pmxcfs database to import; - reads an archive from standard input",
     )

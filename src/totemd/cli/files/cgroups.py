@@ -15,7 +15,7 @@ from typing import Final
 PREFIX: Final = "totemd-lock-"
 
 EMPTY_S: Final = 2.0
-"""How long to wait for killed processes to exit. A process stuck in the kernel can take longer."""
+"""The longest time to wait for a cgroup's killed processes to exit, since one may be stuck in the kernel."""
 
 
 class Cgroup:
@@ -85,7 +85,7 @@ def create() -> Cgroup | None:
 
 
 def destroy_abandoned() -> None:
-    """Kill and remove the lock cgroups under this process's cgroup whose owners have died."""
+    """Remove the child cgroups left behind by `totemctl lock` commands that died, and kill the processes in them."""
     parent = own_cgroup()
     with suppress(OSError):
         for path in () if parent is None else parent.glob(f"{PREFIX}*"):

@@ -151,7 +151,9 @@ def limits(arguments: Namespace) -> int:
 def forget(arguments: Namespace) -> int:
     """Run `totemctl files forget`, which stops counting absent replicas towards the write majority."""
     if arguments.lost == (arguments.node is not None):
-        raise WrongUsage("specify either NODE or --lost")
+        raise WrongUsage(
+            "specify either NODE or --lost: NODE forgets one node's replica, --lost forgets all absent replicas"
+        )
     if arguments.lost:
         return _forget_lost(arguments)
     with connected(arguments) as files:
@@ -162,7 +164,10 @@ def forget(arguments: Namespace) -> int:
             raise CommandError(f"no replica on node {arguments.node!r}: expected the name or id of one of {known}")
         replica = found[0]
         if replica["here"]:
-            raise CommandError(f"the replica on {replica['name']} is present: stop totemd-files there first")
+            raise CommandError(
+                f"only an offline replica can be forgotten, but the replica on {replica['name']} is present: stop "
+                "totemd-files there first"
+            )
         files.forget(replica["nodeid"])
     print_result(arguments, f"Forgot the replica on {replica['name']}.", nodeid=replica["nodeid"], name=replica["name"])
     return 0
@@ -176,7 +181,7 @@ def _forget_lost(arguments: Namespace) -> int:
         damaged = [replica["name"] for replica in status["copies"] if replica.get("damaged")]
         if status["reason"] not in ("no_majority", "damaged"):
             why = printable(status["text"]) or "the shared files are writable"
-            raise CommandError(f"--lost applies only when missing replicas block writes: {why}")
+            raise CommandError(f"--lost applies only when missing replicas block writes, which is not the case: {why}")
         if arguments.yes:
             files.go_on()
     sentences = []

@@ -1,4 +1,4 @@
-"""Checks that a tree fits into the shared files, made before anything is changed."""
+"""Checks made before a directory tree is uploaded to the shared files: valid entries, and enough free space."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
@@ -17,7 +17,7 @@ NAMED_MAX: Final = 20
 
 
 def listed(texts: Sequence[str], separator: str = ", ") -> str:
-    """Format `texts` as a list for a message. Only the first NAMED_MAX are shown, followed by "and N more"."""
+    """Join `texts` into a list for a message. A long list is cut short and ends with "and N more"."""
     more = [f"and {len(texts) - NAMED_MAX} more"] if len(texts) > NAMED_MAX else []
     return separator.join([*map(printable, texts[:NAMED_MAX]), *more])
 
@@ -65,14 +65,14 @@ def _is_text(text: str) -> bool:
 
 @record
 class Usage:
-    """An amount of storage in the shared files: a number of entries and of bytes, as counted against the limits."""
+    """An amount of space in the shared files: a count of files, links and directories, and their total bytes."""
 
     entries: int
     size: int = 0
 
     @staticmethod
     def of(entries: Iterable[Item | FileEntry]) -> "Usage":
-        """Return the number and total size of `entries`, as they count against the limits of the shared files."""
+        """Return the count and total size of the given files, links and directories."""
         sizes = [entry.size for entry in entries]
         return Usage(len(sizes), sum(sizes))
 
@@ -83,18 +83,18 @@ class Usage:
         return Usage(self.entries - other.entries, self.size - other.size)
 
     def fits(self, status: Mapping[str, Any]) -> bool:
-        """Return whether the shared files have room for this many more entries and bytes, given the store's
-        `status`."""
+        """Return whether adding this usage keeps the shared files within the entry and size limits in `status`."""
         limits = status["limits"]
         has_entries = status["entries"] + self.entries <= limits["entries"]
         return bool(has_entries and status["bytes"] + self.size <= limits["total_bytes"])
 
     def check(self, status: Mapping[str, Any]) -> None:
-        """Raise CommandError unless the shared files have room for this many more entries and bytes."""
+        """Raise CommandError if adding this usage would exceed the entry or size limit of the shared files."""
         if not self.fits(status):
             limits = status["limits"]
             raise CommandError(
                 "nothing was changed because there is no room: the shared files would have "
                 f"{status['entries'] + self.entries} entries with {status['bytes'] + self.size} bytes, and the limits "
-                f"are {limits['entries']} and {limits['total_bytes']}. Raise them with totemctl files limits"
+                f"are {limits['entries']} entries and {limits['total_bytes']} bytes. Raise them with totemctl files "
+                "limits"
             )

@@ -1,4 +1,4 @@
-"""Helpers shared by `totemctl files` commands: connecting to the store, and mapping its errors to exit statuses."""
+"""Helpers for the `totemctl files` commands: connecting to totemd-files, and mapping its errors to exit statuses."""
 
 from argparse import Namespace
 from collections.abc import Iterator
@@ -28,9 +28,9 @@ _ERRORS: Final[dict[str, type[CommandError]]] = {"no_quorum": NoQuorumError, "co
 
 @contextmanager
 def connected(arguments: Namespace, *, at_once: bool = True) -> Iterator[Files]:
-    """Connect to the local replica, and convert rejected requests to the matching CommandError.
+    """Yield a connection to the local totemd-files, and convert its errors in the `with` block to CommandError.
 
-    With `at_once=False`, the connection is made by the first request.
+    With `at_once=False`, connecting is delayed until the first request.
     """
     with files_at(arguments.socket, "totemctl") as files:
         if at_once:
@@ -44,7 +44,7 @@ def connected(arguments: Namespace, *, at_once: bool = True) -> Iterator[Files]:
 
 
 def kind_of(files: Files, path: str) -> str:
-    """Return the kind of the entry at `path`, or an empty string if there is none."""
+    """Return "file", "directory" or "link" for `path` in the shared files, or "" if the path does not exist."""
     try:
         return files.stat(path).kind
     except Refused as error:

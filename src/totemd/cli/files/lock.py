@@ -1,6 +1,8 @@
 """`totemctl lock`: run a command while a lock is held, and stop it before another node can acquire the lock.
 
-    totemctl             waits for the holder
+It uses a chain of three processes, each the parent of the next:
+
+    totemctl             waits for its child to exit
       holder             holds and renews the lock, even while the terminal has suspended the job
         supervisor       stops the command before the lease expires (`supervisor.py`)
           COMMAND ...
@@ -35,13 +37,16 @@ CANNOT_RUN: Final = 126
 NOT_FOUND: Final = 127
 
 LOOK_SHARE: Final = 0.05
-"""How often the process that holds the lock checks for a renewed lease, as a fraction of the lease time.
+"""The interval at which `totemctl lock` checks whether its lease was renewed, as a fraction of the lease's duration.
 
-It checks at least once a second in any case.
+The interval is capped at one second.
 """
 
 TOKEN: Final = "TOTEMD_LOCK_TOKEN"
-"""The environment variable with the fencing token, which is larger than that of any previous holder."""
+"""The environment variable that passes the fencing token to the command run by `totemctl lock`.
+
+The fencing token is a number that increases with each new holder of the lock.
+"""
 
 
 class TakenError(CommandError):
@@ -82,7 +87,7 @@ def _command(arguments: Namespace) -> list[str]:
     words: list[str] = arguments.command
     if words and words[0] != "--" and words[0].startswith("-"):
         if "--" not in words:
-            raise WrongUsage("write -- before the command")
+            raise WrongUsage("write -- before the command to run: totemctl lock NAME [OPTIONS] -- COMMAND")
         parser = Parser(prog="totemctl lock", parents=[common_options(default=False)], add_help=False)
         add_lock_options(parser, default=False)
         parser.parse_args(words[: words.index("--")], arguments)
@@ -107,7 +112,9 @@ def _wait_for_holder(holder: int) -> int:
 
 
 def _kill_leftovers() -> None:
-    """Kill any remaining processes of the user's command, which can survive if their supervisor was killed."""
+    """Kill all remaining processes of the command run by `totemctl lock`, in case its supervisor died without doing
+    so.
+    """
     descendants.kill_all()
     cgroups.destroy_abandoned()
 
@@ -129,9 +136,9 @@ def _hold_lock(arguments: Namespace, command: list[str], parent: int) -> int:
 
 
 class _SupervisorHandle:
-    """A handle on the supervisor process, which runs the command and stops it before the lock's lease expires.
+    """A handle on the supervisor, a child process that runs the user's command and stops it before the lock expires.
 
-    The supervisor is started at once, and is sent the command after the lock has been acquired.
+    Creating the handle starts the supervisor. The command is sent to it later, once the lock has been acquired.
     """
 
     def __init__(self, command: list[str], parent: int, *, pid_namespace: bool) -> None:
@@ -166,9 +173,10 @@ class _SupervisorHandle:
         return status
 
     def _wait(self, lease: Lease) -> int | None:
-        """Send the command and each lease renewal to the supervisor process, and return that process's exit status.
+        """Send the user's command to the supervisor process, and forward renewals of the lock until the supervisor
+        exits.
 
-        Return None if it is still running when the lease is about to expire.
+        Return the supervisor's exit status, or None if it is still running when the lock is about to expire.
         """
         until = lease.until
         self._send(

@@ -87,7 +87,7 @@ examples:
         "--version",
         metavar="V",
         type=number(1, "version", _VERSION_MAX),
-        help="get an older version: see `totemctl files old` (requires root)",
+        help="get this older version of the file, as listed by `totemctl files old` (requires root)",
     )
     add_path(get)
     get.add_argument("file", metavar="FILE", nargs="?", help="the local destination (default: standard output)")
@@ -115,20 +115,28 @@ examples:
   totemctl files watch --count 1 /web""",
     )
     watch.add_argument(
-        "--since", metavar="V", type=number(0, "version", _VERSION_MAX), help="begin with the changes after version V"
+        "--since",
+        metavar="V",
+        type=number(0, "version", _VERSION_MAX),
+        help="first report the changes made since version V of the shared files",
     )
     watch.add_argument(
-        "--count", metavar="N", type=number(1, "count"), help="exit after N changes, or N runs of COMMAND"
+        "--count",
+        metavar="N",
+        type=number(1, "count"),
+        help="exit after N file changes or, with --exec, after N runs of the command",
     )
-    watch.add_argument("--exec", metavar="COMMAND", help="run this shell command after changes")
+    watch.add_argument("--exec", metavar="COMMAND", help="run this shell command whenever the watched files change")
     watch.add_argument(
         "--debounce",
         metavar="SECONDS",
         type=seconds,
-        help="run COMMAND when nothing has changed for this long (default: 0.5); continuous changes delay it "
-        "by ten times as long, or one second if that is more",
+        help="run the --exec command only after this many seconds without changes (default: 0.5). If files keep "
+        "changing, it runs anyway after ten times this delay (at least 1 s)",
     )
-    watch.add_argument("--initial", action="store_true", help="also run COMMAND once when the watch has begun")
+    watch.add_argument(
+        "--initial", action="store_true", help="also run the --exec command once at the start, before any change"
+    )
     _add_top(watch)
 
 
@@ -146,10 +154,19 @@ Exit status: 0 ready, 2 not ready within the timeout, 1 error, 64 usage error, 1
 example:
   totemctl files wait --timeout 60 && cat /etc/totemd/shared/web/nginx.conf""",
     )
-    wait.add_argument("--timeout", metavar="SECONDS", type=seconds, help="give up after this time (default: never)")
+    wait.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=seconds,
+        help="stop waiting for the shared files after this many seconds (default: wait forever)",
+    )
     where = wait.add_mutually_exclusive_group()
     where.add_argument("--mount", metavar="DIR", default=MOUNTPOINT, help=f"the mount point (default: {MOUNTPOINT})")
-    where.add_argument("--no-mount", action="store_true", help="wait only for this node's replica, not for the mount")
+    where.add_argument(
+        "--no-mount",
+        action="store_true",
+        help="wait only until this node's shared files are up to date, even if they are not mounted",
+    )
 
 
 def _add_changes(commands: Commands) -> None:
@@ -171,13 +188,13 @@ examples:
   echo on | totemctl files put /web/maintenance
   totemctl files put -r /web /srv/web""",
     )
-    put.add_argument("-r", "--recursive", action="store_true", help="copy the contents of the directory FILE")
+    put.add_argument("-r", "--recursive", action="store_true", help="upload a local directory's contents recursively")
     _add_if_version(put, "write only if the file has version V; 0: only if it does not exist")
     put.add_argument(
         "--mode",
         metavar="MODE",
         type=_mode,
-        help="octal mode, such as 640 (default for a new file: FILE's mode, or 644)",
+        help="octal permissions, such as 640 (default for a new file: as the local file, or 644 from standard input)",
     )
     add_path(put)
     put.add_argument("file", metavar="FILE", nargs="?", help="the local file (default: standard input)")
@@ -186,9 +203,11 @@ examples:
     _add_if_version(rm, "remove only if the file has version V")
     rm.add_argument("paths", metavar="PATH", nargs="+", type=shared_path, help="absolute path in the shared files")
     mv = commands.add("mv", "cli.files.changing:mv", "rename or move a file or a directory", epilog=EXIT)
-    mv.add_argument("-n", "--no-clobber", action="store_true", help="do not replace an existing entry")
+    mv.add_argument("-n", "--no-clobber", action="store_true", help="do not overwrite the destination if it exists")
     add_path(mv)
-    mv.add_argument("to", metavar="TO", type=shared_path, help="the new path, or the directory to move it into")
+    mv.add_argument(
+        "to", metavar="TO", type=shared_path, help="the new path, or an existing directory to move the file into"
+    )
     mkdir = commands.add("mkdir", "cli.files.changing:mkdir", "create directories", epilog=EXIT)
     mkdir.add_argument(
         "-p", "--parents", action="store_true", help="create missing parents; no error if a directory exists"
@@ -232,9 +251,14 @@ Exit status: 0 equal, 1 not equal or error, 2 no quorum, 64 usage error, 130 int
     )
     severities = ("error", "warning", "notice", "info")
     log.add_argument(
-        "--severity", choices=severities, default="notice", help="severity of the new entry (default: notice)"
+        "--severity",
+        choices=severities,
+        default="notice",
+        help="severity of the message to add to the cluster log (default: notice)",
     )
-    log.add_argument("text", metavar="TEXT", nargs="?", help="text of the new entry")
+    log.add_argument(
+        "text", metavar="TEXT", nargs="?", help="message to add to the cluster log (default: print the log)"
+    )
     commands.add("locks", "cli.files.reading:locks", "list the held locks and their nodes", epilog=EXIT)
     limits = commands.add(
         "limits",
@@ -249,11 +273,24 @@ example:
   totemctl files limits --total 512M""",
     )
     limits.add_argument(
-        "--file", dest="file_bytes", metavar="SIZE", type=_size, help="maximum size of one file, up to 1M"
+        "--file",
+        dest="file_bytes",
+        metavar="SIZE",
+        type=_size,
+        help="set the maximum size of one shared file, up to 1M",
     )
-    limits.add_argument("--total", dest="total_bytes", metavar="SIZE", type=_size, help="maximum total size, up to 4G")
     limits.add_argument(
-        "--entries", metavar="N", type=number(1, "number of entries"), help="maximum number of entries, up to 4000000"
+        "--total",
+        dest="total_bytes",
+        metavar="SIZE",
+        type=_size,
+        help="set the maximum total size of all shared files, up to 4G",
+    )
+    limits.add_argument(
+        "--entries",
+        metavar="N",
+        type=number(1, "number of entries"),
+        help="set the maximum number of shared files, links and directories, up to 4000000",
     )
     forget = commands.add(
         "forget",
@@ -274,6 +311,10 @@ examples:
   totemctl files forget --lost         show what would be lost
   totemctl files forget --lost --yes""",
     )
-    forget.add_argument("--lost", action="store_true", help="forget all absent replicas, even without a majority")
+    forget.add_argument(
+        "--lost",
+        action="store_true",
+        help="stop counting all offline replicas, so that the remaining minority can accept writes again",
+    )
     forget.add_argument("--yes", action="store_true", help="confirm --lost")
     forget.add_argument("node", metavar="NODE", nargs="?", help="node id or name")

@@ -1,8 +1,10 @@
-"""Reconstruction of part of the shared files at a past time, from the current tree and a node's undo log.
+"""Reconstruction of a directory tree of the shared files as it was at an earlier time, for `totemctl files restore`.
 
-Modification times play no part. An entry's permanent id (`ident`) is the version that created it, so the last version
-before the requested time determines which entries existed. Where the log has a gap, the closest known state is used and
-marked as uncertain.
+It starts from the current tree and applies this node's undo log. Where the log has a gap, the closest known state is
+used and marked as uncertain.
+
+Whether a file existed at that time is decided by its id, which is the version number of the change that created it.
+Modification times are not used.
 """
 
 import time
@@ -27,18 +29,18 @@ CONTENTS_MAX: Final = 500
 """The maximum number of file contents fetched in one request."""
 
 EntryState = FileEntry | PastEntry
-"""The best known state of a file, link or directory at the time to restore.
+"""The state that a shared file, link or directory had at the time to which it is being restored.
 
-It is a PastEntry (the first undo record since that time) if the entry has changed, or else the current FileEntry, whose
-`path` then holds only the name.
+An entry that has changed since then is described by its undo log record (PastEntry). An unchanged entry is described by
+its current metadata (FileEntry), with only the base name in `path`.
 """
 
 
 @record
 class Past:
-    """A file, link or directory as it was at an earlier time.
+    """A shared file, link or directory as it was at an earlier time.
 
-    `read` returns its content, and raises Refused if that is no longer kept.
+    Calling `read()` returns the content from that time, or raises Refused if this node no longer keeps it.
     """
 
     kind: str
@@ -48,18 +50,23 @@ class Past:
     mtime_ns: int | None
     read: Callable[[], bytes] = bytes
     content_in: int = 0
-    """The id of an existing file that still has this content, so that it need not be rewritten; 0 if none is known."""
+    """The id of the current file if its content is known to equal this past content, or else 0.
+
+    A restore does not need to rewrite such a file.
+    """
 
 
 class PastTree:
-    """A subtree of the shared files in two states: as it was at `time_ns` (`then`), and as it is today (`now`)."""
+    """A directory tree of the shared files as it was at an earlier time, along with its current state for
+    comparison.
+    """
 
     def __init__(self, files: Files, path: str, time_ns: int) -> None:
         self.then: Final[dict[str, Past]] = {}
         self.uncertain: Final[dict[str, HistoryGap]] = {}
-        """The paths whose past state is uncertain, each with the gap in this node's history that causes the doubt.
+        """A map from each path whose past state is uncertain to the gap in this node's undo log that is the cause.
 
-        This includes directories that may have had further entries.
+        A directory is included if it may have held files that the log does not show.
         """
         self._files = files
         self._path = path
@@ -67,7 +74,7 @@ class PastTree:
         self._recorded: list[PastEntry] = []
         """The files and links whose past content must be read from the undo log, in reverse order of their paths."""
         self._record_index: dict[int, int] = {}
-        """A map from the number of an undo log record to its position in the list `_recorded`, used for prefetching."""
+        """The position of each undo log record in the order of reading, by record number. Used to prefetch contents."""
         self._contents: dict[int, bytes | None] = {}
         # Take the snapshot first, so that the log covers every change up to the snapshot.
         self._current = _snapshot(files)
@@ -97,7 +104,7 @@ class PastTree:
     def _walk(
         self, root: EntryState, children: Mapping[int, Mapping[str, EntryState]]
     ) -> Iterator[tuple[str, EntryState]]:
-        """Yield the path and state of each entry at or below the path being restored, and of its ancestors."""
+        """Yield (path, state) for the path being restored, everything below it, and its parent directories."""
         waiting = [("/", root)]
         while waiting:
             path, image = waiting.pop()
@@ -128,7 +135,7 @@ class PastTree:
                 self.uncertain[path] = gap
 
     def _gap_affecting(self, image: EntryState) -> HistoryGap | None:
-        """Return the gap in this node's history that makes an entry's past state uncertain, or None."""
+        """Return the gap in this node's undo log during which a file may have changed unrecorded, or None."""
         for gap in self._gaps:
             if self._version < image.version <= gap.version:
                 return gap
@@ -158,9 +165,10 @@ class PastTree:
         return data
 
     def _add_older_versions(self) -> None:
-        """Fill gaps in the reconstructed tree from the old file versions that an earlier totemd release kept.
+        """Add past file versions from periods in which this node ran an older totemd release that had no undo log.
 
-        That release had no undo log. It kept only replaced and removed entries, without their creation times.
+        That release saved files when they were replaced or removed, but not when they had been created. The added paths
+        are therefore marked as uncertain.
         """
         gaps = [gap for gap in self._gaps if gap.reason == UNRECORDED]
         for old in self._files.old_at(self._path, self._time_ns) if gaps else ():
@@ -172,10 +180,11 @@ class PastTree:
             self.uncertain[old.path] = gap
 
     def _repair(self) -> None:
-        """Make the reconstructed past tree (`then`) consistent.
+        """Make the reconstructed past tree valid: add missing parent directories, and drop entries below a
+        non-directory.
 
-        Add missing parent directories, and drop entries that lie below something other than a directory. Both cases can
-        arise from old versions kept by an earlier release. The affected paths are marked as uncertain.
+        Such defects come from the incomplete history that older totemd releases kept. The affected paths are marked as
+        uncertain.
         """
         for path in sorted(self.then):
             ancestors = []
@@ -208,7 +217,7 @@ def current_content(files: Files, entry: FileEntry) -> bytes:
 
 
 def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
-    """Return a consistent snapshot of the shared files, as a map from permanent entry id to (entry, parent's id)."""
+    """Return a consistent listing of all shared files, as a map from file id to (metadata, parent directory's id)."""
     found: dict[int, tuple[FileEntry, int]] = {}
     more = True
     while more:
@@ -218,10 +227,10 @@ def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
 
 
 def _read_log(files: Files, time_ns: int) -> tuple[int, Sequence[HistoryGap], dict[int, PastEntry]]:
-    """Read this node's undo log of the shared files back to `time_ns`.
+    """Read this node's undo log of the shared files back to the time `time_ns`.
 
-    Return the last version before that time, the gaps in the log, and the first record of each entry changed since
-    then, keyed by the entry's permanent id.
+    Return three values: the version number that the shared files had at that time, the periods missing from the log,
+    and the earlier state of each file changed since then, by file id.
     """
     try:
         part = first = files.call(requests.history(time_ns))

@@ -1,4 +1,4 @@
-"""Progress lines for commands that work through many entries."""
+"""Progress output for `totemctl files` commands that process many files."""
 
 import time
 from argparse import Namespace

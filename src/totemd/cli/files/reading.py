@@ -40,7 +40,7 @@ def status(arguments: Namespace) -> int:
 
 
 def status_text(found: dict[str, Any]) -> str:
-    """Format the store's status as text."""
+    """Format the output of `totemctl files status`: writability, replicas, space used and locks."""
     here = sum(replica["here"] for replica in found["copies"])
     limits = found["limits"]
     state = "writable" if found["writable"] else f"read-only: {found['text'] or 'this replica is not up to date yet'}"
@@ -101,7 +101,9 @@ def get(arguments: Namespace) -> int:
     with connected(arguments) as files:
         if arguments.recursive:
             if target is None:
-                raise CommandError("with -r, FILE must name the destination directory")
+                raise CommandError(
+                    "with -r, FILE must name the destination directory: totemctl files get -r PATH DIRECTORY"
+                )
             count, unreadable = write_tree(files, arguments.path, target)
             report_unreadable(unreadable)
             if arguments.json:
@@ -139,7 +141,7 @@ def _entry(files: Files, path: str, version: int | None) -> FileEntry:
 
 
 def _with_content(entry: FileEntry, data: bytes) -> dict[str, object]:
-    """Return the entry as JSON data, with its content as text if it is valid UTF-8, or else in base64."""
+    """Return a shared file's metadata and content for JSON output. Content that is not UTF-8 is base64-encoded."""
     facts = dict(jsonable(entry))
     try:
         return {**facts, "data": data.decode()}

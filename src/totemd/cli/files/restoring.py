@@ -28,7 +28,7 @@ from totemd.files.core.retention import RETENTION_S
 from totemd.record import record
 
 PRINTED_MAX: Final = 100
-"""The maximum number of paths printed per problem. --json lists all."""
+"""The maximum number of paths that `totemctl files restore` prints for each kind of problem. --json lists all."""
 
 INCOMPLETE: Final = 1
 """The exit status of `totemctl files restore` if a path was not restored, or may differ from its past state."""
@@ -36,7 +36,7 @@ INCOMPLETE: Final = 1
 
 @record
 class Problem:
-    """The reason why a path may not have been restored exactly. `reason` is the code for JSON output."""
+    """The reason why a path may not have been restored exactly, as a keyword for scripts and a message for the user."""
 
     reason: str
     text: str
@@ -59,7 +59,9 @@ def restore(arguments: Namespace) -> int:
     path, time_ns = "/" + "/".join(split(arguments.path)), arguments.at
     at = format_time(time_ns)
     if time_ns < time.time_ns() - RETENTION_S * 10**9:
-        raise CommandError(f"older versions are kept for {RETENTION_S // 86400} days, and {at} is before that")
+        raise CommandError(
+            f"cannot restore to {at}, which is too long ago: older versions are kept for {RETENTION_S // 86400} days"
+        )
     with connected(arguments) as files:
         files.barrier(timeout_s=TIMEOUT_S)
         plan = _Plan(files, PastTree(files, path, time_ns), Progress(arguments))
@@ -102,7 +104,7 @@ def _problem_of(gap: HistoryGap) -> Problem:
 class _Plan:
     """The writes needed to return a tree of shared files to its past state, and the paths that cannot be restored.
 
-    All contents are read before anything is written, because some come from current files.
+    All contents are read before the first write, because some are copied from files that the restore overwrites.
     """
 
     def __init__(self, files: Files, tree: PastTree, progress: Progress) -> None:
@@ -158,14 +160,15 @@ class _Plan:
         return False
 
     def execute(self, path: str) -> None:
-        """Write the planned entries to the shared files, restoring `path` to its past state.
+        """Perform the planned writes, which restore `path` in the shared files to its past state.
 
-        A tree that is missing entirely is restored atomically where possible.
+        If `path` no longer exists, the whole tree is recreated in one atomic change where possible.
         """
         above, uploader = parent(path), Uploader(self._files, self._progress)
         if kind_of(self._files, above) != "directory":
             raise CommandError(
-                f"the parent directory {printable(above)} no longer exists either: restore that directory"
+                f"cannot restore {printable(path)}, because the parent directory {printable(above)} no longer exists "
+                "either: restore that directory"
             )
         if self._now:
             above, status = "/", self._files.status()

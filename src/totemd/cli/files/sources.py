@@ -25,14 +25,15 @@ from totemd.host.portability import anonymous_file
 from totemd.record import record
 
 OTHER: Final = 0
-"""The kind given to entries that the shared files do not support: devices, pipes and sockets."""
+"""The file type code for devices, pipes and sockets, which cannot be uploaded to the shared files."""
 
 
 @record
 class Item:
     """A file, link or directory to upload into the shared files.
 
-    `names` holds the components of its path relative to the target directory. It is empty for that directory itself.
+    `names` is its path below the upload's destination, split into components. An empty tuple means the destination
+    itself.
     """
 
     names: tuple[str, ...]
@@ -41,12 +42,12 @@ class Item:
     owner: str
     group: str
     mtime_ns: int | None
-    """The modification time, or None to let the store set it."""
+    """The modification time to give the uploaded file, or None for the time of the upload."""
     size: int = 0
     read: Callable[[], bytes] = bytes
     """A function that returns the file's content or the link's target."""
     unsupported: str = ""
-    """Why the shared files cannot keep the source's mode or owner; empty if they can."""
+    """A message saying why this file's mode, time or owner cannot be preserved in the upload, or "" if they can."""
 
 
 @contextmanager
@@ -113,9 +114,9 @@ def _item_of(path: Path, names: tuple[str, ...]) -> Item:
 
 
 def _unsupported(mode: int, mtime_s: float, *owners: tuple[int, str]) -> str:
-    """Return why the shared files cannot keep a source file's mode, time or owner, or "" if they can.
+    """Return why a file's mode, time or owner cannot be preserved in the shared files, or "" if they can.
 
-    `owners` are the file's user and group, each as its numeric id and the name that it would be stored under.
+    `owners` holds (numeric id, name) pairs for the file's user and group. The name is "root" if the id has no name.
     """
     if stat.S_IMODE(mode) > MODE_MAX:
         return "the setuid, setgid and sticky bits are not supported"
@@ -252,10 +253,10 @@ _PMXCFS_KINDS: Final = {4: DIRECTORY, 8: FILE}
 
 
 def _read_pmxcfs(path: Path) -> Iterator[Item]:
-    """Yield the entries of a pmxcfs database, moving its secrets under `private/`.
+    """Yield the files and directories of a Proxmox pmxcfs database for import, with its secrets under `private/`.
 
-    `priv/X` becomes `private/X`, and `nodes/N/priv/X` becomes `private/nodes/N/X`. Locks are skipped, because nobody
-    holds them any longer.
+    `priv/X` becomes `private/X`, and `nodes/N/priv/X` becomes `private/nodes/N/X`. The pmxcfs locks in `priv/lock` are
+    stale, so they are skipped.
     """
     # SQLite allows any type in any column, and a manual edit usually leaves TEXT.
     numbers = ", ".join(f"CAST(coalesce({name}, 0) AS INTEGER)" for name in ("inode", "parent", "type", "mtime"))

@@ -1,7 +1,7 @@
-"""Names of the temporary directories in which a tree is assembled before it is renamed into place.
+"""Names of the temporary directories in which uploads to the shared files are assembled.
 
-A name consists of the prefix, a tag for the destination, a random part and a checksum. The checksum distinguishes it
-from names that users choose, and the tag lets a repeated command find what an interrupted run left behind.
+A name consists of ".arriving-", a hash of the destination, a random part and a checksum. The hash lets a repeated
+upload find the directory of an interrupted one. The checksum distinguishes these names from names that users choose.
 """
 
 import os
@@ -20,7 +20,7 @@ def _short_hash(text: str) -> str:
 
 
 def prefix_for(destinations: Iterable[str]) -> str:
-    """Return the name prefix shared by all staging directories for these destinations."""
+    """Return the name prefix for the temporary directories of an upload, derived from its destination paths."""
     return PREFIX + _short_hash("\0".join(sorted(destinations)))
 
 

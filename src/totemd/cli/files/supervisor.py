@@ -1,9 +1,11 @@
-"""The supervisor of `totemctl lock`, which stops the command and all its descendants before the lease expires.
+"""The supervisor process of `totemctl lock`, which runs the user's command and stops it before the lock expires.
 
-It is a separate program in its own process group, so that it survives whatever kills or suspends the `totemctl`
-processes. It reads JSON lines from a pipe: first a `Job`, then the lease's expiry time (CLOCK_BOOTTIME) after each
-renewal, or null to stop the command. If the pipe is closed, it kills the command immediately. It exits with the
-command's status, and writes any `Failure` to a second pipe.
+It is a separate program in its own process group, so that it keeps running if totemctl is killed or suspended. It stops
+the command's descendants too, and exits with the command's status.
+
+totemctl sends it JSON lines through a pipe. The first line describes the command. Each later line is the lock's new
+expiry time (CLOCK_BOOTTIME), or null to stop the command. If the pipe closes, the command is killed at once. Failures
+are reported through a second pipe.
 """
 
 import fcntl
@@ -25,36 +27,38 @@ KILL_SHARE: Final = 0.05
 """The fraction of the lock's lease that is left when the command is sent SIGKILL, if no renewal has arrived."""
 
 GRACE_S: Final = 5.0
-"""How long the command and its leftover processes get to exit after SIGTERM while the lock is still held."""
+"""The time between SIGTERM and SIGKILL when `totemctl lock` stops its command while the lock is not about to expire."""
 
 POLL_S: Final = 0.03
 """The polling interval while waiting for processes to exit."""
 
 SLEEP_MAX_S: Final = 1.0
-"""The longest time that the supervisor sleeps between checks of the lock's lease.
+"""The longest time that the supervisor of `totemctl lock` sleeps before it checks again whether the lock has expired.
 
-The limit is needed because timeouts do not advance while the host is suspended, but the lease does.
+Sleep timers stand still while the host is suspended, so a long sleep could end well after the expiry.
 """
 
 PASSED_ON: Final = (signal.SIGTERM, signal.SIGHUP)
-"""The signals that the processes of `totemctl lock` forward to their children until they reach the user's command."""
+"""The signals that `totemctl lock` forwards to the command that it runs."""
 
 TERMINALS: Final = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
-"""Signals that a terminal sends to the whole job, so the command receives them directly."""
+"""The terminal's signals, such as Ctrl-C. `totemctl lock` does not forward them, as its command gets them directly."""
 
 WAITED: Final = frozenset({signal.SIGCHLD, signal.SIGIO, *PASSED_ON})
 BLOCKED: Final = WAITED.union(TERMINALS)
-"""The supervisor is started with these signals blocked."""
+"""The signals that are blocked in the supervisor process of `totemctl lock` from its start."""
 
 
 class Job(TypedDict):
-    """The command to run, with its environment, lease and isolation settings."""
+    """The command that `totemctl lock` sends to its supervisor process to run, with the lock's expiry and run
+    options.
+    """
 
     command: list[str]
     environment: dict[str, str]
     """The variables to add to the command's environment."""
     blocked: list[int]
-    """The command's signal mask."""
+    """The numbers of the signals to block in the command that `totemctl lock` runs."""
     lease_s: float
     until: float
     cgroup: bool
@@ -62,15 +66,15 @@ class Job(TypedDict):
 
 
 class Failure(TypedDict):
-    """The reason why the command did not run to completion."""
+    """The supervisor process's report of why the command of `totemctl lock` could not start or had to be stopped."""
 
     step: str
-    """The step that failed: "namespace" or "exec" (with `errno`), or "lease" if the lock's lease ran out."""
+    """What failed: "namespace" (creating a PID namespace), "exec" (starting the command) or "lease" (lock renewal)."""
     errno: int
 
 
 class Supervisor:
-    """The supervisor of one command under `totemctl lock`, which starts it and stops it before the lease expires."""
+    """The process that runs the user's command for `totemctl lock`, and stops the command before the lock expires."""
 
     def __init__(self, control_pipe: int, failures: int) -> None:
         self._control_pipe = control_pipe
@@ -79,11 +83,14 @@ class Supervisor:
         self._job: Job | None = None
         self._until = 0.0
         self._stop_by = inf
-        """The time at which a command that is being stopped is killed, even if the lock's lease lasts longer."""
+        """The deadline for the user's command to exit before it gets SIGKILL. Infinite until it has to stop."""
         self._init = 0
 
     def run(self) -> int:
-        """Read the command from the pipe, run it, kill its leftover processes, and return its exit status."""
+        """Receive the user's command from `totemctl lock`, run it, and return its exit status.
+
+        Any processes that the command leaves behind are killed.
+        """
         descendants.become_subreaper()
         while self._job is None and self._stop_by == inf:
             self._read()
@@ -120,16 +127,17 @@ class Supervisor:
                 self._until = message
 
     def _left_s(self, job: Job, share: float) -> float:
-        """Return the seconds until only the fraction `share` of the lock's lease is left, after reading any
-        renewals."""
+        """Return the seconds until the lock expires, minus a safety margin of `share` times the lease's duration.
+
+        Pending renewals of the lease are read first.
+        """
         self._read()
         return self._until - share * job["lease_s"] - _now()
 
     def _run(self, job: Job, cgroup: cgroups.Cgroup | None) -> int:
-        """Start the command and wait for it to exit, and return its exit status.
+        """Start the user's command, wait for it to exit, and return its exit status.
 
-        Return 1 without waiting further if the lease is about to expire, a stop is requested, or the command cannot
-        start.
+        Return 1 at once if the command cannot start, the lock is about to expire, or `totemctl lock` asks to stop.
         """
         try:
             self._init = descendants.start_pid_namespace() if job["pid_namespace"] else 0
@@ -178,7 +186,10 @@ class Supervisor:
         return 1
 
     def _terminate(self, job: Job) -> None:
-        """Send SIGTERM to the command's processes, and wait until they exit or the grace period or lease ends."""
+        """Send SIGTERM to all processes of the user's command, and wait for them to exit.
+
+        Stop waiting when the grace period ends or the lock is about to expire.
+        """
         if self._stop_by == -inf:
             return
         if self._left_s(job, TERM_SHARE) > 0:
@@ -197,7 +208,11 @@ def _now() -> float:
 
 
 def main() -> int:
-    """Run the supervisor. The command-line arguments are the file descriptors of the two pipes."""
+    """Run the supervisor process of `totemctl lock`.
+
+    Its two command-line arguments are file descriptors: a pipe for receiving instructions, and one for reporting
+    failures.
+    """
     control_pipe, failures = map(int, sys.argv[1:])
     os.set_inheritable(control_pipe, False)
     os.set_inheritable(failures, False)

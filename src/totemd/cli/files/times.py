@@ -17,7 +17,7 @@ _FORMS: Final = ("%Y-%m-%d %H:%M:%S", "%Y-%m-%d %H:%M", "%Y-%m-%dT%H:%M:%S", "%Y
 
 
 def parse_time(text: str) -> int:
-    """Parse a date, a time of today or an age such as `10m` into nanoseconds since the epoch."""
+    """Parse a date, a clock time (`18:00`, today) or an age (`10m`) into nanoseconds since the epoch."""
     now = time.time()
     ago = _AGO.fullmatch(text)
     if ago:
@@ -32,7 +32,7 @@ def parse_time(text: str) -> int:
                 continue
             if found <= now:
                 return int(found * 10**9)
-            raise ArgumentTypeError(f"{text!r} is in the future")
+            raise ArgumentTypeError(f"the time {text!r} is in the future: expected a time in the past")
     raise ArgumentTypeError(
         f"invalid time {text!r}: expected 2026-12-24 18:00, 18:00 for today, or an age such as 10m, 2h or 3d"
     )

@@ -1,8 +1,8 @@
-"""Upload of a whole tree into the shared files.
+"""Upload of a directory tree into the shared files.
 
-Where possible the tree is assembled in a staging directory and renamed into place in one change, so that other clients
-see all of it or nothing. It is written in place if the limits leave no room for that. An interrupted command can be
-repeated: it finds its old staging directory and starts over.
+The tree is assembled in a temporary directory and then renamed into place, so that other clients see all of it or
+nothing. If the size limits leave no room for a temporary copy, the tree is written directly to its destination.
+Repeating an interrupted upload removes the old temporary directory and starts over.
 """
 
 import sys
@@ -25,7 +25,7 @@ from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX
 
 
 def path_of(directory: str, names: Sequence[str]) -> str:
-    """Return the path of the item with the relative path `names` below `directory`."""
+    """Join `directory` and the path components `names` into one path."""
     return below(directory, "/".join(names)) if names else directory
 
 
@@ -39,7 +39,10 @@ def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> 
 
 
 def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
-    """Write items in place into the existing directory `path`, keeping its mode, owner and other entries."""
+    """Upload `items` directly into the existing shared directory `path`, overwriting files of the same name.
+
+    The directory keeps its mode, its owner and its other contents.
+    """
     files = uploader.files
     status = files.status()
     check_items(items, path, status)
@@ -50,16 +53,19 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
     non_empty = {parent(one) for one in present if one != "/"}
     in_the_way = sorted(one for one in non_empty & wanted.keys() if wanted[one].kind != DIRECTORY)
     if in_the_way:
-        raise CommandError(f"nothing was changed because directories are in the way: remove {listed(in_the_way)}")
+        raise CommandError(
+            "nothing was changed because files cannot replace the non-empty directories that are in the way: remove "
+            f"{listed(in_the_way)}"
+        )
     (Usage.of(wanted.values()) - Usage.of(present[one] for one in wanted if one in present)).check(status)
     uploader.write(wanted, present)
 
 
 def upload_tree(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
-    """Upload `items` into the existing shared directory `path`, and return whether they all appeared in one change.
+    """Upload `items` into the existing shared directory `path`, and return whether the upload was atomic.
 
-    Raise CommandError if a name already exists, unless `replaces` is true. Pass None if the command has no --replace
-    option, so that the error does not suggest it.
+    If `replaces` is true, existing entries of the same name are overwritten. Otherwise they cause a CommandError, whose
+    message suggests --replace unless `replaces` is None.
     """
     status = uploader.files.status()
     check_items(items, path, status)
@@ -69,16 +75,17 @@ def upload_tree(uploader: Uploader, items: Sequence[Item], path: str, *, replace
 
 
 class _TreeUpload:
-    """The upload of one tree to its destination.
+    """One upload of a directory tree into the shared files, through temporary directories that are renamed into place.
 
-    "Containers" are the permanent directories that receive the top-level entries of the uploaded tree. The
-    containers are the destination and /private, because nothing can be renamed into /private from outside.
+    Secret files get their own temporary directory inside /private, because nothing can be renamed into /private from
+    outside.
     """
 
     def __init__(self, uploader: Uploader, wanted: dict[str, Item], path: str) -> None:
         self._uploader = uploader
         self._files = files = uploader.files
         self._wanted = wanted
+        # The permanent directories that receive the top-level entries of the upload.
         self._containers = [path]
         if path == "/" and PRIVATE_PATH in wanted and wanted[PRIVATE_PATH].kind == DIRECTORY:
             self._containers.append(PRIVATE_PATH)
@@ -91,7 +98,9 @@ class _TreeUpload:
         staged = [one for one in self._listing if staging.is_staged(one)]
         self._leftovers = [one for one in staged if _name(one).startswith(self._prefix)]
         for other in sorted(set(staged) - set(self._leftovers)):
-            uploader.progress.note(f"{other} belongs to another import; remove it if that import was interrupted")
+            uploader.progress.note(
+                f"the temporary directory {other} belongs to another import; remove it if that import was interrupted"
+            )
         self._replaces = False
 
     def _trees(self, tops: Iterable[str]) -> dict[str, FileEntry]:
@@ -194,7 +203,9 @@ class _TreeUpload:
         self._uploader.commit([self._last_steps(markers)])
 
     def _warn_not_atomic(self, reason: str) -> None:
-        self._uploader.progress.note(f"{reason}, so other clients will see the entries arrive in parts")
+        self._uploader.progress.note(
+            f"{reason}, so the upload is not atomic: other clients will see the entries arrive in parts"
+        )
 
     def _begin(self, staging_paths: Collection[str]) -> None:
         """Create the staging directories, and remove those left by an interrupted run of the same upload."""
@@ -205,7 +216,9 @@ class _TreeUpload:
         self._uploader.commit([Group(steps)])
 
     def _last_steps(self, staging_paths: Iterable[str]) -> Group:
-        """Return the steps that end an upload: remove the staging directories and set the destination's metadata."""
+        """Return the final operations of an upload: remove its temporary directories, and set the destination's
+        metadata.
+        """
         steps: list[Step] = [{"do": "remove", "path": one} for one in staging_paths]
         optional: list[tuple[Item, Step]] = []
         for path in reversed(self._containers):
@@ -219,9 +232,10 @@ class _TreeUpload:
 
 
 def _has_other_entries(present: Iterable[str], wanted: Collection[str]) -> bool:
-    """Return whether the shared root directory has entries besides the uploaded ones, /private and staging directories.
+    """Return whether the root of the shared files holds entries that are not part of this upload.
 
-    If so, the upload must not change the root's mode and owner, because the readers of those entries depend on them.
+    If it does, the upload must not change the root's mode or owner, which could lock out the users of those entries.
+    /private and temporary upload directories do not count.
     """
     return any(
         parent(path) == "/" and path not in wanted and path not in ("/", PRIVATE_PATH) and not staging.is_staged(path)

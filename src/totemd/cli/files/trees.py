@@ -1,4 +1,4 @@
-"""Writing of local copies of shared files and directory trees."""
+"""Download of shared files and directory trees to the local file system."""
 
 import os
 import stat
@@ -16,9 +16,9 @@ from totemd.files.core.entry import PRIVATE, split
 
 
 def local_mode(entry: FileEntry) -> int:
-    """Return the permission bits for a local copy of a shared file.
+    """Return the permission bits for a downloaded copy of a shared file.
 
-    A file from /private keeps only its owner's bits, because the copy is no longer protected by that directory.
+    A secret (a file under /private) loses its group and other permissions, because only that directory protected it.
     """
     return entry.mode & stat.S_IRWXU if split(entry.path)[:1] == (PRIVATE,) else entry.mode
 
@@ -52,7 +52,7 @@ def write_file(target: Path, data: bytes, mode: int) -> None:
 
 
 def unreadable_directories(files: Files, entries: Sequence[FileEntry]) -> list[str]:
-    """Return the directories whose contents the recursive listing `entries` omits for lack of permission."""
+    """Return the directories in the recursive listing `entries` that look empty because the user may not read them."""
     non_empty = {parent(entry.path) for entry in entries}
     unreadable = []
     for entry in entries:
@@ -68,16 +68,16 @@ def unreadable_directories(files: Files, entries: Sequence[FileEntry]) -> list[s
 
 
 def report_unreadable(directories: Sequence[str]) -> None:
-    """Name on standard error each shared directory whose contents were not copied."""
+    """Print a warning for each shared directory that was skipped because the user may not read it."""
     for path in directories:
         print(f"totemctl: skipped the contents of {printable(path)}: permission denied", file=sys.stderr)
 
 
 def write_tree(files: Files, path: str, target: Path) -> tuple[int, list[str]]:
-    """Copy the contents of the shared directory `path`, or the file or link `path`, into the directory `target`.
+    """Download `path` from the shared files into the local directory `target`. For a directory, copy its contents.
 
-    Return the number of files, and the directories that the user may not read. Local links below `target` are replaced,
-    never followed.
+    Return the number of files copied, and the directories skipped for lack of permission. Existing symbolic links below
+    `target` are replaced, never followed.
     """
     top = files.stat(path)
     entries = files.list(path, whole=True)

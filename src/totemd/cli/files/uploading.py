@@ -1,4 +1,4 @@
-"""Writing of entries into the shared files, split into as many changes as needed."""
+"""Upload of files, links and directories to the shared files, in batches that each fit into one transaction."""
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
@@ -15,10 +15,10 @@ BATCH_BYTES: Final = 512 * 1024
 """The maximum number of bytes that an upload sends in one atomic change, unless a single file is larger."""
 
 STEP_BYTES: Final = 100
-"""An upper bound for the encoded size of one operation (step) in a change, excluding its strings and content."""
+"""An upper bound for the bytes that one file operation adds to an upload request, besides names and content."""
 
 TIMEOUT_S: Final = 120.0
-"""The timeout for each change of an upload. It is long because a change may have to remove a whole tree."""
+"""The timeout for each transaction of an upload. It is long because a transaction may delete a whole tree."""
 
 KINDS: Final = {"file": FILE, "directory": DIRECTORY, "link": LINK}
 
@@ -31,9 +31,9 @@ Step = dict[str, object]
 
 @record
 class Group:
-    """Operations (steps) on the shared files that must be committed together in one atomic change.
+    """A set of operations on the shared files that an upload must not split across transactions.
 
-    The `optional` steps set an item's metadata. If the store refuses them, the others are committed without them.
+    The `optional` operations set a file's mode, owner or time. They are left out if totemd-files does not permit them.
     """
 
     steps: Sequence[Step] = ()
@@ -51,7 +51,7 @@ class Uploader:
         self.progress: Final = progress
         self.is_root: Final = _is_root(files)
         self.refused: Final[dict[tuple[str, ...], str]] = {}
-        """The reason why an item's mode, owner or time could not be set, keyed by the item's `names`."""
+        """The error for each uploaded file whose mode, owner or time could not be set, keyed by its path components."""
 
     def write(
         self,
@@ -61,10 +61,10 @@ class Uploader:
         remove: Iterable[str] = (),
         same_content: Collection[str] = (),
     ) -> None:
-        """Write the entries in `wanted` (keyed by path) to the shared files, and delete the trees in `remove`.
+        """Write the entries in `wanted` to the shared files, and delete the directory trees in `remove`.
 
-        `present` holds the existing entries. Steps that free space come first, so if the end result fits the limits, so
-        does every intermediate state.
+        `present` holds the entries that exist already. Operations that free space run first, so that an upload whose
+        result fits the size limits never exceeds them on the way.
         """
         other_kind = {path for path in wanted if path in present and KINDS[present[path].kind] != wanted[path].kind}
         kept = {path: entry for path, entry in present.items() if path not in other_kind}
@@ -106,7 +106,9 @@ class Uploader:
         return {"mode": item.mode, "owner": item.owner, "group": item.group} if self.is_root else {"mode": item.mode}
 
     def metadata(self, path: str, item: Item, *, is_new: bool) -> Group:
-        """Return the steps that give an entry the item's mode, owner, group and time."""
+        """Return the file operations that set the mode, owner, group and mtime of `path` to those of the source
+        `item`.
+        """
         if item.unsupported:
             self.refused[item.names] = item.unsupported
         set_time: Step = {"do": "rights", "path": path, "mtime_ns": item.mtime_ns}
@@ -119,10 +121,10 @@ class Uploader:
         return Group([step]) if self.is_root or is_new else Group((), [(item, step)])
 
     def commit(self, batch: Sequence[Group]) -> None:
-        """Commit all steps of `batch` to the shared files as one atomic change.
+        """Apply a batch of operations to the shared files in one transaction.
 
-        If the store does not permit that, commit the required steps first, then try each optional metadata step on its
-        own.
+        If totemd-files denies permission, retry without the optional changes of mode, owner and time. Then try those
+        one by one, and record the ones that are denied.
         """
         steps = [step for group in batch for step in group.steps]
         optional = [one for group in batch for one in group.optional]
@@ -147,7 +149,7 @@ class Uploader:
 
 
 def _is_root(files: Files) -> bool:
-    """Return whether totemd-files treats this user as root, as it does for root and for its own service user."""
+    """Return whether this user has full access to the shared files. Root and the user running totemd-files do."""
     try:
         files.log()
     except Refused as error:

@@ -17,7 +17,7 @@ from totemd.files.mount.mountpoint import FILES, mounted_source
 RETRY_S: Final = 0.2
 
 ANSWER_MIN_S: Final = 1.0
-"""The minimum time that totemd-files and the mount get to reply to a check, even if --timeout has expired."""
+"""The minimum time that `totemctl files wait` gives totemd-files or the mount to reply, whatever --timeout is."""
 
 ANSWER_MAX_S: Final = 10.0
 
@@ -51,7 +51,7 @@ class _NotReady(Exception):
 
 
 def _caught_up(socket: str | None, answer_s: float) -> int:
-    """Return the replica's version, once it has every write acknowledged on any node before this call."""
+    """Wait until the local replica has all writes completed so far on any node, and return its version number."""
     with open_files(socket, name="totemctl", timeout_s=answer_s) as files:
         status = files.status()
         if not status["writable"]:
@@ -60,7 +60,9 @@ def _caught_up(socket: str | None, answer_s: float) -> int:
         try:
             return files.barrier(timeout_s=answer_s)
         except Undecided:
-            raise _NotReady("the other replicas do not answer") from None
+            raise _NotReady(
+                "the other replicas do not answer, so this node cannot confirm that its shared files are up to date"
+            ) from None
 
 
 def _check_mount(directory: Path, answer_s: float) -> None:

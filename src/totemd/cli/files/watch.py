@@ -22,9 +22,9 @@ DEBOUNCE_S: Final = 0.5
 
 DELAY_FACTOR: Final = 10
 DELAY_MIN_S: Final = 1.0
-"""The lower bound for how long a continuous stream of changes may postpone the --exec command.
+"""How long `totemctl files watch` may delay its --exec command while files keep changing, if --debounce is short.
 
-The command is postponed by at most DELAY_FACTOR times the debounce time, or by this time if that is longer.
+If ten times the --debounce time is longer, that is the maximum delay instead.
 """
 
 ARGUMENT_BYTES_MAX: Final = 64 * 1024
@@ -56,9 +56,10 @@ def watch(arguments: Namespace) -> int:
 
 
 def _warn_of_link(files: Files, path: str) -> None:
-    """Print a warning if the watched path is a symbolic link or leads through one.
+    """Warn if the watched path, or one of its parent directories, is a symbolic link.
 
-    A service that reads the mount follows the link, but the watch does not see changes of its target.
+    Programs that read the path follow the link, but `totemctl files watch` does not report changes of the link's
+    target.
     """
     names = split(path)
     for depth in range(1, len(names) + 1):
@@ -69,14 +70,18 @@ def _warn_of_link(files: Files, path: str) -> None:
             return
         if kind == "link":
             text = f"{printable(above)} is a symbolic link, and changes of its target are not seen"
-            print(f"totemctl: warning: {text}; watch a directory that holds both", file=sys.stderr, flush=True)
+            print(
+                f"totemctl: warning: {text}; watch a directory that holds both the link and its target",
+                file=sys.stderr,
+                flush=True,
+            )
             return
 
 
 class _Changed:
-    """The changed paths to pass to the next run of the --exec command.
+    """The changed paths that `totemctl files watch` will pass as arguments to the next run of its --exec command.
 
-    If they become too many for a command line, they are replaced by the watched path.
+    If they do not fit on a command line, only the watched directory is passed.
     """
 
     def __init__(self, watched: str) -> None:
@@ -94,7 +99,7 @@ class _Changed:
 
 
 def _run_after_changes(arguments: Namespace, files: Files, changes: Watch) -> int:
-    """Run the command after each burst of changes. Changes during a run stay queued and trigger the next run."""
+    """Run the --exec command after each burst of file changes. Changes made while it runs trigger another run."""
     debounce_s = DEBOUNCE_S if arguments.debounce is None else arguments.debounce
     changed = _Changed(arguments.path)
     if arguments.initial:

@@ -60,7 +60,7 @@ def _show(events: Iterable[HistoryEvent], names: Mapping[int, str], *, as_json: 
 
 
 def line(event: HistoryEvent, names: Mapping[int, str]) -> str:
-    """Format an event: its time, the node whose clock gave that time, and its text."""
+    """Format a history event as one line: its timestamp, the node that recorded it, and its description."""
     return f"{moment(event.time)}  {names.get(event.node) or event.node}: {with_names(event.text, names)}"
 
 

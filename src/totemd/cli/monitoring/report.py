@@ -25,7 +25,7 @@ from totemd.client.records import HistoryEvent
 LOG_LINES: Final = 5000
 COMMAND_S: Final = 20.0
 OUTPUT_MAX: Final = 4 * 1024 * 1024
-"""The number of bytes kept from the end of a command's output."""
+"""The maximum number of bytes that `totemctl report` includes from the start of a file or the end of command output."""
 
 PAGE: Final = 1000
 
@@ -36,9 +36,9 @@ _HOST_COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "disks.txt": ("df", "-h"),
     "units.txt": ("systemctl", "status", "--no-pager", "-l"),
 }
-"""The system commands whose output goes into the diagnostic archive, keyed by file name.
+"""The system commands that `totemctl report` runs, keyed by the name of the file that holds their output in the report.
 
-The names of totemd's systemd units are appended to the journalctl and systemctl commands.
+The names of totemd's systemd units are appended to the journalctl and systemctl commands when they are run.
 """
 
 _FILES: Final = ("/proc/loadavg", "/proc/meminfo", "/proc/pressure/cpu", "/proc/pressure/memory", "/proc/pressure/io")
@@ -73,9 +73,10 @@ def _about() -> str:
 
 
 def _daemon_data(client: BlockingClient) -> dict[str, str]:
-    """Return the daemon's status, nodes, counters, token activity, history and cmap as JSON texts, by file name.
+    """Query the daemon for the diagnostic archive, and return a map from file name to JSON text.
 
-    If an older daemon rejects a request, that file holds the error instead.
+    There is one file each for the status, nodes, counters, recent token activity, event history and cmap. If an older
+    daemon rejects a query, the file holds the error instead.
     """
     asked: Mapping[str, Callable[[], object]] = {
         "status.json": client.status,
@@ -95,7 +96,7 @@ def _daemon_data(client: BlockingClient) -> dict[str, str]:
 
 
 def _all_events(client: BlockingClient) -> list[HistoryEvent]:
-    """Fetch the whole history, page by page."""
+    """Fetch the cluster's whole event history from the daemon, page by page."""
     found: dict[tuple[int, int], HistoryEvent] = {}
     until = None
     while True:

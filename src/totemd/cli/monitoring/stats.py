@@ -57,9 +57,9 @@ def _put(arguments: Namespace, text: bytes) -> None:
 
 
 def _metrics(client: BlockingClient) -> tuple[Metric, ...]:
-    """Return the daemon's metrics, or an empty tuple if an older daemon does not support the request.
+    """Return the daemon's metrics for Prometheus.
 
-    The ring status of such a daemon is still worth exporting.
+    Return an empty tuple if the daemon is too old to provide them, so that quorum and membership can still be exported.
     """
     try:
         return client.metrics()

@@ -68,7 +68,7 @@ def _facts(now: Sample, before: Sample | None) -> dict[str, object]:
 
 
 class _Source:
-    """A reader of the daemon's status, nodes and counters for `totemctl top`. It reconnects after a restart."""
+    """The connection through which `totemctl top` polls the daemon. It reconnects if the daemon restarts."""
 
     def __init__(self, arguments: Namespace) -> None:
         self._arguments = arguments
@@ -85,7 +85,9 @@ class _Source:
 
 
 def _pages(arguments: Namespace) -> Iterator[list[Line]]:
-    """Yield an up-to-date page for each refresh, or an error page while the daemon is unreachable."""
+    """Yield the screen contents for each refresh of `totemctl top`, or an error message while the daemon is
+    unreachable.
+    """
     source = _Source(arguments)
     before: Sample | None = None
     while True:

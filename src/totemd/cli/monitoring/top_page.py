@@ -16,7 +16,7 @@ from totemd.errors import printable
 from totemd.record import record
 
 WIDTH: Final = 80
-"""The page width, which fits every terminal."""
+"""The width of the `totemctl top` display in columns, which is that of a standard terminal."""
 
 LOSS_PERCENT: Final = 1.0
 """The packet loss, in percent, at or above which `totemctl top` highlights a node's loss."""
@@ -45,11 +45,14 @@ _RATES: Final = {
     "datagrams_dropped": ("dropped", None),
     "rotations": ("ring", "laps"),
 }
-"""The counters shown as rates, each with its section and key in `stats`."""
+"""The rates that `totemctl top` shows, each mapped to the (section, key) of its counter in the daemon's stats."""
 
 
 def rates(now: Sample, before: Sample | None) -> dict[str, float] | None:
-    """Return per-second rates between two samples, or None for the first sample and after a daemon restart."""
+    """Return the per-second message, packet and token rates between two samples of the daemon's counters.
+
+    Return None if there is no earlier sample, or if the daemon restarted between the two.
+    """
     if before is None or before.status.incarnation != now.status.incarnation or now.clock <= before.clock:
         return None
     passed_s = now.clock - before.clock
@@ -154,10 +157,10 @@ def _row(node: Node) -> Line:
 
 
 def figures(node: Node) -> tuple[float | None, float | None, float | None]:
-    """Return the latency to a node, its packet loss in the worse direction, and the time since its last packet.
+    """Return (latency, packet loss, seconds since the last packet) for a node's row in `totemctl top`.
 
-    The values come from the reports that members exchange if those are available, or else from the link with the least
-    loss.
+    The values come from the ring members' link quality probes, with the higher of inbound and outbound loss. Without
+    those probes, they come from the statistics of the node's least lossy link.
     """
     if node.hearing is not None:
         losses = [lost for lost in (node.hearing.lost_from_percent, node.hearing.lost_to_percent) if lost is not None]

@@ -11,7 +11,7 @@ from totemd.cli.monitoring.top_page import Line
 
 
 def show(pages: Iterator[list[Line]], every_s: float, end_keys: Container[int]) -> None:
-    """Display the next of `pages` every `every_s` seconds, until one of `end_keys` is pressed."""
+    """Draw the next screen from `pages` every `every_s` seconds, until the user presses a key in `end_keys`."""
     try:
         curses.wrapper(_live, pages, every_s, end_keys)
     except curses.error as error:

@@ -104,7 +104,7 @@ class _EventPrinter:
 
 
 def describe(event: TrackedEvent, names: Mapping[int, str], was_quorate: bool | None) -> tuple[str, str, Colour]:
-    """Return a keyword, a line of text and a colour for an event."""
+    """Return the label (such as "quorum"), text and colour with which `totemctl watch` prints an event."""
     if isinstance(event, Membership):
         return _describe_membership(event, names)
     if isinstance(event, QuorumStatus):

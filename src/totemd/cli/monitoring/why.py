@@ -1,4 +1,4 @@
-"""`totemctl why`: explain the current problem or the last change, with the evidence and the next step."""
+"""`totemctl why`: explain what is wrong with the cluster and how to fix it or, if it is healthy, what changed last."""
 
 import re
 import time
@@ -42,9 +42,9 @@ def reason(arguments: Namespace) -> list[dict[str, object]]:
 
 
 def _diagnose(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[int, str]]:
-    """Diagnose the cluster's state, and return the explanations and the node names by id.
+    """Diagnose the cluster for `totemctl why`, and return the findings and a map from node id to name.
 
-    If no daemon answers, the explanation says why, and the names are empty.
+    If the daemon does not answer, the only finding explains that, and the map is empty.
     """
     try:
         with connect(arguments) as client:
@@ -61,7 +61,7 @@ def _diagnose(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[in
 
 
 def _explained(client: BlockingClient) -> tuple[Explanation, ...]:
-    """Derive explanations from the daemon's status and history."""
+    """Diagnose the cluster's problems from the running daemon's status, node list and event history."""
     try:
         events: tuple[HistoryEvent, ...] = client.history(limit=EVENTS)
     except Refused:
@@ -71,9 +71,10 @@ def _explained(client: BlockingClient) -> tuple[Explanation, ...]:
 
 
 def with_daemon_unit(explanation: Explanation) -> Explanation:
-    """Name corosync.service in the remedy's commands if `totemctl replace-corosync` has masked totemd.service.
+    """Adapt the systemctl and journalctl commands that a diagnosis suggests to the unit that runs the daemon.
 
-    Other nodes are assumed to use the same unit as this host.
+    After `totemctl replace-corosync`, that unit is corosync.service instead of totemd.service. Other nodes are assumed
+    to use the same unit as this host.
     """
     if not replaces_corosync():
         return explanation
@@ -106,7 +107,7 @@ def explanation_lines(found: Sequence[Explanation], names: Mapping[int, str]) ->
 
 
 def sentence(text: str, names: Mapping[int, str]) -> str:
-    """Format `text` as a full sentence with node names."""
+    """Capitalize `text`, end it with a full stop, and add node names to the node ids in it."""
     named = with_names(text, names)
     return f"{named[:1].upper()}{named[1:]}." if text[:5] != "node " else f"{named}."
 
