@@ -10,10 +10,10 @@ from totemd.record import record
 
 @record
 class Send:
-    """Multicast `data` to the replicas' process group.
+    """A request to multicast `data` to the process group of the file replicas.
 
-    `round` identifies the replication period, which ends when membership or quorum changes. After that, the message may
-    be dropped (`Replica.counts`). If `round` is empty, the message must always be sent.
+    `round` identifies the period of stable membership and quorum in which the message was created. If that period ends
+    before the message is sent, the message may be dropped. A message with an empty `round` must always be sent.
     """
 
     data: bytes
@@ -22,9 +22,10 @@ class Send:
 
 @record
 class SendUnicast:
-    """Send `data` to one member as an unordered unicast, as soon as possible (see `Replica.whispered`).
+    """A request to send `data` to one other replica as soon as possible, by unicast and outside the total order.
 
-    Loss is harmless: anything that matters is multicast later. If unicast is not available, treat this as a `Send`.
+    Losing the message is harmless, because anything that matters is multicast later. If unicast is not available,
+    multicast the message instead.
     """
 
     member: Member
@@ -41,9 +42,9 @@ class ShareCountdowns:
 
 @record
 class OperationRecord:
-    """A journal record: an encoded operation, with its sender's incarnation, sequence number and timestamp.
+    """One replicated operation as written to the journal: its bytes, sending process, sequence number and timestamp.
 
-    Replaying it on the preceding state (`State.apply`) has the same effect as the original.
+    Replaying the record after a restart has the same effect as applying the original operation.
     """
 
     life: bytes
@@ -54,8 +55,10 @@ class OperationRecord:
 
 @record
 class Announce:
-    """Advance notice of the operations about to be applied, so that they can be journaled early. A `Store` follows for
-    each."""
+    """A notice that these operations are about to be applied, so that writing them to the journal can start early.
+
+    After each operation is applied, a `Store` effect with its result follows.
+    """
 
     causes: tuple[OperationRecord, ...]
 
@@ -66,14 +69,14 @@ class Store:
 
     changes: Stored
     cause: OperationRecord | None = None
-    """The operation that produced `changes`, if any. The journal stores it instead, because it is smaller."""
+    """The operation that produced the changes, if any. It is journaled in place of the changes, being smaller."""
 
 
 @record
 class Promise:
-    """Durably record that this replica has accepted `epoch` and rejects older ones, like a promise in Paxos.
+    """A request to record on disk that this replica has accepted a new replication epoch, like a promise in Paxos.
 
-    Then call `Replica.promised`.
+    The replica rejects older epochs from then on. Call `Replica.promised` when the record is durable.
     """
 
     epoch: int
@@ -82,7 +85,10 @@ class Promise:
 
 @record
 class Answer:
-    """Give a local client the result of its operation `number`. The error code `open` means "not known yet"."""
+    """A request to give a local client the result of the operation that it submitted, identified by `number`.
+
+    The error code `open` means that it is not known yet whether the operation took effect.
+    """
 
     number: int
     outcome: Outcome
@@ -90,15 +96,17 @@ class Answer:
 
 @record
 class SaveConflictCopies:
-    """Save these files as conflict copies: their last changes reached only a minority, and the majority continued
-    without them."""
+    """A request to save backup copies of files whose local changes are about to be overwritten.
+
+    The changes reached only a minority of the replicas, and the majority has continued without them.
+    """
 
     files: tuple[tuple[str, Entry], ...]
 
 
 @record
 class LogMessage:
-    """A message for the log."""
+    """A request to write a line to this process's log."""
 
     severity: str
     text: str

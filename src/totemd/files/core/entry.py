@@ -14,16 +14,19 @@ from totemd.files.core.errors import FileError
 from totemd.record import record
 
 FILE: Final = 1
+"""The type code of a regular file."""
 DIRECTORY: Final = 2
+"""The type code of a directory."""
 LINK: Final = 3
-"""Kinds of entries."""
+"""The type code of a symbolic link."""
 
 ROOT: Final = 1
-"""The ident (permanent entry id) of the root directory."""
+"""The entry id (like an inode number) of the root directory."""
 
 NAME_BYTES_MAX: Final = 255
+"""Maximum length of a file name in bytes, as in Linux."""
 PATH_BYTES_MAX: Final = 4095
-"""Maximum length of a file name and of a path, in bytes. These are the same limits as in Linux."""
+"""Maximum length of a path in bytes, as in Linux."""
 
 DEPTH_MAX: Final = 100
 """Maximum number of components in a path. Limited because every lookup walks the whole path."""
@@ -47,12 +50,15 @@ class Entry:
     """A file, a directory or a symbolic link."""
 
     ident: int
-    """The entry's permanent id: the file system version at which it was created. An id is never reused."""
+    """The entry's permanent id, like an inode number but never reused.
+
+    Its value is the file system's version counter at the time the entry was created.
+    """
     parent: int
     name: str
     kind: int
     version: int
-    """The version of the entry's last change."""
+    """The file system's version counter at the time this entry was last changed."""
     mtime_ns: int
     mode: int
     owner: str
@@ -124,7 +130,10 @@ def check_name(name: str) -> None:
     except UnicodeEncodeError:
         raise FileError("invalid", f"invalid name {name!r}: not valid UTF-8") from None
     if size > NAME_BYTES_MAX:
-        raise FileError("name_too_long", f"{name[:20]!r}...: a name has at most {NAME_BYTES_MAX} bytes")
+        raise FileError(
+            "name_too_long",
+            f"file name {name[:20]!r}... is too long ({size} bytes): a name has at most {NAME_BYTES_MAX} bytes",
+        )
 
 
 def split(path: str) -> tuple[str, ...]:
@@ -149,10 +158,11 @@ def check_length(depth: int, size: int) -> None:
 
 
 def is_safe_link(names: tuple[str, ...], target: str) -> bool:
-    """Return whether a symbolic link at the path `names` stays inside the shared files on any host.
+    """Return whether a symbolic link's target stays inside the replicated file system, on any host.
 
-    A link outside `private` must not point into it. `..` is allowed only at the start of the target: after a name,
-    which may itself be a link, it could lead anywhere.
+    `names` are the components of the link's own path. A link outside the root-only directory /private must not point
+    into that directory. `..` is allowed only at the start of the target, because an earlier component could itself be a
+    link.
     """
     if not target or target.startswith("/") or "\0" in target or len(target) > PATH_BYTES_MAX:
         return False

@@ -33,7 +33,7 @@ has a bug.
 
 
 class FileError(CallerError):
-    """A change was rejected."""
+    """A request on the replicated file system has failed. `code` is the machine-readable reason."""
 
     def __init__(self, code: str, text: str) -> None:
         super().__init__(text)
@@ -41,7 +41,7 @@ class FileError(CallerError):
 
 
 class OutcomeUnknown(FileError):
-    """The outcome of a change is not known yet. `change` is the operation's id."""
+    """It is not known yet whether a file change took effect. `change` is the id with which to query that later."""
 
     def __init__(self, text: str, change: str) -> None:
         super().__init__("open", f"{text} (totemctl files outcome {change})")

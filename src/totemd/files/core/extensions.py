@@ -1,4 +1,4 @@
-"""Local lease extension: renews the locks of this node's clients without a replicated operation.
+"""Renews the cluster locks of this node's clients locally, without a message to the other nodes.
 
 This keeps the locks from expiring while the ring is stalled. The rules and the safety argument are in docs/locks.md.
 """
@@ -18,17 +18,18 @@ Within these bounds, the timeout is half the shortest lock lease on the node.
 """
 
 POLLS: Final = 4
-"""How many times totemd-files polls its daemon within the timeout after which the daemon would disconnect it."""
+"""The number of keepalive requests that totemd-files sends to the local daemon per watchdog timeout."""
 
 AGAIN_S: Final = 0.05
-"""The interval, in seconds, at which the daemon is polled while a lock renewal waits for the other nodes."""
+"""Seconds between attempts to renew a lock locally while its cluster-wide renewal is still pending."""
 
 
 @record
 class HeldLock:
-    """A lock held by a local client, which no other client can get before the time `until`.
+    """A cluster lock held by a client on this node. No other client can get the lock before the time `until`.
 
-    `term` is the daemon's quorum term when the lock was committed: a number that changes after any loss of quorum.
+    `term` is the daemon's quorum generation number from when the lock was committed. That number changes after any loss
+    of quorum.
     """
 
     token: int
@@ -37,9 +38,9 @@ class HeldLock:
 
 
 class Extensions:
-    """Tracks which locks of local clients can be extended without a replicated operation.
+    """Tracks which cluster locks of local clients this node may renew by itself, without asking the other nodes.
 
-    An instance serves one incarnation of totemd-files (`life`) during one connection to the daemon.
+    Each connection to the daemon gets a new instance. `life` identifies this run of the totemd-files process.
     """
 
     def __init__(self, life: bytes, state: State, leases: Leases) -> None:
@@ -48,10 +49,12 @@ class Extensions:
         self._leases = leases
         self._held_locks: dict[str, HeldLock] = {}
         self.term = 0
-        """The last quorum term that the daemon has reported: a number that changes whenever its quorum lease lapses."""
+        """The quorum generation number that the daemon last reported. It changes after any lapse of quorum."""
         self._is_confirmed = False
-        self._shortest_s = self._requested_s = inf
-        """The shortest lock lease among local clients, and the shortest one requested since the last `review`."""
+        self._shortest_s = inf
+        """The shortest lease, in seconds, among the locks that local clients hold or wait for."""
+        self._requested_s = inf
+        """The shortest lock lease, in seconds, that a local client has requested since the last periodic check."""
 
     @property
     def timeout_s(self) -> float:
@@ -59,13 +62,17 @@ class Extensions:
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
-        """Note a lock lease that is about to be requested, so that the daemon's watchdog timeout can adapt to it."""
+        """Record the lease that a client is about to request for a lock.
+
+        A short lease shortens the watchdog timeout after which the daemon disconnects this process if it hangs.
+        """
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Forget expired local locks, and recompute the watchdog timeout from the shortest remaining lease.
+        """Forget the expired locks of local clients, and recompute the shortest lease among the remaining ones.
 
-        Call this POLLS times per `timeout_s`.
+        That lease determines the watchdog timeout after which the daemon disconnects this process if it hangs. Call
+        this method several (POLLS) times per timeout.
         """
         self._held_locks = {name: hold for name, hold in self._held_locks.items() if now < hold.until}
         self._shortest_s, self._requested_s = self._requested_s, inf
@@ -75,10 +82,10 @@ class Extensions:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
-        """Record the daemon's reply to a poll, which decides whether locks may be extended locally.
+        """Record the daemon's answer to whether this node may still renew its clients' locks by itself.
 
-        `term` is a number that changes whenever the daemon has been without a quorum lease from a majority; it is 0 if
-        the daemon cannot confirm this process's presence now. `nodes` are the nodes that grant the lease.
+        `term` is 0 if the daemon cannot confirm that now. Otherwise it is a generation number that changes after any
+        lapse of quorum. `nodes` are the nodes whose votes currently back this node's quorum.
         """
         self.term, self._is_confirmed = term or self.term, term != 0
         replicas = self._state.copies.values()
@@ -87,33 +94,34 @@ class Extensions:
             self.term, self._held_locks = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
-        """Record that a local client's lock acquisition or renewal was committed, so that the lock can be extended
-        locally.
+        """Record that the cluster has granted or renewed a local client's lock, so this node may now renew it by
+        itself.
 
-        `term` is the value of `self.term` from before the operation was submitted.
+        `term` is the daemon's quorum generation number, read before the request was submitted.
         """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:
             self._held_locks[name] = HeldLock(token, term, submitted_at + lock.lease_ms / 1000)
 
     def drop(self, name: str, token: int) -> None:
-        """Stop extending a lock that is being released."""
+        """Stop renewing a lock's lease locally, because its client is releasing the lock."""
         if name in self._held_locks and self._held_locks[name].token == token:
             del self._held_locks[name]
 
     def may_extend(self, name: str, now: float) -> bool:
-        """Return whether a lock qualifies for local extension.
+        """Return whether this node may renew a client's lock without asking the other nodes.
 
-        It does if, ever since the lock was committed, the daemon has kept its quorum lease and the lock's own lease has
-        not run out.
+        The lock's lease must still be running. This node must also have had quorum without interruption since the
+        cluster last granted or renewed the lock.
         """
         hold = self._held_locks.get(name)
         return hold is not None and hold.term == self.term and now < hold.until
 
     def extend(self, name: str, token: int, asked_at: float, now: float) -> bool:
-        """Extend a lock by one lease from `asked_at` without involving other nodes. Return whether that was possible.
+        """Renew a client's lock without asking the other nodes, and return whether that was possible.
 
-        The last call of `confirmed` must carry the daemon's reply to a request that was sent at `asked_at` or later.
+        The new lease starts at the time `asked_at`. The caller must first poll the daemon for its quorum state, at or
+        after that time, and pass the reply to `confirmed`.
         """
         if not self._is_confirmed or not self.may_extend(name, now):
             return False

@@ -11,10 +11,10 @@ PART_BYTES: Final = 256 * 1024
 """Maximum fragment size: small enough for other senders to get a turn between two fragments."""
 
 SHORT_BYTES: Final = 120 * 1024 - 256
-"""Fragment size for messages that need several fragments anyway, except for the very largest.
+"""The preferred fragment size for a message that has to be split. Only the very largest messages use larger fragments.
 
-With smaller fragments, the first ones arrive while the rest are still being sent. A daemon reads this much at once, and
-sends it in two bursts of packets of the usual size.
+Small fragments reduce latency: the first ones arrive while the rest are still being sent. This size is as much as the
+daemon reads at once.
 """
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -47,18 +47,22 @@ def has_more_fragments(part: bytes) -> bool:
 def only_part(data: bytes) -> bytes:
     """Return the payload of a single-fragment message. Raise BadPacket if the message has more fragments."""
     if data[: _HEADER.size] != _HEADER.pack(0, 1):
-        raise BadPacket("files part", "expected an unfragmented message: the header must say fragment 0 of 1")
+        raise BadPacket("files part", "a unicast between replicas must be unfragmented, but its header says otherwise")
     return data[_HEADER.size :]
 
 
 class Reassembler:
-    """Reassembles the messages of each member."""
+    """Reassembles fragmented messages, separately for each sender in the process group."""
 
     def __init__(self) -> None:
         self._parts: dict[Member, list[memoryview]] = {}
 
     def keep(self, before: Collection[Member], after: Collection[Member]) -> None:
-        """Handle a membership change. If a member has joined, drop all partial messages: it has missed their start."""
+        """Drop partly received messages after a membership change of the process group.
+
+        Those from departed senders are always dropped. If a member has joined, all are dropped, because the new member
+        has missed their first fragments.
+        """
         if set(after).issubset(before):
             self._parts = {member: parts for member, parts in self._parts.items() if member in after}
         else:
@@ -77,7 +81,8 @@ class Reassembler:
         number, count = _HEADER.unpack_from(data)
         if not number < count <= PARTS_MAX:
             raise BadPacket(
-                "files part", f"invalid fragment {number} of {count}: expected index < count <= {PARTS_MAX}"
+                "files part",
+                f"invalid fragment header (index {number}, count {count}): expected index < count <= {PARTS_MAX}",
             )
         if number == 0:
             self._parts[sender] = []

@@ -1,8 +1,7 @@
-"""Decides when a lock expires. The rules and the safety argument are in docs/locks.md.
+"""Decides when a cluster lock expires. The rules and the safety argument are in docs/locks.md.
 
-While the store (totemd-files process) on the holder's node is present, only that store times the lease. The other
-stores start a countdown when they find it absent, and keep counting across membership changes until the lock is renewed
-or changes hands.
+Normally only the lock holder's node times the lease. If totemd-files on that node disappears, the other nodes start
+their own timers. Those run across membership changes, until the lock is renewed or gets a new holder.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -21,15 +20,16 @@ from totemd.files.core.operations import Expire
 from totemd.record import record
 
 GRACE: Final = 1.02
-"""Safety factor against fast clocks: a lock is expired only after its lease times this factor, plus GRACE_S seconds."""
+"""The factor by which a lock's lease is lengthened before the lock is expired, to allow for clocks that run fast."""
 
 GRACE_S: Final = 0.2
+"""A safety margin, in seconds, that is added to a lock's lease before the lock is expired."""
 
 STALE_MAX: Final = 1000
 """The number of outdated entries that the heap of lock expiry times may hold before it is rebuilt."""
 
 SHARED_MAX: Final = 1000
-"""Maximum number of lease countdowns sent to the other nodes in one message. Those that end first are sent."""
+"""Maximum number of locks whose remaining lease times are sent in one message. Those expiring first have priority."""
 
 
 @record
@@ -42,39 +42,48 @@ class Countdown:
 
 
 class Leases:
-    """The lock expiry timers of one store (totemd-files process), whose incarnation id is `life`."""
+    """This node's timers for expiring cluster locks. `life` identifies this run of the totemd-files process."""
 
     def __init__(self, life: bytes, emit: Callable[[Effect], None]) -> None:
         self._incarnation = life
         self._emit = emit
         self._countdowns: dict[str, Countdown] = {}
         self._watched: frozenset[Member] = frozenset()
-        """The totemd-files processes that may extend locks locally, since their daemons disconnect them if they
-        hang.
+        """The totemd-files processes in the cluster that their local daemon monitors with a watchdog.
+
+        Only these may renew their clients' locks without asking the other nodes.
         """
         self._members: frozenset[Member] = frozenset()
         self._incarnations: dict[Member, bytes] = {}
         """The incarnation id (new at each process start) of each group member that has announced one."""
         self._member_by_incarnation: dict[bytes, Member] = {}
-        """The group member for each incarnation id, including members that have left while their clients hold locks."""
+        """Maps the id of each run of a totemd-files process to its node id and pid.
+
+        A process that has left the group stays in the map for as long as its clients hold locks.
+        """
         self._round = b""
         """The id of the current replication round (the period between two membership changes); empty between rounds."""
         self._stagger_s = 0.0
         self._due: dict[str, float] = {}
-        """When this node will propose to expire each lock, by name. Cleared whenever replication is suspended."""
+        """The time at which this node will ask the cluster to expire each lock, by lock name.
+
+        Empty while file replication is suspended, as during a membership change.
+        """
         self._heap: list[tuple[float, str]] = []
         self._deferred: list[tuple[bytes, Countdown]] = []
-        """Lock expiry times received while this replica was catching up, each with its replication period's id."""
+        """Lock expiry times that other nodes sent while this replica was catching up, kept until it is up to date."""
 
     # Membership
 
     def set_watched(self, members: Collection[Member]) -> None:
-        """Record the members of the process group `totemd.locks`: the processes that may extend their clients' locks
-        locally."""
+        """Record which totemd-files processes may renew their clients' locks without asking the other nodes.
+
+        These are the members of the process group `totemd.locks`.
+        """
         self._watched = frozenset(members)
 
     def set_members(self, members: Collection[Member]) -> None:
-        """Note the members of the group `totemd.files`."""
+        """Record the current members of the file replicas' process group, `totemd.files`."""
         self._members = frozenset(members)
         self._incarnations = {
             member: incarnation for member, incarnation in self._incarnations.items() if member in self._members
@@ -85,9 +94,10 @@ class Leases:
         self._incarnations[member], self._member_by_incarnation[life] = life, member
 
     def _may_extend(self, incarnation: bytes) -> bool:
-        """Return whether this incarnation of a totemd-files process might still be extending its clients' locks.
+        """Return whether the given run of a totemd-files process might still be renewing its clients' locks by itself.
 
-        That requires it to be in both process groups. A member that has not sent its `Hello` yet could be that process.
+        It might while it is a member of both process groups, `totemd.files` and `totemd.locks`. A member that has not
+        identified itself yet is assumed to be that process.
         """
         known_member = self._member_by_incarnation.get(incarnation)
         for member in self._watched if known_member is None else self._watched & {known_member}:
@@ -106,16 +116,15 @@ class Leases:
             self._countdowns = {}
 
     def fell_behind(self) -> None:
-        """Drop all lease countdowns, because this replica has missed operations and its own latest ones may be
-        discarded."""
+        """Discard all lock expiry timers, because this replica is out of date and its lock table will be replaced."""
         self._countdowns = {}
         self._member_by_incarnation = {incarnation: member for member, incarnation in self._incarnations.items()}
 
     def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
-        """Resume expiring locks, now that replication has resumed and this replica is up to date.
+        """Resume expiring locks after a change of membership or quorum, once this replica is up to date.
 
-        `round_` is the id of the new replication period. To avoid duplicates, this node waits an extra `later_s`
-        seconds before it expires a lock that is held on another node.
+        `round_` identifies the period until the next such change. For locks held on other nodes, this node waits
+        `later_s` extra seconds, so that not all nodes request the same expiry at once.
         """
         self._round, self._stagger_s = round_, later_s
         self._countdowns = {name: one for name, one in self._countdowns.items() if name in locks}
@@ -138,9 +147,8 @@ class Leases:
     # Locks
 
     def follow(self, name: str, lock: Lock | None, now: float) -> None:
-        """Update a lock's expiry timer after the lock has changed (None if it is free).
-
-        A new holder or a renewal cancels the running countdown.
+        """Update a lock's expiry timer after the lock was acquired, renewed or released. `lock` is None if it is
+        free.
         """
         known = self._countdowns.get(name)
         if lock is not None and known is not None and known.expire == _expiry(name, lock):
@@ -151,7 +159,7 @@ class Leases:
             self.restart(name, lock, now)
 
     def restart(self, name: str, lock: Lock, now: float) -> None:
-        """Restart a lock's countdown with a full lease."""
+        """Reset a lock's expiry timer to the full length of its lease."""
         self._set(Countdown(now + _wait_s(lock.lease_ms), _expiry(name, lock), lock.holder.life == self._incarnation))
 
     def _set(self, countdown: Countdown) -> None:
@@ -229,7 +237,11 @@ def _decode_countdowns(data: bytes, now: float) -> tuple[bytes, list[Countdown]]
         case [bytes(round_), list(rows), *_] if round_ and len(rows) <= SHARED_MAX:
             return round_, [_decode_countdown(row, now) for row in rows]
         case _:
-            raise BadPacket("lock countdowns", f"malformed message: expected a round id and up to {SHARED_MAX} leases")
+            raise BadPacket(
+                "lock countdowns",
+                f"malformed message with the remaining lease times of locks: "
+                f"expected an id and a list of up to {SHARED_MAX} leases",
+            )
 
 
 def _decode_countdown(row: object, now: float) -> Countdown:

@@ -23,7 +23,7 @@ WAITING_MAX: Final = 20_000
 """Maximum number of waiters for all locks together."""
 
 STORED: Final = "lock/"
-"""The prefix of the keys under which locks are stored."""
+"""The key prefix that marks locks in the replicated key-value state."""
 
 LEASE_MS: Final = 500, 3_600_000
 """The shortest and the longest lease that a lock may have, in milliseconds."""
@@ -31,10 +31,10 @@ LEASE_MS: Final = 500, 3_600_000
 
 @record
 class Session:
-    """The identity of a client that holds or waits for locks.
+    """The cluster-wide identity of a client that holds or waits for locks.
 
-    `life` is the incarnation id of the client's totemd-files process, and `number` is unique within that incarnation.
-    The number 0 stands for a client of an earlier incarnation.
+    `life` identifies one run of the totemd-files process on the client's node. `number` is the client's connection
+    number there, or 0 if the client got its lock before that process restarted.
     """
 
     life: bytes
@@ -73,7 +73,10 @@ def lock_from(data: bytes) -> Lock:
                     case [bytes(other), int(others), int(others_ms)]:
                         waiters.append((Session(other, others), others_ms))
                     case _:
-                        raise BadPacket("files lock", "malformed waiter: expected incarnation, session and lease")
+                        raise BadPacket(
+                            "files lock",
+                            "malformed entry in a lock's wait queue: expected process, client number and lease",
+                        )
             return Lock(Session(incarnation, number), token, lease_ms, renewals, tuple(waiters))
         case _:
             raise BadPacket("files lock", "the lock record has the wrong number or types of fields")
@@ -101,7 +104,9 @@ class Locks:
 
     @staticmethod
     def named(items: Iterable[str]) -> list[str]:
-        """Return the names of the locks among the given storage keys."""
+        """Return the lock names in the given keys of the replicated key-value state, skipping keys that are not
+        locks.
+        """
         return [name.removeprefix(STORED) for name in items if name.startswith(STORED)]
 
     def load(self, locks: Mapping[str, Lock]) -> None:
@@ -117,7 +122,9 @@ class Locks:
         for it.
         """
         if not wanted.name or len(wanted.name.encode()) > NAME_BYTES_MAX:
-            raise FileError("invalid", f"a lock name must have 1 to {NAME_BYTES_MAX} bytes")
+            raise FileError(
+                "invalid", f"a lock name must have 1 to {NAME_BYTES_MAX} bytes, not {len(wanted.name.encode())}"
+            )
         if not LEASE_MS[0] <= wanted.lease_ms <= LEASE_MS[1]:
             text = f"invalid lease of {wanted.lease_ms} ms: expected {LEASE_MS[0]} to {LEASE_MS[1]}"
             raise FileError("invalid", text)
@@ -125,10 +132,10 @@ class Locks:
         lock = self._locks.get(wanted.name)
         if lock is None:
             if len(self._locks) >= LOCKS_MAX:
-                raise FileError("full", f"too many locks: the limit is {LOCKS_MAX}")
+                raise FileError("full", f"the cluster has too many locks: the limit is {LOCKS_MAX}")
             return self._set(wanted.name, Lock(session, version, wanted.lease_ms))
         if lock.holder == session or any(session == waiter for waiter, _ in lock.waiters):
-            raise FileError("exists", f"this session already holds or is waiting for lock {wanted.name!r}")
+            raise FileError("exists", f"this client already holds or is waiting for lock {wanted.name!r}")
         if not wanted.waits:
             raise FileError("locked", f"lock {wanted.name!r} is taken")
         if len(lock.waiters) >= WAITERS_MAX:
@@ -150,14 +157,14 @@ class Locks:
         return self._set(wanted.name, Lock(holder, lock.token, lock.lease_ms, lock.renewals + 1, lock.waiters))
 
     def release(self, wanted: Release, version: int) -> None:
-        """Pass a lock to the next waiter, or free it. Raise FileError if the token is not the current one."""
+        """Release a lock, and grant it to the next waiter, if any. Raise FileError if the fencing token is outdated."""
         self._hand_over(wanted.name, self._held(wanted.name, wanted.token), version)
 
     def withdraw(self, life: bytes, wanted: Withdraw) -> Lock | None:
         """Remove a client from the wait queue of the named lock, or from all wait queues if no name is given.
 
-        Return the named lock if the client already holds it. The client keeps the locks that it holds: it may have
-        exited and left processes that are still working, and the lease protects those.
+        If the client has already been granted the named lock, return that lock. Held locks are never released here,
+        because a client that has exited may have left child processes that rely on them.
         """
         session = Session(life, wanted.session)
         for name in [wanted.name] if wanted.name else sorted(self._locks):
@@ -166,8 +173,10 @@ class Locks:
         return lock if lock is not None and lock.holder == session else None
 
     def forget(self, lives: Collection[bytes]) -> None:
-        """Remove from all wait queues the clients whose totemd-files process is gone: its incarnation id is not in
-        `lives`."""
+        """Remove from all lock wait queues the clients whose totemd-files process is gone.
+
+        `lives` are the ids of the totemd-files processes that are still present.
+        """
         for name in sorted(self._locks):
             self._forget(name, lambda waiter: waiter.life not in lives)
 
@@ -188,7 +197,11 @@ class Locks:
     def _held(self, name: str, token: int) -> Lock:
         lock = self._locks.get(name)
         if lock is None or lock.token != token:
-            raise FileError("conflict", f"lock {name!r} is not held with token {token}")
+            raise FileError(
+                "conflict",
+                f"lock {name!r} is not held with token {token}: its lease has expired, it was released, "
+                "or the fencing token is wrong",
+            )
         return lock
 
     def _hand_over(self, name: str, lock: Lock, version: int) -> None:

@@ -1,7 +1,7 @@
-"""High-water marks: the newest version that each replica is known to have had on its disk.
+"""Detects replicas that have lost writes, through a corrupt journal or a disk that was rolled back.
 
-A replica's version never goes down. One that is below its mark has lost writes, by a damaged journal or a disk that was
-rolled back, and is *damaged* until it has caught up (protocol/, chapter "Files").
+Each node remembers the newest version that every replica has had on disk: its high-water mark. A replica that reports a
+lower version counts as *damaged* until it has caught up (protocol/, chapter "Files").
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -28,23 +28,24 @@ class Marks:
             self._versions[copy] = version
 
     def merge(self, versions: Iterable[tuple[bytes, int]]) -> None:
-        """Merge in (replica id, version) high-water marks from disk or from another replica, keeping the higher of
-        each."""
+        """Raise the newest known on-disk version of each replica to that in the given (replica id, version) pairs."""
         for copy, version in versions:
             self.raise_to(copy, version)
 
     def keep_only(self, copies: Collection[bytes]) -> None:
-        """Forget the high-water marks of all replicas that are not in `copies`."""
+        """Forget the recorded on-disk versions of all replicas except those whose ids are in `copies`."""
         self._versions = {copy: version for copy, version in self._versions.items() if copy in copies}
 
     def items(self) -> tuple[tuple[bytes, int], ...]:
-        """Return all high-water marks as sorted (replica id, version) pairs."""
+        """Return the newest known on-disk version of each replica, as sorted (replica id, version) pairs."""
         return tuple(sorted(self._versions.items()))
 
 
 def damaged_among(hellos: Mapping[tuple[int, int], Hello]) -> frozenset[bytes]:
-    """Return the ids of the replicas that have lost writes: their version is lower than one that a member knows they
-    had."""
+    """Return the ids of the replicas that have lost writes.
+
+    Such a replica now reports an older version than it is known to have had on disk earlier.
+    """
     marks = Marks()
     for hello in hellos.values():
         marks.merge(hello.marks)

@@ -21,7 +21,7 @@ upgrade."""
 FEATURE_MARKS: Final = 1
 """Feature bit: the sender detects replicas that have lost writes, and does not count them towards a majority."""
 FEATURE_PRIVATE_RIGHTS: Final = 2
-"""Feature bit: the sender supports changing permissions below /private (`SetRights.in_private`)."""
+"""Feature bit: the sender supports changing permissions inside /private, the root-only directory."""
 FEATURES: Final = FEATURE_MARKS | FEATURE_PRIVATE_RIGHTS
 
 ROUND_BYTES: Final = 8
@@ -30,25 +30,24 @@ MEMBERS_MAX: Final = 384
 NODE_NAME_MAX: Final = 255
 
 Member = tuple[int, int]
-"""A process in the group: node id, and process id."""
+"""A member of the file replicas' process group, as (node id, pid)."""
 
 
 @record
 class Begin:
-    """The message that starts a replication round, in which all members compare their state and continue from the
-    newest.
+    """The message that asks all replicas to report their state, so that replication can resume from the newest one.
 
-    `round` is a fresh id each time.
+    `round` is a new random id, which the replies and later messages repeat.
     """
 
     round: bytes
     without: tuple[Member, ...] = ()
-    """Unresponsive members whose state report the others do not wait for."""
+    """The unresponsive group members to leave out, so that the others can resume replication without them."""
 
 
 @record
 class Hello:
-    """The message in which a member reports its replica's state to the others, in reply to `Begin`."""
+    """The message in which a replica reports its state to the others after a change of membership or quorum."""
 
     round: bytes
     protocol: int
@@ -58,7 +57,7 @@ class Hello:
     """The node's name."""
     quorate: bool
     store: bytes
-    """The id of the file system; empty if the member has none yet."""
+    """The unique id of the replicated file system on the sender's disk; empty if the sender has none yet."""
     copies: tuple[bytes, ...]
     """The ids of the replicas that count towards the write majority, as far as the sender knows."""
     version: int
@@ -68,7 +67,7 @@ class Hello:
     listed: int
     """The number of nodes in the member's configuration."""
     founds: bool
-    """Whether the operator has asked to create the file system here if no member has one."""
+    """Whether the operator has asked the sender to create the replicated file system if no node has it yet."""
     goes_on: bool
     """Whether the operator has declared the absent replicas lost and wants to continue without them."""
     features: int = 0
@@ -88,7 +87,7 @@ class Promised:
 
 @record
 class Submitted:
-    """A batch of operations, each with a number that identifies it within the sender's incarnation."""
+    """A message with a batch of file or lock operations for all replicas to apply, each with its sequence number."""
 
     round: bytes
     time_ns: int
@@ -97,7 +96,7 @@ class Submitted:
 
 @record
 class Progress:
-    """The highest versions that the sender has applied and has written to disk."""
+    """A replica's acknowledgement: the newest file system version that it has applied, and the newest on its disk."""
 
     round: bytes
     applied: int
@@ -106,8 +105,10 @@ class Progress:
 
 @record
 class Slow:
-    """Notice that `member` is slow: replies to clients no longer wait for it to apply changes, until it reports
-    progress."""
+    """A message that declares the replica `member` slow.
+
+    Until that replica reports progress, writes are acknowledged to clients without waiting for it.
+    """
 
     round: bytes
     member: Member
@@ -115,8 +116,10 @@ class Slow:
 
 @record
 class Digests:
-    """The digests of all buckets (hash partitions of the tree), from which an outdated replica finds the ones it
-    needs."""
+    """The first message of a state transfer: one checksum for each hash partition of the sender's file tree.
+
+    An outdated replica compares the checksums with its own to find the partitions that it must request.
+    """
 
     round: bytes
     digests: bytes
@@ -170,18 +173,18 @@ LOG_TEXT_MAX: Final = 1000
 """Maximum number of characters in a log entry."""
 
 VALUES_MAX: Final = 256
-"""Maximum number of status values per node."""
+"""Maximum number of status values (in-memory key-value pairs, visible on all nodes) that one node may publish."""
 
 VALUES_BYTES_MAX: Final = 64 * 1024
-"""Maximum total size of a node's status values, including their names."""
+"""Maximum total size in bytes of the key-value pairs that one node publishes as its status, including the keys."""
 
 
 @record
 class LogEntry:
-    """An entry of the cluster log.
+    """An entry of the in-memory log that all nodes share.
 
-    Entries are ordered by `turn`, a logical clock that exceeds that of every entry known to the sending node. A wrong
-    wall clock therefore neither hides new entries nor keeps old ones.
+    Entries are ordered by `turn`, a Lamport clock, so a wrong wall clock cannot affect which entries count as the
+    newest.
     """
 
     turn: int
@@ -200,14 +203,17 @@ class LogEntries:
 
 @record
 class LogDigest:
-    """The digest of the sender's cluster log at the last membership change."""
+    """A message with a checksum of the sender's copy of the cluster log, sent after each membership change."""
 
     digest: bytes
 
 
 @record
 class Values:
-    """The changed status values of the sender's node; None deletes a value. With `whole`, they replace all values."""
+    """A message that updates the key-value pairs that the sending node publishes as its status.
+
+    A value of None deletes its key. If `whole` is true, the pairs replace all earlier ones from that node.
+    """
 
     values: dict[str, bytes | None]
     whole: bool
@@ -269,7 +275,10 @@ def encode_message(message: Message) -> bytes:
 
 
 def encode_submitted(message: Submitted) -> tuple[bytes, bytes]:
-    """Encode like `encode_message`, but in two pieces, to avoid copying a large last operation."""
+    """Encode a message of operations as two byte strings that are to be sent one after the other.
+
+    The second is the last operation, which may be large and so is not copied.
+    """
     *others, (number, last) = message.operations
     fields = [_KINDS.index(Submitted), message.round, message.time_ns, [*others, (number, b"")]]
     return packed_up_to_bytes(fields, len(last)), last
@@ -363,8 +372,10 @@ def decode_message(data: bytes) -> Message:
 
 
 def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
-    """Return the feature bits and high-water marks that newer senders append to the replica list of a `Hello`
-    message."""
+    """Decode the optional fields of a replica's state report, which older releases do not send.
+
+    Return the sender's feature bits, and the newest on-disk version that it knows of for each replica.
+    """
     match replica_ids:
         case [*_, {"features": int(features), "marks": dict(marks)}]:
             if not _are_numbers(features) or not all(
@@ -374,7 +385,9 @@ def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes,
                 and _are_numbers(version)
                 for replica_id, version in marks.items()
             ):
-                raise BadPacket("files message", "invalid feature bits or replica versions in a Hello message")
+                raise BadPacket(
+                    "files message", "a replica's state report (Hello) has invalid feature bits or version numbers"
+                )
             return features, tuple(marks.items())
         case _:
             return 0, ()
@@ -382,7 +395,9 @@ def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes,
 
 def _check_round_id(value: bytes) -> bytes:
     if len(value) != ROUND_BYTES:
-        raise BadPacket("files message", f"invalid round id: {len(value)} bytes, expected {ROUND_BYTES}")
+        raise BadPacket(
+            "files message", f"the replication round id in the message has {len(value)} bytes, expected {ROUND_BYTES}"
+        )
     return value
 
 
@@ -403,7 +418,9 @@ def _decode_numbered_operation(value: object) -> tuple[int, bytes]:
         case [int(number), bytes(operation)] if _are_numbers(number):
             return number, operation
         case _:
-            raise BadPacket("files message", "malformed operation: expected a sequence number and bytes")
+            raise BadPacket(
+                "files message", "malformed operation: expected a sequence number and the encoded operation"
+            )
 
 
 def _decode_log_entry(value: object) -> LogEntry:
@@ -425,4 +442,7 @@ def _decode_bucket(value: object) -> tuple[int, tuple[Entry, ...]]:
             found = tuple(entry_from(unpack(one)) for one in entries if isinstance(one, bytes))
             if len(found) == len(entries) and all(bucket_of(entry.ident) == bucket for entry in found):
                 return bucket, found
-    raise BadPacket("files message", "a state transfer has an invalid hash bucket, or an entry in the wrong bucket")
+    raise BadPacket(
+        "files message",
+        "malformed state transfer message: invalid hash bucket number, or a file listed in the wrong bucket",
+    )

@@ -1,7 +1,7 @@
-"""Per-node status values and the cluster log. Both work without quorum, so they can report its loss.
+"""In-memory data that all nodes share: a cluster log, and key-value pairs that each node publishes as its status.
 
-Neither is written to disk. A value lasts as long as its node's store runs, and the log as long as any store that has
-it.
+Both work without quorum, so they can be used to report its loss. A node's key-value pairs last until its totemd-files
+process stops. The log lasts as long as any such process has a copy.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -32,7 +32,7 @@ NAME_BYTES_MAX: Final = 255
 
 
 class Notes:
-    """One member's view of the status values and the cluster log."""
+    """This node's copy of the cluster log and of the key-value pairs that each node publishes as its status."""
 
     def __init__(self, nodeid: int, send: Callable[[Note], None], wall_ns: Callable[[], int]) -> None:
         self._nodeid = nodeid
@@ -42,10 +42,10 @@ class Notes:
         self._others: dict[Member, dict[str, bytes]] = {}
         self._log: tuple[LogEntry, ...] = ()
         self._me: Member | None = None
-        """This member; None while it is not in the group, in which case nothing is sent."""
+        """This process's (node id, pid) in the process group. None while it is not a member and so sends nothing."""
         self._members: frozenset[Member] = frozenset()
         self._digests: dict[Member, bytes] = {}
-        """The log digests that members have sent since the last membership change."""
+        """The checksum of each member's copy of the cluster log, as received since the last membership change."""
 
     # Queries
 
@@ -55,7 +55,7 @@ class Notes:
         return self._log
 
     def values(self) -> dict[int, Mapping[str, bytes]]:
-        """Return the status values of all nodes in the group, by node id."""
+        """Return the key-value pairs that each node publishes as its status, by node id."""
         found: dict[int, Mapping[str, bytes]] = {nodeid: values for (nodeid, _), values in self._others.items()}
         found[self._nodeid] = self._own
         return {nodeid: values for nodeid, values in sorted(found.items()) if values}
@@ -63,9 +63,16 @@ class Notes:
     # Requests from local clients
 
     def set(self, name: str, value: bytes | None) -> None:
-        """Publish a status value to all nodes; None deletes it. Raise FileError if it is invalid or over the limits."""
+        """Publish a key-value pair as part of this node's status. A `value` of None deletes the key.
+
+        Raise FileError if the name is invalid, or if the node's pairs would exceed their count or size limit.
+        """
         if not 0 < len(name.encode(errors="replace")) <= NAME_BYTES_MAX or not name.isprintable():
-            raise FileError("invalid", f"a status value's name must be printable and have 1 to {NAME_BYTES_MAX} bytes")
+            raise FileError(
+                "invalid",
+                f"invalid name {printable(name)[:40]!r}: "
+                f"a status value's name must be printable and have 1 to {NAME_BYTES_MAX} bytes",
+            )
         changed = _apply_changes(self._own, {name: value})
         if changed is None:
             text = f"a node can have at most {VALUES_MAX} status values, with {VALUES_BYTES_MAX} bytes in total"
@@ -92,7 +99,9 @@ class Notes:
     # Events from the group
 
     def view(self, me: Member, members: Collection[Member]) -> None:
-        """Handle a membership change, and bring new members up to date."""
+        """Handle a change of the process group: synchronize the cluster log, and send this node's status to
+        newcomers.
+        """
         joined = frozenset(members) - self._members
         self._members = frozenset(members)
         self._me = me if me in self._members else None
@@ -104,7 +113,7 @@ class Notes:
                 self._send(Values(dict(self._own), whole=True))
 
     def received(self, sender: Member, note: Note) -> None:
-        """Handle a member's message, delivered in total order."""
+        """Handle a group member's message about the cluster log or about its node's published status."""
         if isinstance(note, LogEntries):
             self._merge(note.entries)
         elif isinstance(note, LogDigest):
@@ -125,9 +134,9 @@ class Notes:
         return blake2b(packed, digest_size=16).digest()
 
     def _compare(self, sender: Member, digest: bytes) -> None:
-        """Record a member's log digest.
+        """Record the checksum of one member's copy of the cluster log, and synchronize the copies if they differ.
 
-        Once all digests are in and some differ, the lowest member with each distinct log multicasts it.
+        Once all members have sent a checksum, each distinct copy is multicast by its holder with the lowest node id.
         """
         self._digests[sender] = digest
         if len(self._digests) < len(self._members) or len(set(self._digests.values())) == 1 or self._me is None:
@@ -138,7 +147,7 @@ class Notes:
 
 
 def _apply_changes(values: Mapping[str, bytes], changes: Mapping[str, bytes | None]) -> dict[str, bytes] | None:
-    """Return `values` with `changes` applied, or None if the result exceeds the limits."""
+    """Return a node's published key-value pairs with `changes` applied; None if they would be too many or too large."""
     changed = {name: value for name, value in {**values, **changes}.items() if value is not None}
     size = sum(len(name.encode(errors="replace")) + len(value) for name, value in changed.items())
     return changed if len(changed) <= VALUES_MAX and size <= VALUES_BYTES_MAX else None

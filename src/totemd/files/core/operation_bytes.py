@@ -44,15 +44,19 @@ _OPERATIONS: Final[tuple[type[Any], ...]] = (
 
 
 def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[bytes, Operation]:
-    """Encode an operation as its type number and fields. Return the bytes and the operation as replicas decode it.
+    """Serialize a file or lock operation, and check it by decoding it again. Return the bytes and the decoded
+    operation.
 
-    Raise FileError if the replicas would reject it. `is_good` skips validation, for fields that were already checked.
+    Raise FileError if the operation is invalid or too large. Pass `is_good` to skip the decoding if the fields were
+    validated earlier.
     """
     fields: list[object]
     if isinstance(operation, Change):
         if len(operation.steps) > STEPS_MAX:
             raise FileError(
-                "too_big", f"too many steps in one change: {len(operation.steps)}, the limit is {STEPS_MAX}"
+                "too_big",
+                f"too many steps in one change: {len(operation.steps)}, the limit is {STEPS_MAX}. "
+                "Split the file operations into several changes",
             )
         steps = [[_STEPS.index(type(step)), *_fields(step)] for step in operation.steps]
         fields = [operation.caller.user, operation.caller.groups, *steps]
@@ -89,7 +93,10 @@ def decode_operation(data: bytes) -> Operation:
         case [int(kind), *fields] if 0 < kind < len(_OPERATIONS):
             return _build_record(_OPERATIONS[kind], fields)  # type: ignore[no-any-return]
         case _:
-            raise BadPacket("files operation", "unknown operation type, or invalid user, groups or number of steps")
+            raise BadPacket(
+                "files operation",
+                "unknown operation type, or a file transaction with an invalid user, group list or length",
+            )
 
 
 def unpack(data: bytes) -> object:
@@ -107,7 +114,7 @@ def _step(fields: object) -> Step:
                 rest.append(False)
             return _build_record(_STEPS[kind], rest)  # type: ignore[no-any-return]
         case _:
-            raise BadPacket("files operation", "a step of the change has an unknown type")
+            raise BadPacket("files operation", "a file transaction contains an operation of unknown type")
 
 
 def _types(record_type: type[Any]) -> tuple[tuple[str, frozenset[type], int], ...]:

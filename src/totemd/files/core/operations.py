@@ -1,4 +1,6 @@
-"""The replicated operations, as records. The steps of one change are applied atomically."""
+"""The operations that all replicas apply in total order: file transactions, lock requests and administrative
+changes.
+"""
 
 from typing import Final, TypeAlias
 
@@ -13,7 +15,7 @@ STEPS_MAX: Final = FILES_STEPS_MAX
 OPERATION_BYTES_MAX: Final = 32 * 1024 * 1024
 
 GROUPS_MAX: Final = 1000
-"""Maximum number of groups that a caller may belong to."""
+"""Maximum number of Unix groups that a file change may list for the user who makes it."""
 
 TEXT_MAX: Final = 4096
 """Maximum number of characters in a path or a link target."""
@@ -24,7 +26,7 @@ NAME_MAX: Final = 64
 NUMBER_MAX: Final = 2**63 - 1
 
 REPLICA_ID_BYTES: Final = 16
-"""Length of a replica id."""
+"""The length of a replica id, in bytes."""
 
 
 @record
@@ -37,8 +39,11 @@ class Change:
 
 @record
 class Acquire:
-    """Acquire a lock for the client with the number `session` on the sending node. With `waits`, queue if the lock is
-    held."""
+    """The operation that acquires a cluster lock for a client.
+
+    `session` is the client's connection number on the sending node. If `waits` is true and the lock is held, the client
+    joins the wait queue.
+    """
 
     name: str
     session: int
@@ -64,16 +69,19 @@ class Release:
 
 @record
 class Withdraw:
-    """Remove the client with the number `session` from a lock's wait queue."""
+    """The operation that removes a client from a lock's wait queue. `session` is the client's connection number."""
 
     session: int
     name: str = ""
-    """The lock's name; empty for all locks."""
+    """The name of the lock that the client stops waiting for; empty for all locks."""
 
 
 @record
 class Expire:
-    """Expire a lock whose lease has run out, provided that its token and renewal count are unchanged."""
+    """The operation that takes a lock from its holder because the lease has run out.
+
+    It has no effect if the lock has been renewed or has changed holders in the meantime.
+    """
 
     name: str
     token: int
@@ -82,9 +90,9 @@ class Expire:
 
 @record
 class AddReplica:
-    """Add a replica to those that count towards the write majority.
+    """The operation that adds a replica to the set that counts towards the write majority.
 
-    `since` is the version of the replica set that the sender saw, so only one of two concurrent updates succeeds.
+    It is rejected if the set has changed since version `since`, so only one of two concurrent updates succeeds.
     """
 
     copy: bytes
@@ -95,9 +103,9 @@ class AddReplica:
 
 @record
 class RemoveReplica:
-    """Stop counting a replica towards the write majority.
+    """The operation that removes a replica from the set that counts towards the write majority.
 
-    `since` is the version of the replica set that the sender saw, so only one of two concurrent updates succeeds.
+    It is rejected if the set has changed since version `since`, so only one of two concurrent updates succeeds.
     """
 
     copy: bytes
@@ -106,7 +114,7 @@ class RemoveReplica:
 
 @record
 class SetLimits:
-    """Set the size and entry limits of the file system."""
+    """The operation that sets the file system's maximum file size, total size and number of entries."""
 
     file_bytes: int
     total_bytes: int

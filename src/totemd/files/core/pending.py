@@ -1,4 +1,4 @@
-"""The operations of local clients, from submission until they are answered."""
+"""Tracks the file and lock operations that this node has submitted for replication, until their results are known."""
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
@@ -14,16 +14,17 @@ PENDING_MAX: Final = 10_000
 PENDING_BYTES_MAX: Final = 64 * 1024 * 1024
 
 SLOW_S: Final = 1.0
-"""Seconds after which replies to clients stop waiting for a member that has not applied their operation."""
+"""Seconds that a write waits for a replica to apply it. After that, the replica is declared slow and not waited for."""
 
 
 BATCH_OPERATIONS_MAX: Final = 64
+"""Maximum number of file or lock operations that are multicast in one message."""
 BATCH_BYTES: Final = 256 * 1024
-"""Batch limits: the most operations in one message, and the size after which no further operation is added."""
+"""The size in bytes at which a batch of file or lock operations is full and is multicast as one message."""
 
 
 class Pending:
-    """A submitted operation that awaits its result. `count` is the replica's operation counter when it was sent."""
+    """A file or lock operation that this node has submitted for replication, and that awaits its result."""
 
     __slots__ = ("count", "deadline", "encoded", "is_own", "operation", "outcome", "sent_at", "was_sent")
 
@@ -33,14 +34,19 @@ class Pending:
         self.deadline = deadline
         self.is_own = is_own
         self.outcome: Outcome | None = None
-        """The result of applying the operation, which may not be committed yet."""
+        """The result of applying the operation locally; None before that. A majority may not have stored it yet."""
         self.sent_at = inf
         self.was_sent = False
         self.count = 0
+        """The total number of operations that the local replica had applied when this one was multicast."""
 
 
 class PendingOperations:
-    """The unanswered operations, sent and applied in the order of their numbers. `answer` receives each outcome."""
+    """The queue of file and lock operations that this node has submitted for replication and that await their results.
+
+    Each operation gets a sequence number, and they are multicast in that order. The callback `answer` is called with an
+    operation's number and result when it completes.
+    """
 
     def __init__(self, answer: Callable[[int, Outcome], None]) -> None:
         self._answer = answer
@@ -57,11 +63,11 @@ class PendingOperations:
 
     @property
     def has_own(self) -> bool:
-        """Whether an operation is pending that the replica itself submitted, rather than a client."""
+        """Whether any pending operation is internal, such as a lock expiry, rather than requested by a client."""
         return self._internal_count > 0
 
     def add(self, encoded: bytes, operation: Operation, deadline: float, *, is_own: bool = False) -> int:
-        """Queue an operation and return its number. Raise FileError if the queue is full."""
+        """Queue an operation for replication, and return its sequence number. Raise FileError if the queue is full."""
         if not is_own and (len(self._pending) >= PENDING_MAX or self._bytes + len(encoded) > PENDING_BYTES_MAX):
             raise FileError("busy", "too many changes are pending on this node: try again later")
         self._last_number += 1
@@ -90,7 +96,9 @@ class PendingOperations:
         return tuple(found)
 
     def decode(self, number: int, encoded: bytes) -> Operation:
-        """Decode one of this replica's own operations on delivery. Raise BadPacket if it is malformed."""
+        """Decode an operation that this node multicast and has now received back. Raise BadPacket if it is
+        malformed.
+        """
         pending = self._pending.get(number)
         # The sender still has the original, so it can skip decoding, which is slower than encoding.
         return pending.operation if pending is not None and pending.encoded == encoded else decode_operation(encoded)
@@ -100,14 +108,15 @@ class PendingOperations:
         self._unsent = deque(numbers)
 
     def done(self, number: int, outcome: Outcome) -> None:
-        """Record that an operation was applied or rejected. It is answered once that outcome is committed."""
+        """Record the result of applying a pending operation. Its client is told only once a majority has stored it."""
         if number in self._pending:
             self._pending[number].outcome = outcome
 
     def answer_up_to(self, version: int) -> None:
-        """Send the outcomes of the operations up to `version` to their clients.
+        """Reply to the clients whose operations were applied at or before the file system version `version`.
 
-        That version must be committed, and applied by every member that is neither slow nor catching up.
+        The caller ensures that a majority has stored that version, and that all responsive, up-to-date replicas have
+        applied it.
         """
         while self._pending:
             # Operations are applied in order, so the first one has the lowest version.
@@ -117,7 +126,7 @@ class PendingOperations:
             self.end(number, pending.outcome)
 
     def end(self, number: int, outcome: Outcome) -> None:
-        """Remove an operation and answer its client."""
+        """Remove an operation from the queue, and send its result to the client that requested it."""
         pending = self._pending.pop(number)
         self._bytes -= len(pending.encoded)
         self._internal_count -= pending.is_own
@@ -125,8 +134,11 @@ class PendingOperations:
             self._answer(number, outcome)
 
     def fail(self, code: str, text: str) -> None:
-        """Fail all pending operations with an error. Those already sent get the code `open` (outcome unknown)
-        instead."""
+        """Fail all pending operations with the given error.
+
+        Operations that were already multicast may still take effect, so their clients are told "outcome unknown"
+        instead.
+        """
         for number, pending in self:
             if pending.was_sent:
                 self.end(number, Outcome(0, "open", f"{text}: the outcome of the change is not known yet"))
@@ -134,9 +146,9 @@ class PendingOperations:
                 self.end(number, Outcome(0, code, text))
 
     def round_ended(self) -> None:
-        """Stop the timers that detect slow replicas, because replication is suspended.
+        """Pause the detection of slow replicas, because a change of membership or quorum has suspended replication.
 
-        Also drop the operations that the replica itself submitted; it submits them again if they are still needed.
+        Also drop pending internal operations, such as lock expiries. They are submitted again later if still needed.
         """
         for number, pending in self:
             pending.sent_at = inf
@@ -144,7 +156,11 @@ class PendingOperations:
                 self.end(number, Outcome(0))
 
     def look(self, now: float) -> int:
-        """Time out overdue operations. Return the latest version that every member should have applied by now, or 0."""
+        """Fail the pending operations that have timed out, and return a threshold for detecting slow replicas.
+
+        A replica is slow if it has not yet applied the returned file system version. The result is 0 if no operation
+        has waited long enough to tell.
+        """
         late = 0
         for number, pending in self:
             if pending.deadline <= now:

@@ -68,30 +68,31 @@ from totemd.files.core.steps import MakeDirectory, SetRights
 from totemd.record import record
 
 UNICAST_ACK_S: Final = 0.02
-"""How long a member waits for its disk before it reports operations as applied but not yet stored.
+"""Seconds that a replica waits for its disk before it acknowledges a write that it has applied.
 
-The disk is usually faster, and then one message reports both.
+Usually one message can then confirm both "applied" and "on disk". If the disk takes longer, two are sent.
 """
 
 MULTICAST_ACK_S: Final = 0.25
-"""Seconds for which a replica may delay multicasting its applied and stored versions if no node waits for that."""
+"""Seconds for which a replica may delay multicasting an acknowledgement of writes that no node is waiting for."""
 
 UNICAST_ACKS_MAX: Final = 3
 """Maximum number of nodes to which a replica acknowledges writes by unicast. If more are waiting, it multicasts."""
 
 ROUND_TIMEOUT_S: Final = 1.0
-"""Seconds after which the replicas restart their state comparison without the members that have not responded.
+"""Seconds to wait for all replicas to report their state after a membership change.
 
-Each member multiplies this by its position in the member list.
+After that, a node asks again and leaves out the silent replicas. Each node multiplies the timeout by its position in
+the member list, so that they do not all ask at once.
 """
 
 TRANSFER_TIMEOUT_S: Final = 5.0
 """Seconds without state transfer messages after which a replica that is catching up asks to restart the transfer."""
 
 STALL_S: Final = 0.25
-"""Timer lateness, in seconds, from which this process assumes that it was stalled.
+"""If a timer fires more than this many seconds late, this process assumes that it was stalled.
 
-It then reads the messages that have queued up before it times out other members.
+It then reads its queued messages first, so that it does not wrongly declare other replicas unresponsive.
 """
 
 STALL_GRACE_S: Final = 0.1
@@ -100,7 +101,10 @@ STALL_GRACE_S: Final = 0.1
 
 @record
 class Identity:
-    """A replica's identity. `life` is the incarnation, new at each start; `copy` is the replica id stored on disk."""
+    """The ids of one replica of the shared files and of its node.
+
+    `life` is a random id that is new at each process start. `copy` is the replica's permanent id.
+    """
 
     life: bytes
     copy: bytes
@@ -109,10 +113,11 @@ class Identity:
 
 
 class Replica:
-    """The state machine of one replica. It passes its effects to `emit`.
+    """The replication state machine for this node's copy of the shared files.
 
-    `now` is the caller's monotonic time; `wall_ns` returns the wall-clock time, which is only for display. `store` (the
-    file system id) and `promised` (the highest accepted epoch) are the values last written to disk.
+    It does no IO itself, but passes IO requests to the callback `emit`. `store` is the file system's id and `promised`
+    the highest replication epoch accepted so far, both as read from disk. `now` is monotonic time. `wall_ns` returns
+    wall-clock time, which is used only for display.
     """
 
     def __init__(
@@ -131,25 +136,25 @@ class Replica:
         self.state = state
         self.notes = Notes(identity.nodeid, self._send, wall_ns)
         self.store = store
-        """The id of the file system; empty if there is none yet."""
+        """The unique id that the replicated file system got at its creation; empty if this node has none yet."""
         self.reason = "apart"
-        """Why writes are blocked, as a key of REASONS; empty if they are possible."""
+        """A code for why writes are blocked, such as "no_quorum"; empty while writes are possible."""
         self.founds = False
-        """Whether to create the file system here if no member has one."""
+        """Whether the operator has asked this node to create the replicated file system if no node has it yet."""
         self._accepts_loss = False
-        """Whether the operator has asked to continue without the absent replicas, which the next `Hello` announces."""
+        """Whether the operator has asked to continue without the absent replicas, and the others are yet to be told."""
         self.quorate = False
         self.present: frozenset[bytes] = frozenset()
-        """The ids of the replicas that were present when the members last compared their state."""
+        """The ids of the replicas that reported their state after the last change of membership or quorum."""
         self.damaged: frozenset[bytes] = frozenset()
-        """The present replicas that have lost writes and have not caught up since."""
+        """The ids of the connected replicas that have lost writes from their disks and have not caught up yet."""
         self.marks = Marks()
         self.features = 0
-        """The feature bits that all members announced when they last compared their state."""
+        """The bit mask of optional protocol features that all participating replicas support."""
         self.wants_private = False
-        """Whether to create the directory /private, if it is missing, whenever replication starts or resumes."""
+        """Whether to create the root-only directory /private automatically whenever replication starts or resumes."""
         self.committed = 0
-        """The highest committed version."""
+        """The newest file system version that a majority of the replicas is known to have on disk."""
         self.now = now
         self._emit = emit
         self._randbytes = randbytes
@@ -161,7 +166,7 @@ class Replica:
         self._members: tuple[Member, ...] = ()
         self._me: Member = (identity.nodeid, 0)
         self._excluded: frozenset[Member] = frozenset()
-        """The members that were excluded as unresponsive from the last state comparison."""
+        """The group members that are left out of replication because they did not respond in time or lacked quorum."""
         self._round = b""
         self._awaited: frozenset[Member] = frozenset()
         self._peers: dict[Member, Peer] = {}
@@ -176,27 +181,36 @@ class Replica:
         self._pending = PendingOperations(lambda number, outcome: emit(Answer(number, outcome)))
         self.leases = Leases(identity.life, emit)
         self._round_deadline = inf
-        self._unicast_ack_deadline = self._multicast_ack_deadline = inf
-        """When to acknowledge applied writes: early to their senders if the disk is slow, and later to all members."""
+        self._unicast_ack_deadline = inf
+        """The time at which to acknowledge applied writes to their senders, even if they are not on disk yet."""
+        self._multicast_ack_deadline = inf
+        """The time at which to tell all replicas which writes this one has applied and stored."""
         self._transfer_deadline = inf
         self._stall_grace_until = -inf
         self._reported = (0, 0)
-        """The applied and stored versions that this member last multicast."""
+        """The file system versions that this replica last acknowledged by multicast: (newest applied, newest on
+        disk).
+        """
         self._must_multicast_ack = False
         """Whether the next acknowledgement of writes must be multicast, because all members are waiting for it."""
         self._awaiting_ack: set[Member] = set()
-        """The members that wait for this member to confirm that their operations are on its disk."""
+        """The other nodes' processes that are waiting for this replica to confirm that their writes are on its disk."""
         self._deferred_ack: set[Member] = set()
-        """The members whose writes usually reach a majority without this disk, and so are acknowledged later."""
-        self._replica_set_checked = -1
-        """The version of the replica set at which no replica needed adding or removing, cached to skip that check.
+        """The senders of writes to which this replica still owes a non-urgent confirmation that the writes are on disk.
 
-        Reset to -1 when the members or the node list change.
+        It is not urgent because other replicas normally give those senders their majority.
+        """
+        self._replica_set_checked = -1
+        """The version of the list of voting replicas that was last checked and found to need no update.
+
+        The check is skipped while the list has this version. A change of membership or nodelist resets this to -1.
         """
         self._begin_in_flight = False
-        """Whether this member's `Begin` message, which makes all replicas compare their state, is still in flight."""
+        """Whether this node has multicast a request for all replicas to report their state, and not yet received it
+        back.
+        """
         self._batch_in_flight = False
-        """Whether this member has sent operations that have not been delivered yet."""
+        """Whether this node has multicast a batch of operations that the ring has not delivered back to it yet."""
 
     # Queries
 
@@ -207,7 +221,7 @@ class Replica:
 
     @property
     def behind(self) -> bool:
-        """Whether this replica is catching up."""
+        """Whether this replica is out of date and is fetching the current state from another one."""
         return self._is_replicating and not self._peers[self._me].synced
 
     @property
@@ -221,21 +235,28 @@ class Replica:
 
     @property
     def _is_leader(self) -> bool:
-        """Whether this member is the leader: the lowest one that is up to date and not slow."""
+        """Whether this node is responsible for adding and removing voting replicas.
+
+        That is the node with the lowest id among those whose replica is up to date and responsive.
+        """
         eligible = (member for member, peer in self._peers.items() if peer.synced and not peer.slow)
         return self._is_up_to_date and self._me == min(eligible, default=None)
 
     def awaits(self, member: Member) -> bool:
-        """Return whether replies to clients wait until `member` has applied the operation."""
+        """Return whether the replica `member` must apply a write before the write is acknowledged to its client."""
         peer = self._peers.get(member)
         return peer is not None and peer.synced and not peer.slow
 
     def nodeid_of(self, life: bytes) -> int:
-        """Return the node id of the totemd-files process with the incarnation id `life`, or 0 if it is gone."""
+        """Return the id of the node that runs the totemd-files process identified by `life`; 0 if the process is
+        gone.
+        """
         return next((member[0] for member, peer in self._peers.items() if peer.hello.life == life), 0)
 
     def counts(self, message: Send) -> bool:
-        """Return whether a queued message is still valid, or was made obsolete by a change of membership or quorum."""
+        """Return whether a queued message should still be sent. A change of membership or quorum can make it
+        obsolete.
+        """
         return message.round in (b"", self._round)
 
     # Inputs
@@ -258,12 +279,10 @@ class Replica:
         self.notes.view(me, members)
 
     def handle_transitional(self, left: Collection[int], now: float) -> None:
-        """Handle a transitional configuration: suspend replication if a group member runs on one of the nodes in
-        `left`.
+        """Handle a transitional configuration: suspend replication if any of the departed nodes (`left`) ran a replica.
 
-        Messages that are delivered before the new group membership may have gaps where those nodes' messages are
-        missing, so they are ignored. The operations that a replica applies between two membership changes are thus
-        always a prefix of the same sequence.
+        Operations that are delivered before the next group membership are then ignored, because some messages from the
+        departed nodes may be missing. This ensures that no replica applies a sequence of operations with gaps.
         """
         self.now = now
         if any(nodeid in left for nodeid, _ in self._members):
@@ -288,7 +307,7 @@ class Replica:
             self._pending.fail("no_quorum", "the cluster has no quorum")
 
     def set_listed(self, nodeids: Collection[int], now: float) -> None:
-        """Set the configured node list. The replicas of unlisted nodes are removed from the voting set."""
+        """Set the ids of the configured nodes. Replicas of other nodes stop counting towards the write majority."""
         self.now = now
         self._listed, self._replica_set_checked = frozenset(nodeids), -1
         if self.reason == "no_store":
@@ -313,7 +332,10 @@ class Replica:
             self._on_round_message(sender, message)
 
     def whispered(self, sender: Member, data: bytes, now: float) -> None:
-        """Handle a member's unordered unicast, which may be stale. Raise BadPacket if it is malformed."""
+        """Handle a write acknowledgement that another replica sent by unicast, outside the total order.
+
+        A stale acknowledgement is ignored. Raise BadPacket if the message is malformed.
+        """
         self.now = now
         message = decode_message(only_part(data))
         peer = self._peers.get(sender)
@@ -321,10 +343,11 @@ class Replica:
             self._on_progress(sender, peer, message)
 
     def submit(self, operation: Operation, now: float, timeout_s: float, *, is_good: bool = False) -> int:
-        """Submit an operation for replication, and return the number that its `Answer` will carry.
+        """Submit a file or lock operation for replication, and return the sequence number that will identify its
+        result.
 
-        Raise FileError if the operation is known to be impossible now. `is_good` skips validation, for fields that were
-        already checked.
+        Raise FileError if it cannot be submitted now, for example without quorum. Pass `is_good` if the operation's
+        fields were already validated.
         """
         self.now = now
         if self.reason not in ("", "comparing"):
@@ -333,7 +356,9 @@ class Replica:
             raise FileError("not_supported", REASONS["upgrade"])
         if isinstance(operation, RemoveReplica):
             if self.committed < self.state.copies_since:
-                raise FileError("busy", "another replica is being added or removed: try again")
+                raise FileError(
+                    "busy", "cannot remove the replica while another replica is being added or removed: try again"
+                )
             operation = RemoveReplica(operation.copy, self.state.copies_since)
         number = self._pending.add(*checked_operation(operation, is_good=is_good), now + timeout_s)
         self._send_operations()
@@ -348,7 +373,10 @@ class Replica:
         self.now = now
         if self.reason not in ("no_majority", "damaged"):
             why = REASONS.get(self.reason, "a majority of the replicas is present")
-            raise FileError("invalid", f"writes are not blocked by missing replicas: {why}")
+            raise FileError(
+                "invalid",
+                f"refusing to declare replicas lost, because writes are not blocked by missing replicas: {why}",
+            )
         self._end_round("comparing")
         self._accepts_loss = True
         self._request_round()
@@ -363,7 +391,9 @@ class Replica:
             self._commit()
 
     def promised(self, epoch: int, now: float) -> None:
-        """Tell the other members that this replica has accepted `epoch`. Called once that promise is on disk."""
+        """Tell the other replicas that this one has recorded the new replication epoch on disk, as in a Paxos
+        promise.
+        """
         self.now = now
         if self._decision is not None and epoch == self._decision.epoch:
             self._send(Promised(self._round))
@@ -385,7 +415,7 @@ class Replica:
         )
 
     def handle_timer(self, now: float) -> None:
-        """Handle the deadlines that have passed."""
+        """Run the replica's due timers: delayed acknowledgements, protocol and request timeouts, and lock expiries."""
         self.now = now
         deadline = self._first_deadline()
         if deadline + STALL_S < now and self._stall_grace_until < deadline:
@@ -414,7 +444,7 @@ class Replica:
     # Rounds
 
     def _end_round(self, reason: str) -> None:
-        """Suspend replication: ignore delivered operations until the replicas have compared their state again."""
+        """Suspend replication. Incoming operations are ignored until the replicas agree again on the newest state."""
         self._is_replicating = False
         self.reason = "no_quorum" if reason == "comparing" and not self.quorate else reason
         self._round = b""
@@ -431,11 +461,13 @@ class Replica:
         self._pending.round_ended()
 
     def _coordinator(self) -> Member:
-        """Return the member that starts the replicas' state comparison: the lowest that is not unresponsive."""
+        """Return the group member that coordinates resynchronizing the replicas: the responsive one with the lowest
+        id.
+        """
         return next((member for member in self._members if member not in self._excluded), self._me)
 
     def _request_round(self) -> None:
-        """Ask all replicas to compare their state again."""
+        """Ask all replicas to resynchronize: to report their state, and resume replication from the newest one."""
         self._send(RoundRequest())
         self._arm_round_timer()
 
@@ -446,7 +478,9 @@ class Replica:
         self._arm_round_timer()
 
     def _arm_round_timer(self) -> None:
-        """Set the timeout after which this member restarts the replicas' state comparison without silent members."""
+        """Start the timeout for all replicas to report their state. On expiry, this node retries without the silent
+        ones.
+        """
         rank = sum(member <= self._me and member not in self._excluded for member in self._members)
         self._round_deadline = self.now + ROUND_TIMEOUT_S * max(1, rank)
 
@@ -535,7 +569,10 @@ class Replica:
         self._commit()
 
     def _decide(self) -> None:
-        """Decide from the reported states whether writes can resume, and from which replica. All members agree."""
+        """Decide whether writes can resume and which replica has the newest state, once all have reported theirs.
+
+        Every node has received the same reports, and so reaches the same decision.
+        """
         self.present = frozenset(peer.hello.copy for peer in self._peers.values())
         self._compare_marks()
         decision = decide(self._peers, self._round)
@@ -561,7 +598,7 @@ class Replica:
         self._emit(Promise(decision.epoch, decision.store))
 
     def _compare_marks(self) -> None:
-        """Find and report replicas that have lost writes: their version is below one they are known to have stored."""
+        """Find and log the replicas that have lost writes: those that report an older version than they once stored."""
         hellos = {member: peer.hello for member, peer in self._peers.items()}
         was_damaged = self.is_damaged
         for hello in hellos.values():
@@ -581,8 +618,11 @@ class Replica:
         self.notes.say("error", text)
 
     def _resume_replication(self, decision: Decision) -> None:
-        """Resume replication once a majority has accepted the new epoch: send pending operations, or start to catch
-        up."""
+        """Resume replication after a majority of the replicas has agreed on the newest state.
+
+        If this replica has that state, it sends its pending operations. Otherwise it starts a state transfer to catch
+        up.
+        """
         self._is_replicating, self.reason, self.founds = True, "", False
         self._replica_set_checked = -1
         self._reported, self._must_multicast_ack = (0, 0), True
@@ -693,10 +733,11 @@ class Replica:
         self._acknowledge()
 
     def _is_in_write_majority_of(self, sender: Member) -> bool:
-        """Return whether `sender` relies on this member's disk to reach a majority for its operations.
+        """Return whether this replica is among those whose disk acknowledgements `sender` needs first to commit a
+        write.
 
-        A sender forms its majority from itself and the members that follow it in cyclic order, skipping those whose
-        disk lags.
+        Each sender relies on itself and on the replicas that follow it in node id order, wrapping around, up to a
+        majority. Replicas with a lagging disk are skipped.
         """
         replicas, those = self.state.copies, (sender, self._me)
         eligible = [
@@ -785,9 +826,9 @@ class Replica:
             self._unicast_to_waiting()
 
     def _unicast_to_waiting(self) -> None:
-        """Unicast this member's applied and stored versions to the members that wait for them.
+        """Acknowledge writes by unicast to the nodes that are waiting for this replica.
 
-        Multicast reports would outnumber the changes themselves.
+        Unicast keeps the acknowledgements off the ring, where they would outnumber the writes themselves.
         """
         self._unicast_progress(sorted(self._awaiting_ack))
         if self._stored == self.state.version:
@@ -805,10 +846,10 @@ class Replica:
             self._multicast_ack_deadline = min(self._multicast_ack_deadline, self.now + MULTICAST_ACK_S)
 
     def _commit(self) -> None:
-        """Advance `committed` to the highest version that a majority of the replicas has on disk.
+        """Mark as committed the newest file system version that a majority of the replicas has on disk.
 
-        Versions from earlier epochs are committed only once the majority has stored the start of the current epoch.
-        Otherwise an absent replica with a later version could still override them.
+        As with Raft's terms, writes from an earlier replication epoch are committed only once a majority has stored the
+        start of the current epoch. Until then, an absent replica could return and override them.
         """
         if not self._is_up_to_date or self._decision is None:
             return
@@ -831,9 +872,10 @@ class Replica:
             self._pending.answer_up_to(min(applied, self.committed))
 
     def _update_replica_set(self) -> None:
-        """Update the voting set, one replica at a time.
+        """Add or remove one replica, if needed, in the set that counts towards the write majority.
 
-        Admit new replicas once they have caught up. Dismiss those whose node is no longer listed or has a new replica.
+        A new replica is added once it has caught up. An absent replica is removed if its node has left the nodelist or
+        has replaced it with a new one.
         """
         replicas, since = self.state.copies, self.state.copies_since
         if since == self._replica_set_checked or self._pending.has_own or self.committed < self.state.version:

@@ -1,4 +1,4 @@
-"""Constants of the shared files' history that the store and its clients both use."""
+"""Constants about keeping older versions of the shared files, used by both totemd-files and its clients."""
 
 from typing import Final
 
@@ -6,10 +6,16 @@ RETENTION_S: Final = 14 * 86400
 """The longest time that a node keeps older versions of files, and so how far back a restore can go."""
 
 AWAY: Final = "away"
-"""A reason for a gap in the undo log: the replica missed the changes, and has recorded only their net effect."""
+"""The reason code for a gap in the file history that arose because this replica was offline or cut off.
+
+Only the net effect of the missed changes is recorded.
+"""
 
 UNRECORDED: Final = "unrecorded"
-"""A reason for a gap in the undo log: an earlier release was running, which kept only replaced contents."""
+"""The reason code for a gap in the file history from a time when an older totemd release was running.
+
+That release kept overwritten contents, but no record of each change.
+"""
 
 PRUNED: Final = "pruned"
-"""A reason for a gap in the undo log: the records were dropped for their age, or for lack of space."""
+"""The reason code for a gap in the file history whose records were deleted for their age or for lack of space."""

@@ -1,6 +1,6 @@
-"""Permission checks, with the usual Unix semantics.
+"""Unix-style permission checks for the replicated file system.
 
-Each step is checked when it is applied, in total order, so no other change can come between the check and the step.
+Each file operation is checked at the moment it is applied, so no other change can come between check and use.
 """
 
 from typing import Final
@@ -16,12 +16,18 @@ WRITE: Final = 2
 SEARCH: Final = 1
 
 RECURSIVE_ENTRIES_MAX: Final = 50_000
-"""Maximum number of entries that a non-root change may move or remove recursively. All replicas block meanwhile."""
+"""Maximum number of files and directories that a non-root user may move or remove recursively in one transaction.
+
+The limit exists because all replicas are blocked while they apply the transaction.
+"""
 
 
 @record
 class Caller:
-    """A user and their groups, by name, because names are the same on all nodes. New entries get the first group."""
+    """The user who makes a request, with their groups. The first group owns the files that the user creates.
+
+    Names are used instead of numeric ids, which may differ between nodes.
+    """
 
     user: str
     groups: tuple[str, ...]
@@ -44,10 +50,9 @@ def may(caller: Caller, entry: Entry | Rights, wanted: int) -> bool:
 
 
 def reach(caller: Caller, tree: Tree, target: str | int) -> Entry:
-    """Return the entry for a path or an entry id, after checking that the caller may traverse the directories above it.
+    """Look up a file or directory by path or id, checking that the user may traverse the directories above it.
 
-    Raise FileError if it does not exist or permission is denied. In the latter case, the error does not reveal whether
-    it exists.
+    Raise FileError if it does not exist or permission is denied. A permission error does not reveal whether it exists.
     """
     check_path(caller, tree, target)
     found = tree.at(target)
@@ -91,9 +96,9 @@ def check(caller: Caller, tree: Tree, entry: Entry, wanted: int) -> None:
 
 
 def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
-    """Check the caller's permission for one file operation. Return it with the caller as the owner of any new entry.
+    """Check that the user may perform a file operation, and raise FileError if not.
 
-    Raise FileError if permission is denied.
+    Return the operation, adjusted so that anything a non-root user creates is owned by that user.
     """
     if caller.is_root:
         return step
@@ -136,7 +141,9 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
             if step.owner is not None and step.owner != found.owner:
                 raise FileError("access", "only root can change the owner of a file")
             if step.group is not None and step.group not in (*caller.groups, found.group):
-                raise FileError("access", f"{caller.user} is not in group {step.group}")
+                raise FileError(
+                    "access", f"cannot change the file's group: user {caller.user} is not in group {step.group}"
+                )
             if caller.user != found.owner:
                 raise FileError(
                     "access",
@@ -146,7 +153,7 @@ def allowed(caller: Caller, tree: Tree, step: Step) -> Step:
 
 
 def targets_of(step: Step) -> tuple[str | int, ...]:
-    """Return the paths or entry ids that one step of a change affects."""
+    """Return the paths or entry ids that a file operation acts on: two for a rename, otherwise one."""
     match step:
         case Put(target) | Remove(target) | SetRights(target):
             return (target,)

@@ -1,6 +1,6 @@
-"""Decides after a membership change whether writes can resume, and from which replica's state.
+"""Decides after a membership change whether writes to the shared files can resume, and which replica is the newest.
 
-The decision starts a replication *round*. All members receive the same `Hello` messages, and so decide alike.
+All nodes receive the same state reports from the replicas, and so reach the same decision.
 """
 
 from collections import Counter
@@ -28,15 +28,18 @@ REASONS: Final = {
     "move its database away to get this cluster's files",
     "upgrade": "totemd-files on some nodes is too old for the others: upgrade totemd there, and restart totemd-files",
 }
-"""The message for each reason why writes can be blocked."""
+"""Maps each code for why writes to the shared files are blocked to the explanation shown to users."""
 
 
 LOST_EPOCHS: Final = 100_000
-"""How far the replication epoch jumps when an operator declares replicas lost, to exceed any that those have used."""
+"""The amount added to the replication epoch (like a Raft term) when an operator declares absent replicas lost.
+
+The jump makes the new epoch higher than any that the lost replicas may have reached.
+"""
 
 
 class Peer:
-    """A group member's reported state, and its replication progress since the members last compared their state."""
+    """One replica as this node sees it: the state that it last reported, and the writes it has acknowledged since."""
 
     __slots__ = ("applied", "hello", "lags", "promised", "slow", "stored", "synced")
 
@@ -46,35 +49,38 @@ class Peer:
         self.synced = False
         """Whether the member is up to date, rather than catching up."""
         self.slow = False
-        """Whether the member is considered slow, so that replies to clients no longer wait for it to apply changes."""
+        """Whether this replica has been declared slow, so that writes are acknowledged without waiting for it."""
         self.lags = False
-        """Whether the member's disk made no progress between its last two reports."""
+        """Whether this replica's disk is lagging: it had writes to store, but stored none between its last two
+        reports.
+        """
         self.applied = 0
         self.stored = 0
 
 
 @record
 class Decision:
-    """The result of comparing the replicas: the new epoch, its members, and which of them have the newest state.
+    """The plan for resuming replication after a membership change: which replicas take part, and which are up to date.
 
-    It takes effect once a majority of the replicas has accepted the epoch on disk.
+    It starts a new epoch (like a Raft term), and takes effect once a majority of the replicas has recorded that epoch
+    on disk.
     """
 
     store: bytes
     members: frozenset[Member]
-    """The participants: all members except those with a different file system."""
+    """The group members that take part in replication. Those with a separately created file system are left out."""
     epoch: int
     source: Member
     """The member that sends its state to replicas that need to catch up."""
     synced: frozenset[Member]
     copies: frozenset[bytes]
     founded: Mapping[bytes, VotingReplica] | None = None
-    """The initial voting replicas, if the decision is to create the file system; otherwise None."""
+    """The initial replicas, by id, if the replicated file system is being created now; otherwise None."""
     left: Mapping[bytes, VotingReplica] | None = None
-    """The remaining replicas, if the operator has declared the others lost."""
+    """The surviving replicas, by id, if the operator has declared the absent ones lost; otherwise None."""
 
     def is_promised(self, peers: Mapping[Member, Peer]) -> bool:
-        """Return whether more than half of the replicas have promised not to return to an epoch before the new one."""
+        """Return whether a majority of the replicas has accepted the new replication epoch, as in a Paxos promise."""
         return _is_majority({peer.hello.copy for peer in peers.values() if peer.promised}, self.copies)
 
 
@@ -83,8 +89,10 @@ def _is_majority(present: set[bytes], replicas: frozenset[bytes]) -> bool:
 
 
 def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
-    """Decide from the members' reported states how replication continues. If it cannot, return the key of REASONS for
-    why."""
+    """Decide from the replicas' state reports how to resume replication after a change of membership or quorum.
+
+    If replication cannot resume, return a reason code such as "no_majority" instead.
+    """
     hellos = {member: peer.hello for member, peer in sorted(peers.items())}
     if any(hello.protocol != PROTOCOL for hello in hellos.values()):
         return "upgrade"
@@ -121,8 +129,10 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
 
 
 def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replicas: frozenset[bytes]) -> str:
-    """Return the key of REASONS for why the replicas `present` may lack an acknowledged write; empty if they have them
-    all."""
+    """Check that the replicas in `present` together are sure to have every acknowledged write.
+
+    Return an empty string if so. Otherwise return the reason code "no_majority" or "damaged".
+    """
     if not _is_majority(present, replicas):
         return "no_majority"
     # A write is on a majority of the disks, so it is safe unless the absent and damaged replicas together form a
@@ -131,15 +141,17 @@ def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replic
 
 
 def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, VotingReplica]:
-    """Return the replicas of `members`, at most REPLICAS_MAX."""
+    """Return the node id and name of each given member's replica, by replica id, up to the maximum number of
+    replicas.
+    """
     return {hellos[one].copy: VotingReplica(one[0], hellos[one].name) for one in islice(members, REPLICAS_MAX)}
 
 
 def _decide_initialization(hellos: Mapping[Member, Hello], round_: bytes, epoch: int) -> Decision | str:
-    """Decide whether to create the file system when no member has one yet, and with which replicas.
+    """Decide whether to create the replicated file system, given that no connected node has it yet.
 
-    It is created on the operator's request, or automatically if all nodes are present, since no absent node can then
-    have one.
+    It is created if the operator has asked for that. It is also created if all configured nodes are connected, because
+    then it cannot exist anywhere else.
     """
     founders = [member for member, hello in hellos.items() if hello.founds][:1]
     listed = max(hello.listed for hello in hellos.values())

@@ -34,10 +34,10 @@ from totemd.files.core.tree import Limits, Tree
 from totemd.record import record
 
 EPOCH_BITS: Final = 36
-"""The number of low bits of a version that count the steps within an epoch. The high bits are the epoch.
+"""The number of low bits in a file system version that count operations.
 
-Replicas that continue after others were cut off begin a new epoch, so versions are unique and a larger one is always
-later.
+The high bits hold the epoch, which increases after every membership change, like a Raft term. Versions are therefore
+unique even across partitions, and a larger one is always later.
 """
 
 EPOCH_MAX: Final = (1 << 63 - EPOCH_BITS) - 1
@@ -46,12 +46,15 @@ OUTCOMES_MAX: Final = 4096
 """The number of recent operations whose outcome is kept for retries and queries."""
 
 _SLOTS: Final = {f"outcome/{slot}": slot for slot in range(OUTCOMES_MAX)}
-"""Maps the storage key of each saved operation outcome to its position in the ring buffer of outcomes."""
+"""Maps the keys "outcome/0", "outcome/1", ... to their indexes in the ring buffer of recent operation results."""
 
 REPLICAS_MAX: Final = 64
 
 EPOCHS_MAX: Final = 1000
-"""How many past epochs with writes have their last version kept, to find where a returning replica diverged."""
+"""Maximum number of past replication epochs (periods between membership changes) whose final version is remembered.
+
+These versions show where a returning replica diverged from the others. Epochs without writes are not counted.
+"""
 
 LIMITS_MAX: Final = Limits(1024 * 1024, 4 * 1024 * 1024 * 1024, 4_000_000)
 
@@ -71,19 +74,22 @@ class VotingReplica:
 
 @record
 class Outcome:
-    """The result of an operation: the `version` of its last step, and an error `code` if it was rejected."""
+    """The result of a replicated operation: the file system version after it, and an error code if it was rejected."""
 
     version: int
     code: str = ""
     text: str = ""
     token: int = 0
-    """The fencing token of the lock that the caller holds as a result; 0 if none."""
+    """The fencing token of the lock that the client holds after a lock operation; 0 if it holds none."""
 
 
 @record
 class Event:
-    """A change to one entry, as reported to watching clients. `what` is put, directory, link, removed, renamed or
-    rights."""
+    """A change to one file, directory or link, as reported to clients that watch its path.
+
+    `what` is the kind of change: "put" (file written), "directory" or "link" (created), "removed", "renamed" or
+    "rights" (metadata changed).
+    """
 
     version: int
     what: str
@@ -94,7 +100,9 @@ class Event:
 
 @record
 class Stored:
-    """The changes made by one operation, for the disk and for watchers."""
+    """The state changes that one operation made, to be written to disk and reported to clients that watch for
+    changes.
+    """
 
     version: int
     entries: Mapping[int, Entry | None]
@@ -110,13 +118,15 @@ class Stored:
 
 
 def whole_digest(version: int, items_digest: int, tree_digest: int) -> bytes:
-    """Combine the version and the partial digests into the digest of a whole state."""
+    """Return the checksum of a replica's whole state, from its version and the checksums of its file and non-file
+    data.
+    """
     parts = b"".join(part.to_bytes(8, "big") for part in (version, items_digest, tree_digest))
     return blake2b(parts, digest_size=16).digest()
 
 
 def digest_of_items(items: Mapping[str, bytes]) -> int:
-    """Return the digest of the replicated key-value items: locks, limits, replica set, epochs and recent results."""
+    """Return a checksum of the replicated state other than files (locks, limits, ...), given as key-value pairs."""
     digest = 0
     for name, value in items.items():
         digest ^= _item_digest(name, value)
@@ -132,7 +142,7 @@ class State:
         self.locks = Locks()
         self.copies: dict[bytes, VotingReplica] = {}
         self.copies_since = 0
-        """The version that last changed the replica set or began the epoch.
+        """The file system version at which the set of voting replicas last changed, or replication last resumed.
 
         The set must not change again until a majority has this version on disk. Otherwise two disjoint majorities could
         form.
@@ -148,7 +158,7 @@ class State:
         self._events: list[Event] = []
 
     def outcome(self, life: bytes, number: int) -> Outcome | None:
-        """Return an operation's outcome, or None if the operation never arrived or is too old."""
+        """Return the saved result of a recent operation; None if it was never applied or is no longer remembered."""
         return self._outcomes.get((life, number))
 
     def digest(self) -> bytes:
@@ -226,7 +236,10 @@ class State:
             self._events.append(Event(version, what, path, to))
 
     def _apply_control_operation(self, operation: Operation, incarnation: bytes) -> int:
-        """Apply an operation that does not change the tree. Return the caller's resulting lock token, or 0."""
+        """Apply an operation on locks, voting replicas or size limits.
+
+        Return the fencing token if the requesting client holds the lock afterwards, otherwise 0.
+        """
         locks, version = self.locks, self.version
         match operation:
             case Acquire():
@@ -243,12 +256,12 @@ class State:
                 locks.expire(operation, version)
             case AddReplica():
                 if operation.copy not in self.copies and len(self.copies) >= REPLICAS_MAX:
-                    raise FileError("full", f"too many replicas: the limit is {REPLICAS_MAX}")
+                    raise FileError("full", f"the shared files have too many replicas: the limit is {REPLICAS_MAX}")
                 self._advance_replica_set(operation.since)
                 self.copies[operation.copy] = VotingReplica(operation.nodeid, operation.name)
             case RemoveReplica():
                 if len(self.copies) == 1 and operation.copy in self.copies:
-                    raise FileError("invalid", "cannot remove the last replica")
+                    raise FileError("invalid", "cannot remove the last replica of the shared files")
                 self._advance_replica_set(operation.since)
                 self.copies.pop(operation.copy, None)
             case SetLimits():
@@ -274,10 +287,11 @@ class State:
     def begin_epoch(
         self, epoch: int, lives: Collection[bytes], copies: Mapping[bytes, VotingReplica] | None = None
     ) -> Stored:
-        """Begin a new epoch, whose versions exceed any that disconnected replicas may have reached.
+        """Start a new replication epoch (like a Raft term), raising the version above any that absent replicas can
+        have.
 
-        `lives` are the incarnation ids of the totemd-files processes still present; clients of others stop waiting for
-        locks. `copies` replaces the replica set if the other replicas were declared lost.
+        `lives` identifies the totemd-files processes that are still present. Clients of all other processes are removed
+        from the lock wait queues. If given, `copies` becomes the new set of voting replicas.
         """
         if copies is not None:
             self.copies = dict(copies)
@@ -291,7 +305,7 @@ class State:
         return self._collect_changes(b"", 0, None, common=True)
 
     def common_with(self, version: int) -> int:
-        """Return the last version before another replica, now at `version`, diverged from this one; 0 if unknown."""
+        """Return the newest version that this replica has in common with a replica at `version`; 0 if unknown."""
         epoch = version >> EPOCH_BITS
         ends = (end for past, end in self._epochs.items() if past <= epoch)
         return min(version, self.version if epoch == self.version >> EPOCH_BITS else max(ends, default=0))
@@ -355,10 +369,11 @@ class State:
         return dict(self._items)
 
     def load(self, version: int, items: Mapping[str, bytes], buckets: Mapping[int, Iterable[Entry]]) -> Stored:
-        """Load state from disk or from another replica, and return the resulting changes.
+        """Load replicated state that comes from disk or from another replica, and return what has changed.
 
-        `items` replaces all state except the tree, and `buckets` replaces those hash partitions of the tree. Raise
-        BadPacket, and change nothing, if the data is inconsistent.
+        `items` is the complete non-file state, such as locks and limits. `buckets` has the new entries for each hash
+        partition of the file tree that is to be replaced. If the data is inconsistent, raise BadPacket and change
+        nothing.
         """
         copies_since, copies, epochs, limits, locks, outcomes = 0, dict[bytes, VotingReplica](), {}, Limits(), {}, {}
         for name, value in items.items():

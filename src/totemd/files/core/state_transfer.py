@@ -19,13 +19,13 @@ from totemd.files.core.tree import BUCKETS, digest_of
 from totemd.record import record
 
 PIECE_BYTES: Final = 128 * 1024
-"""Content size, in bytes, after which a state transfer message takes no further bucket (hash partition of the tree)."""
+"""The target size in bytes of one state transfer message. The last group of files added to it may exceed this size."""
 
 BUFFERED_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Limit on the operations that a replica buffers while it catches up."""
+"""Maximum total size in bytes of the new operations that a replica buffers while it receives a state transfer."""
 
 Buckets: TypeAlias = Mapping[int, tuple[int, tuple[Entry, ...]]]
-"""The buckets (hash partitions of the file tree) received in a state transfer: digest and entries, by bucket number."""
+"""The parts of the file tree received in a state transfer, as a map from hash bucket number to (checksum, entries)."""
 
 
 class Source:
@@ -74,7 +74,7 @@ class Source:
 
 @record
 class DeliveredOperation:
-    """A delivered operation, which is buffered if the replica is catching up."""
+    """A file or lock operation that the ring has delivered, both decoded and in the form written to the journal."""
 
     cause: OperationRecord
     operation: Operation
@@ -82,7 +82,11 @@ class DeliveredOperation:
 
 @record
 class TransferResult:
-    """The result of a state transfer: the changes, the files only this replica had, and the buffered operations."""
+    """The result of a completed state transfer to this replica.
+
+    `changes` must be written to disk. `alone` are the files whose local changes the transfer has overwritten. `kept`
+    are the operations that arrived during the transfer and must now be applied.
+    """
 
     changes: Stored
     alone: tuple[tuple[str, Entry], ...]
@@ -104,7 +108,7 @@ class Receiver:
         self._buffered_bytes = 0
 
     def keep(self, kept: DeliveredOperation) -> bool:
-        """Buffer an operation until the transfer ends. Return False if the buffer is over its limit."""
+        """Buffer an operation that arrived during the state transfer. Return False if the buffer has overflowed."""
         self._buffered.append(kept)
         self._buffered_bytes += len(kept.cause.operation) + 100
         return self._buffered_bytes <= BUFFERED_BYTES_MAX
@@ -122,13 +126,17 @@ class Receiver:
         self._send(BucketRequest(self._round, bits.to_bytes(BUCKETS // 8, "big")))
 
     def take(self, piece: TransferChunk) -> None:
-        """Keep the missing parts of the tree from a state transfer message. Raise BadPacket if one does not match its
-        digest."""
+        """Collect the requested parts of the file tree from a state transfer message. Raise BadPacket on a bad
+        checksum.
+        """
         for bucket, entries in piece.buckets:
             if bucket in self._missing:
                 digest = digest_of(entries)
                 if digest != self._digests[bucket]:
-                    raise BadPacket("files digest", f"the entries received for bucket {bucket} do not match its digest")
+                    raise BadPacket(
+                        "files digest",
+                        f"corrupt state transfer: the files received for hash bucket {bucket} have the wrong digest",
+                    )
                 self._missing.remove(bucket)
                 self.buckets[bucket] = digest, entries
 
@@ -143,7 +151,10 @@ class Receiver:
         for digest in self._digests:
             tree_digest ^= digest
         if whole_digest(whole.version, digest_of_items(whole.items), tree_digest) != whole.digest:
-            raise BadPacket("files digest", f"the state received for version {whole.version} does not match its digest")
+            raise BadPacket(
+                "files digest",
+                f"corrupt state transfer: the state received for version {whole.version} does not match its digest",
+            )
         state, tree = self._state, self._state.tree
         before = state.version
         own = [

@@ -36,7 +36,7 @@ class MakeLink:
 
 @record
 class Remove:
-    """Remove an entry. With `whole`, remove a directory recursively."""
+    """Remove a file, link or directory. If `whole` is true, a directory is removed with its contents."""
 
     target: str | int
     whole: bool = False
@@ -45,7 +45,7 @@ class Remove:
 
 @record
 class Rename:
-    """Move an entry. With `replaces`, overwrite an existing destination."""
+    """Rename or move a file, link or directory. If `replaces` is true, an existing destination is overwritten."""
 
     target: str | int
     to: str
@@ -62,7 +62,10 @@ class SetRights:
     group: str | None = None
     mtime_ns: int | None = None
     in_private: bool = False
-    """Whether permissions below /private may be changed. Older stores reject that, and cannot decode this field."""
+    """Whether this operation may change permissions inside /private, the root-only directory.
+
+    Older releases of totemd-files forbid such changes, and cannot decode this field.
+    """
 
 
 Step: TypeAlias = Put | MakeDirectory | MakeLink | Remove | Rename | SetRights

@@ -1,4 +1,4 @@
-"""The file tree and its operations. A change is applied atomically."""
+"""The in-memory tree of the replicated file system, with operations that can be rolled back as one transaction."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import nsmallest
@@ -27,23 +27,23 @@ BUCKETS: Final = 4096
 """The number of buckets that entries are hashed into by their id. State transfer sends only the buckets that differ."""
 
 LARGE_BYTES: Final = 4096
-"""The size from which an entry's digest is cached, because it is slow to compute."""
+"""The file size in bytes from which a file's checksum is cached, because recomputing it would be slow."""
 
 _HASH_MULTIPLIER: Final = 0x9E3779B97F4A7C15
 """An odd 64-bit multiplier for hashing entry ids into buckets."""
 
 
 def bucket_of(ident: int) -> int:
-    """Return the number of the hash bucket for the entry whose permanent id is `ident`.
+    """Return the number of the hash bucket that holds the file or directory with the id `ident`.
 
-    An entry's id is the version that created it, so changes with a fixed number of steps create evenly spaced ids.
-    Hashing keeps those from piling up in one bucket, which could become too large for a message.
+    Ids are often evenly spaced, so a plain modulo could put too many in one bucket. A bucket must stay small enough for
+    one state transfer message.
     """
     return (ident * _HASH_MULTIPLIER >> 52) % BUCKETS
 
 
 def digest_of(entries: Iterable[Entry]) -> int:
-    """Return the digest of a bucket's entries, independent of their order."""
+    """Return a combined checksum of the given file tree entries, independent of their order."""
     digest = 0
     for entry in entries:
         digest ^= entry.digest()
@@ -52,7 +52,7 @@ def digest_of(entries: Iterable[Entry]) -> int:
 
 @record
 class Limits:
-    """The size and entry limits. They are replicated with the files, and so are the same on all nodes."""
+    """The maximum file size, total size and number of entries of the shared files. All nodes have the same limits."""
 
     file_bytes: int = 1024 * 1024
     total_bytes: int = 128 * 1024 * 1024
@@ -72,8 +72,10 @@ PRIVATE_RIGHTS: Final = {DIRECTORY: Rights(0o700), FILE: Rights(0o600), LINK: Ri
 
 
 class Tree:
-    """The in-memory file tree. It keeps the previous state of changed entries until `settle` finishes the change, for
-    undo."""
+    """The in-memory tree of the replicated file system.
+
+    Modifications form a transaction, which `settle` completes and `undo` rolls back.
+    """
 
     def __init__(self, limits: Limits | None = None) -> None:
         self.limits = limits or Limits()
@@ -83,16 +85,19 @@ class Tree:
         """The digest of the whole file tree: the XOR of its entries' digests."""
         self.count = 0
         self.bytes = 0
-        """The total size of all contents."""
+        """The total size in bytes of all file contents and link targets in the tree."""
         self.entry_budget = inf
-        """How many more entries the current change may move or remove recursively."""
+        """How many more files and directories the current transaction may move or remove recursively."""
         self._links = 0
         self._cached_digests: dict[int, int] = {}
         """Cached digests of large entries, by entry id."""
         self._children: dict[int, dict[str, int]] = {}
         self._touched: dict[int, Entry | None] = {}
         self._frozen: dict[int, dict[int, Entry | None]] | None = None
-        """The copy-on-write snapshot: the old state of each entry changed since `freeze`, by bucket and entry id."""
+        """The copy-on-write snapshot for a state transfer; None if no snapshot exists.
+
+        It holds the old state of each entry that has changed since the snapshot was taken, by hash bucket and entry id.
+        """
         self._put(Entry(ROOT, 0, "", DIRECTORY, ROOT, 0, 0o755, "root", "root"))
         self._touched.clear()
 
@@ -222,14 +227,15 @@ class Tree:
                 del self._children[before.parent]
 
     def settle(self) -> dict[int, Entry | None]:
-        """Finish the current change. Return the new and changed entries by id, with None for removed ones."""
+        """Complete the current transaction, and return the entries that it changed, by id. Removed ones map to None."""
         changed = {ident: self.get(ident) for ident, before in self._touched.items() if self.get(ident) is not before}
         self._touched.clear()
         return changed
 
     def previous(self) -> tuple[tuple[int, Entry | None], ...]:
-        """Return the id and former state of each entry that the current change has modified; the state is None for a
-        new entry."""
+        """Return (id, old entry) for each entry that the current transaction has changed. A new entry has None as
+        old.
+        """
         found = []
         for ident, before in self._touched.items():
             now = self.get(ident)
@@ -238,8 +244,10 @@ class Tree:
         return tuple(found)
 
     def replaced(self) -> tuple[tuple[str, Entry], ...]:
-        """Return the former path and state of the entries that the current change has removed, and of files it
-        overwrote or moved."""
+        """Return (old path, old entry) for each older version that the current transaction adds to the file history.
+
+        These are all removed entries, and all files that were overwritten or moved.
+        """
         found = []
         for ident, before in self._touched.items():
             if before is None:
@@ -261,7 +269,7 @@ class Tree:
         return "/" + "/".join(reversed(names))
 
     def undo(self) -> None:
-        """Roll back the current change: everything done to the tree since the last call of `settle`."""
+        """Roll back all modifications that the current transaction has made to the tree."""
         before, self._touched = self._touched, {}
         for ident in before:
             self._delete(ident)
@@ -300,17 +308,22 @@ class Tree:
         new = [entry for entries in buckets.values() for entry in entries]
         for entry in new:
             if entry.ident != ROOT and entry.name in self._children.get(entry.parent, ()):
-                raise BadPacket("files tree", f"entry {entry.ident} duplicates a name in directory {entry.parent}")
+                raise BadPacket(
+                    "files tree", f"entry {entry.ident} has the same name as another entry in directory {entry.parent}"
+                )
             self._put(entry)
         self._check(new, gone)
 
     def _check(self, new: Iterable[Entry], gone: Iterable[int]) -> None:
-        """Raise BadPacket unless all entries are still reachable after adding `new` and removing `gone`."""
+        """Raise BadPacket if adding the entries `new` and removing the ids `gone` has cut any entry off from the
+        root.
+        """
         for ident in (*gone, ROOT):
             found = self.get(ident)
             if (found is None or found.kind != DIRECTORY) and (ident in self._children or ident == ROOT):
                 raise BadPacket(
-                    "files tree", f"entry {ident} must be a directory, because it is the root or has children"
+                    "files tree",
+                    f"entry {ident} is the root or a parent of other entries, but is missing or not a directory",
                 )
         reachable = {ROOT}
         for entry in new:
@@ -327,9 +340,10 @@ class Tree:
             reachable |= visited
 
     def mend(self, bucket: int, stored: Mapping[int, Entry]) -> int:
-        """Repair a bucket that does not match its digest, for example after a memory error, with entries from disk.
+        """Repair corrupt in-memory entries in one hash bucket of the tree, using the copies `stored` read from disk.
 
-        Return the number of entries repaired. Return 0 and change nothing if the digest would still not match.
+        Return the number of entries repaired. If the bucket's checksum would still be wrong, change nothing and return
+        0.
         """
         existing = self.buckets[bucket]
         repaired = {
@@ -384,7 +398,7 @@ class Tree:
     def remove(
         self, target: str | int, version: int, time_ns: int, *, whole: bool = False, if_version: int | None = None
     ) -> Entry:
-        """Remove an entry. A non-empty directory requires `whole`."""
+        """Remove a file, link or directory. A non-empty directory is removed, recursively, only if `whole` is true."""
         found = self.at(target)
         if found.ident == ROOT:
             raise FileError("access", "cannot remove the root directory")
@@ -413,7 +427,9 @@ class Tree:
             if (existing.kind == DIRECTORY) != (found.kind == DIRECTORY):
                 code = "is_a_directory" if existing.kind == DIRECTORY else "not_a_directory"
                 raise FileError(
-                    code, f"{self.path_of(existing)} is {'a' if existing.kind == DIRECTORY else 'not a'} directory"
+                    code,
+                    f"cannot move {self.path_of(found)}: the destination "
+                    f"{self.path_of(existing)} is {'a' if existing.kind == DIRECTORY else 'not a'} directory",
                 )
             self.remove(existing.ident, version, time_ns)
         if (self.names_of(found)[0] == PRIVATE) != (names[0] == PRIVATE):
@@ -434,14 +450,18 @@ class Tree:
         return found
 
     def _walk_within_budget(self, entry: Entry) -> Iterator[Entry]:
-        """Yield an entry and its descendants. Raise FileError if the current change exceeds its entry budget,
-        `entry_budget`."""
+        """Yield an entry and its descendants for a recursive move or removal.
+
+        Raise FileError if the current transaction would move or remove more entries than it is allowed to.
+        """
         for found in self.below(entry, self.entry_budget):
             self.entry_budget -= 1
             yield found
 
     def _check_moved(self, moved: Entry, names: tuple[str, ...]) -> None:
-        """Raise FileError if a move has made a path too long, or a link point outside the shared files."""
+        """Check a moved subtree: raise FileError if a path is now too long, or a link now leads out of the file
+        system.
+        """
         lengths = {moved.parent: (len(names) - 1, size_of(names[:-1]))}
         for entry in self._walk_within_budget(moved):
             depth, size = lengths[entry.parent]
@@ -467,7 +487,8 @@ class Tree:
     ) -> Entry:
         """Set an entry's mode, owner, group or modification time, and return the changed entry.
 
-        The permissions of /private cannot be changed, and those of entries below it only with `in_private`.
+        The permissions of the root-only directory /private are fixed. Those of entries inside it can be changed only if
+        `in_private` is true.
         """
         found = self.at(target)
         if self._is_private(self.names_of(found)) and not (in_private and found.parent != ROOT):
@@ -548,7 +569,9 @@ class Tree:
     def _check_limits(self, more_bytes: int, more_entries: int) -> None:
         if more_entries > 0 and self.count + more_entries > self.limits.entries:
             raise FileError(
-                "full", f"the entry limit is reached: there are {self.count} entries (see totemctl files limits)"
+                "full",
+                f"the entry limit is reached: there are {self.count} entries (files, directories and links). "
+                "Remove some, or raise the limit with `totemctl files limits`",
             )
         if more_bytes > 0 and self.bytes + more_bytes > self.limits.total_bytes:
             text = (

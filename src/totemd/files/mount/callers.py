@@ -1,7 +1,7 @@
-"""Permission checks for the processes that use the mount, based on this host's uids and gids.
+"""Permission checks for the processes that use the FUSE mount, based on this host's uids and gids.
 
-They repeat the kernel's own checks, because the kernel uses cached attributes and the store grants the mount every
-request.
+These checks are needed because the kernel's own use cached attributes, and the totemd-files server trusts the mount as
+it does root.
 """
 
 import errno
@@ -41,7 +41,7 @@ class Process:
             raise OSError(errno.EACCES, f"permission denied on {entry.path} for user {self.uid}")
 
     def names(self) -> tuple[str, ...]:
-        """Return the process's user name and group names for the store, or an empty tuple if it is privileged."""
+        """Return the process's user name followed by its group names; empty if it may bypass permission checks."""
         if self.uid == ROOT or self._has_override_capability():
             return ()
         groups = [self.gid, *sorted(self._groups() - {self.gid})]

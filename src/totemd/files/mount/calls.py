@@ -1,4 +1,4 @@
-"""The mount's requests to the store. Many threads send them concurrently, and every wait has a timeout."""
+"""The FUSE mount's requests to the local totemd-files server. Many threads send them, and every wait has a timeout."""
 
 import errno
 import time
@@ -15,37 +15,39 @@ from totemd.files.core.errors import ERRNOS
 T = TypeVar("T")
 
 READ_S: Final = 5.0
-"""Timeout for reads. A healthy store replies within a millisecond."""
+"""Timeout in seconds for a read request to the local totemd-files server, which normally replies within 1 ms."""
 
 CHANGE_S: Final = 10.0
-"""Timeout for a change. If its outcome is still unknown by then, the calling process is told so."""
+"""Timeout in seconds for committing a write. After that, the writing process is told that the outcome is unknown."""
 
 ANSWER_S: Final = 2.0
-"""Seconds that the mount waits beyond a change's timeout, so that the store can report the timeout itself."""
+"""Extra seconds that the mount waits after a write's timeout, so that totemd-files can report the timeout itself."""
 
 UNREACHABLE_TIMEOUT_S: Final = 5.0
-"""How long to wait for an unreachable store, which may be restarting."""
+"""Seconds for which the mount keeps trying to reach the local totemd-files server, which may be restarting."""
 
 AGAIN_S: Final = 0.02
-"""The retry interval while the store is unreachable."""
+"""Seconds between the mount's attempts to reach the local totemd-files server."""
 
 CHANGES_MAX: Final = 400
-"""Maximum number of pending changes. Further ones are rejected at once, which leaves threads free for readers."""
+"""Maximum number of commits that the mount has in progress. Further ones fail at once, to keep threads free for
+reads.
+"""
 
 CONFIRMED_MIN_S: Final = 0.005
+"""The shortest time, in seconds, for which the mount assumes after a commit that the cluster is still writable."""
 CONFIRMED_MAX_S: Final = 0.05
-"""Lower and upper bound, in seconds, on how long the mount assumes after a commit that the cluster is still writable.
-
-Within these bounds, that period is twice as long as the commit took. A series of writes then costs one round trip each,
-and a failure goes unnoticed for about as long as one commit takes.
-"""
+"""The longest time, in seconds, for which the mount assumes after a commit that the cluster is still writable."""
 
 IDLE_MAX: Final = 32
 """Maximum number of idle connections kept for reuse."""
 
 
 class StoreCalls:
-    """A thread-safe pool of connections to the store. Failures raise OSError with the errno for the calling process."""
+    """A thread-safe pool of connections from the FUSE mount to the local totemd-files server.
+
+    A failed request raises OSError with the errno that the application's system call should return.
+    """
 
     def __init__(self, socket: str) -> None:
         self.socket = socket
@@ -53,16 +55,15 @@ class StoreCalls:
         self._idle: list[Files] = []
         self._unreachable_since: float | None = None
         self._changes = 0
-        """The number of pending changes."""
+        """The number of commits that the mount has sent to totemd-files and that have not been answered yet."""
         self._count_lock = Lock()
         self._confirmed_at = -inf
+        """The monotonic time at which this mount's last commit was acknowledged."""
         self._confirmed_s = 0.0
-        """When this mount's last commit was acknowledged, and for how long afterwards the cluster is assumed to be
-        writable."""
+        """Seconds after its last commit for which the mount assumes, without checking, that the cluster is writable."""
 
     def ask(self, request: Request[T]) -> T:
-        """Send a request that is safe to repeat to the store, and return the reply. Retry while the store is
-        restarting."""
+        """Send an idempotent request to the totemd-files server and return the reply, retrying while it restarts."""
         return self._call_with_retries(request, READ_S)
 
     def _call_with_retries(self, request: Request[T], timeout_s: float) -> T:
@@ -80,11 +81,11 @@ class StoreCalls:
                 return answer
 
     def confirm_writable(self, within_s: float = 0.0) -> None:
-        """Check that the cluster is writable, and raise OSError (EROFS) if it is not.
+        """Check that the cluster accepts writes, and raise OSError (EROFS) if it does not.
 
-        A commit that was acknowledged just now, or in the last `within_s` seconds, is proof enough; otherwise an empty
-        change is committed. The store's status is no proof: after a cable is pulled, it says "writable" until the
-        failure timeout expires.
+        The check commits an empty transaction, because a status query would not yet show a network failure that has
+        only just happened. It is skipped right after a successful commit, and for at least `within_s` seconds after
+        one.
         """
         if time.monotonic() >= self._confirmed_at + max(within_s, self._confirmed_s):
             self.probe()
@@ -111,16 +112,19 @@ class StoreCalls:
         except CannotConnect as error:
             raise OSError(errno.ECONNREFUSED, str(error)) from None
         except TotemdClientError as error:
-            raise OSError(ERRNOS["open"], f"the outcome of the change is unknown: {error}") from None
+            raise OSError(
+                ERRNOS["open"],
+                f"totemd-files did not confirm the write, so the outcome of the change is unknown: {error}",
+            ) from None
         finally:
             self._uncount_change()
         self._confirmed(began)
         return version
 
     def _commit(self, request: Request[int]) -> int:
-        """Send a change to the store, at most once, and return the new version.
+        """Send a transaction to the totemd-files server, at most once, and return the new file system version.
 
-        If the store is unreachable, first give it some time to restart and become writable.
+        If the server is unreachable, first give it some time to restart and become writable.
         """
         try:
             return self._call(request, CHANGE_S + ANSWER_S)
@@ -132,14 +136,20 @@ class StoreCalls:
 
     def _confirmed(self, began: float) -> None:
         self._confirmed_at = now = time.monotonic()
+        # With twice the commit time, a series of writes costs one round trip each, and a failure goes unnoticed for
+        # about as long as one commit takes.
         self._confirmed_s = min(max(2 * (now - began), CONFIRMED_MIN_S), CONFIRMED_MAX_S)
 
     def _count_change(self) -> float:
-        """Increment the number of pending changes, and return the current time. Raise OSError if the limit is
-        reached."""
+        """Count one more commit as in progress, and return its start time. Raise OSError if too many are in
+        progress.
+        """
         with self._count_lock:
             if self._changes >= CHANGES_MAX:
-                raise OSError(errno.EAGAIN, f"too many changes are pending: the limit is {CHANGES_MAX}")
+                raise OSError(
+                    errno.EAGAIN,
+                    f"too many writes on this mount are waiting to be committed: the limit is {CHANGES_MAX}",
+                )
             self._changes += 1
         return time.monotonic()
 

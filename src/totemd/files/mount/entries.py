@@ -1,6 +1,6 @@
-"""Reads files and directories from the store by entry id, with a cache.
+"""Reads files and directories from the local totemd-files server for the FUSE mount, and caches their metadata.
 
-A cached reply is used only while the store's shared-memory change counters show that the entry is unchanged.
+The server publishes change counters in shared memory. A cached entry is used only while its counter is unchanged.
 """
 
 import errno
@@ -20,15 +20,15 @@ from totemd.record import record
 CACHED_MAX: Final = 100_000
 
 ALIVE_S: Final = 0.1
-"""Seconds for which the cache is trusted after a reply from the store.
+"""Seconds for which the mount trusts its metadata cache after a reply from the totemd-files server.
 
-The limit is needed because the change counters of a dead store make every entry look unchanged.
+The limit is needed because a server that has died can no longer invalidate the cache.
 """
 
 
 @record
 class Stat:
-    """An entry's metadata. `path` is outdated if a directory above has been renamed since."""
+    """The metadata of a file, directory or link. `path` becomes stale if a parent directory is renamed later."""
 
     ident: int
     path: str
@@ -43,16 +43,16 @@ class Stat:
     to: str = ""
 
     def with_content(self, version: int, size: int, mtime_ns: int, ctime_ns: int) -> "Stat":
-        """Return a copy of this metadata with the version, size and times of another content."""
+        """Return a copy of this metadata with the given version, size, mtime and ctime."""
         mode, owner, group = self.mode, self.owner, self.group
         return Stat(self.ident, self.path, self.kind, version, size, mode, owner, group, mtime_ns, ctime_ns, self.to)
 
     def with_mtime(self, mtime_ns: int) -> "Stat":
-        """Return the same entry with another modification time."""
+        """Return a copy of this metadata with the given modification time."""
         return self.with_content(self.version, self.size, mtime_ns, self.ctime_ns)
 
     def with_rights(self, mode: int, owner: str, group: str) -> "Stat":
-        """Return the same entry with other permissions."""
+        """Return a copy of this metadata with the given mode, owner and group."""
         version, size, mtime_ns, ctime_ns = self.version, self.size, self.mtime_ns, self.ctime_ns
         return Stat(self.ident, self.path, self.kind, version, size, mode, owner, group, mtime_ns, ctime_ns, self.to)
 
@@ -83,8 +83,10 @@ def _stat(fields: Mapping[str, Any]) -> Stat:
 
 
 class _Cache:
-    """Cached replies from the store since its last start, each with the store's change count from before the
-    request."""
+    """The mount's cache of file metadata, valid until the totemd-files server restarts.
+
+    Each item is tagged with the server's change counter from before it was fetched, to detect when it is stale.
+    """
 
     def __init__(self, stamps: StampReader | None) -> None:
         self.stamps = stamps
@@ -110,7 +112,10 @@ class _Cache:
 
 
 class Entries:
-    """A thread-safe, caching reader of entries. Failures raise OSError: FileNotFoundError for a missing entry."""
+    """Reads files and directories from the totemd-files server, with a metadata cache. Safe to use from any thread.
+
+    Failures raise OSError, such as FileNotFoundError for a missing file.
+    """
 
     def __init__(self, calls: StoreCalls) -> None:
         self._calls = calls
@@ -120,8 +125,10 @@ class Entries:
         self._renewing = Lock()
 
     def stat(self, ident: int, name: str = "") -> Stat:
-        """Return the metadata of the entry with the id `ident` or, given a `name`, of that child of the directory
-        `ident`."""
+        """Return the metadata of the file or directory with the id `ident`, from the cache if possible.
+
+        If `name` is given, look up that name in the directory `ident` instead.
+        """
         if time.monotonic() < self._alive_until:
             cached = self._cache.get((ident, name) if name else ident)
             if cached is not None:
@@ -129,11 +136,11 @@ class Entries:
         return self.fetch(ident, name)
 
     def fetch(self, ident: int, name: str = "") -> Stat:
-        """Return an entry's metadata straight from the store, bypassing the cache, so that even its path is current."""
+        """Fetch an entry's metadata from the totemd-files server, bypassing the cache, whose paths can be stale."""
         return self._entry("files_stat", ident, name)[0]
 
     def content(self, ident: int, name: str = "") -> tuple[Stat, bytes]:
-        """Return a file with its content."""
+        """Fetch a file's metadata and content from the totemd-files server."""
         entry, answer = self._entry("files_get", ident, name)
         return entry, answer["data"]
 
@@ -154,7 +161,7 @@ class Entries:
                 return found
 
     def quota(self) -> Quota:
-        """Return the current limits. Raise OSError if the shared files are read-only."""
+        """Return the maximum file size and the free space. Raise OSError if the shared files are read-only now."""
         cache = self._cache
         known = cache.quota
         if known and cache.stamps and known[0] == cache.count() and time.monotonic() < self._alive_until:
@@ -165,7 +172,7 @@ class Entries:
             self._calls.probe()
             answer = self._entry("files_stat", ROOT, "")[1]
         if "file_bytes" not in answer:
-            raise OSError(errno.EROFS, "the cluster is not writable")
+            raise OSError(errno.EROFS, "the cluster is not writable: run `totemctl files status` to see why")
         return Quota(answer["file_bytes"], answer["free_bytes"])
 
     def _entry(self, request: str, ident: int, name: str) -> tuple[Stat, Mapping[str, Any]]:
@@ -188,7 +195,7 @@ class Entries:
         return answer
 
     def _follow_restart(self) -> None:
-        """Start with an empty cache if the store has restarted, which shows in a new file of change counters."""
+        """Clear the metadata cache if the totemd-files server has restarted, and so has recreated its shared memory."""
         stamps = self._cache.stamps
         try:
             if stamps is None or stamps.inode != self._stamps_path.stat().st_ino:

@@ -22,10 +22,13 @@ from totemd.files.mount.rescue import Rescue
 from totemd.files.mount.snapshots import Budget, Fingerprint, Snapshot, fingerprint_of
 
 WRITE_CONFIRMED_S: Final = 0.1
-"""Seconds after which a write(2) must check again that the cluster is writable."""
+"""Seconds after a successful commit during which write(2) does not check again that the cluster is writable."""
 
 IN_FLIGHT_S: Final = 60.0
-"""Seconds for which a file's reported size is kept fixed after sendfile(2), while a socket may still hold its pages."""
+"""Seconds for which the mount keeps reporting a file's old size after sendfile(2) has read the file.
+
+If the size shrank, the kernel would zero pages that may still be queued on a socket.
+"""
 
 FMODE_EXEC: Final = 0x20
 """The open flag that the kernel sets when it opens a file for execution."""
@@ -40,19 +43,19 @@ class Backend:
         self.rescue = rescue
         self.budget = Budget()
         self.lock = Lock()
-        """Guards the inodes, the file versions that they and the handles refer to, and `reserved_bytes`.
+        """The mutex for the mount's inodes, the cached contents of open files, and the count of reserved space.
 
-        Never held while waiting for the store.
+        It is never held while waiting for the totemd-files server.
         """
         self.reserved_bytes = 0
         """The file system space reserved for the uncommitted writes of all open files on this node."""
 
 
 class Draft:
-    """The content of an open file with uncommitted writes.
+    """The write buffer of an open file: its whole content, including writes that are not committed to the cluster yet.
 
-    `base` is the content, at `version`, to which the writes were applied; None if they replace the file whatever it
-    contains.
+    `base` is the content before those writes, and `version` is the file's version at that time. `base` is None if the
+    writes replace the whole file.
     """
 
     def __init__(self, base: bytes | None, version: int) -> None:
@@ -64,16 +67,18 @@ class Draft:
         self.mtime_ns: int | None = None
         """An mtime that was set after the last write, as by `cp -p`. It is committed with the content."""
         self.refusal: OSError | None = None
-        """The error of the last write, if it failed and left a new content incomplete. Such content is not
-        committed."""
+        """The error of a failed write(2) that left the buffered content incomplete. While set, it prevents a commit."""
         self.unconfirmed_commits: list[Fingerprint] = []
-        """Size and digest of each content whose commit may or may not have succeeded, so that no append is repeated."""
+        """The size and checksum of the file's content at each commit attempt whose outcome is unknown.
+
+        A retry uses them to detect that an attempt did succeed, so that it does not append the same data twice.
+        """
         self.held_bytes = 0
         self.reserved_bytes = 0
 
 
 class Handle:
-    """An open file description. `process` is the id of the process that opened it."""
+    """The state of one open(2) of a file on the mount. `process` is the pid of the process that opened it."""
 
     def __init__(self, file: "SharedFile", inode: Inode, flags: int, process: int) -> None:
         self.file = file
@@ -87,24 +92,26 @@ class Handle:
         self.is_pinning = False
         self.has_read = False
         self.replaces = False
-        """Whether this handle's writes replace the file's content, even if another node has written to it.
+        """Whether writes through this handle replace the whole file, overwriting concurrent writes from other nodes.
 
-        True if the handle created the file with O_TRUNC, until the next commit of the file on this node.
+        Set when the handle creates the file with O_TRUNC. Cleared when this node next commits the file.
         """
         self.has_written = False
+        """Whether the file has been written through this handle since it was last committed to the cluster."""
         self.has_truncated = False
-        """Whether the handle has written to, or truncated, the file since the last commit.
+        """Whether this handle was opened with O_TRUNC, and that truncation is not committed to the cluster yet.
 
-        A shell closes a descriptor before it writes the first byte, so a truncation by open(2) alone is committed only
-        when the last descriptor is closed.
+        A truncation without writes is committed only when the last descriptor is closed, because a shell redirection
+        closes one descriptor before it writes anything.
         """
         self.lost: OSError | None = None
         """The error to report to this handle because its uncommitted writes were dropped; None if none were."""
 
     def check(self) -> None:
-        """Raise OSError if this handle's earlier writes were dropped after a failed commit.
+        """Raise OSError if earlier writes through this handle were discarded because their commit failed.
 
-        An appending handle gets the error only once, because it alone can continue without leaving a gap.
+        With O_APPEND the error is raised only once. Other handles keep failing, because further writes would leave a
+        hole in the file.
         """
         lost = self.lost
         if lost is not None:
@@ -113,16 +120,16 @@ class Handle:
             raise OSError(lost.errno, lost.strerror)
 
     def move_to(self, snapshot: Snapshot | None) -> None:
-        """Make this handle read the file version `snapshot` from now on. The caller holds the backend's lock."""
+        """Make this handle read the file version `snapshot` from now on. The caller must hold `Backend.lock`."""
         if snapshot is not self.snapshot:
             self.unpin()
             _swap_references(self.snapshot, snapshot)
             self.snapshot = snapshot
 
     def pin(self) -> None:
-        """Make fstat(2) report the size and mtime of the file version that this handle reads.
+        """Make fstat(2) keep reporting the size and mtime of the file version that this handle reads.
 
-        Do nothing if the inode is already fixed to another version. The caller holds the backend's lock.
+        Do nothing if another handle has already done so for a different version. The caller must hold `Backend.lock`.
         """
         inode = self.inode
         if not self.is_pinning and (inode.pinned is None or inode.pinned is self.snapshot):
@@ -130,8 +137,10 @@ class Handle:
             inode.pins += 1
 
     def unpin(self) -> None:
-        """Stop fixing the inode's size and mtime to the version that this handle reads. The caller holds the backend's
-        lock."""
+        """Stop making fstat(2) report the size and mtime of the file version that this handle reads.
+
+        The caller must hold `Backend.lock`.
+        """
         if self.is_pinning:
             self.is_pinning = False
             self.inode.pins -= 1
@@ -154,8 +163,9 @@ class SharedFile:
         self._entry = entry
         self.handles: set[Handle] = set()
         self.latest: Snapshot | None = None
-        """The last committed version of the file that was seen. Open descriptors keep reading it after the file is
-        removed."""
+        """The newest committed content of the file that the mount has seen. It stays readable if the file is
+        removed.
+        """
         self.draft: Draft | None = None
         self.commits = 0
         self._write_lock = Lock()
@@ -164,7 +174,7 @@ class SharedFile:
     # Reading
 
     def present(self) -> Snapshot:
-        """Return the store's current version. Raise FileNotFoundError if the file was removed."""
+        """Return the file's current committed content and metadata. Raise FileNotFoundError if the file was removed."""
         entries, latest = self._backend.entries, self.latest
         if latest is not None:
             entry = entries.stat(self._entry.ident)
@@ -174,7 +184,7 @@ class SharedFile:
         return self.adopt(*entries.content(self._entry.ident))
 
     def adopt(self, entry: Stat, data: bytes) -> Snapshot:
-        """Record an entry and its content as the latest version, and return the snapshot."""
+        """Remember the given metadata and content as the file's newest committed version, and return that version."""
         with self._backend.lock:
             latest = self.latest
             if latest is not None and latest.equals(data):
@@ -200,14 +210,17 @@ class SharedFile:
         except FileNotFoundError:
             data = None
         if data is None or not snapshot.begins(data):
-            raise OSError(errno.ESTALE, "the file changed during the read, and the old version did not fit in memory")
+            raise OSError(
+                errno.ESTALE,
+                "the file changed during the read, and the old version did not fit in memory: open the file again",
+            )
         return data[: snapshot.entry.size]
 
     def refresh(self, handle: Handle, *, only_appended: bool = False) -> Snapshot:
-        """Make a handle read the file's current version, and return the version that it now reads.
+        """Switch an open handle to the file's newest committed version, and return the version that it now reads.
 
-        With `only_appended`, switch only if the new content begins with the old. A handle that backs memory pages never
-        switches.
+        If `only_appended` is true, switch only if the file has merely been appended to. A handle used for mmap, exec or
+        sendfile never switches.
         """
         commits, before = self.commits, handle.snapshot
         if before is not None and handle.is_mapped:
@@ -222,8 +235,10 @@ class SharedFile:
             return handle.snapshot or present
 
     def read(self, handle: Handle, size: int, offset: int, *, is_paged: bool = False) -> bytes:
-        """Read at most `size` bytes at `offset`, including uncommitted writes. `is_paged` means the read fills the page
-        cache."""
+        """Read at most `size` bytes at `offset`, including writes that are not committed to the cluster yet.
+
+        `is_paged` is true if the kernel is filling its page cache, as for mmap, rather than serving read(2).
+        """
         draft = self.draft
         if draft is not None:
             return bytes(draft.data[offset : offset + size])
@@ -283,7 +298,9 @@ class SharedFile:
             self._changed(handle, draft)
 
     def set_mtime(self, mtime_ns: int) -> bool:
-        """Set the mtime to commit together with the file's uncommitted writes. Return False if there are none."""
+        """Set the mtime that will be committed with the file's buffered writes. Return False if no writes are
+        buffered.
+        """
         with self._write_lock:
             if self.draft is None:
                 return False
@@ -312,7 +329,10 @@ class SharedFile:
         with backend.lock:
             more = growth - draft.reserved_bytes
             if more > max(0, quota.free_bytes - backend.reserved_bytes):
-                raise OSError(errno.ENOSPC, "the size limit of the shared files is reached")
+                raise OSError(
+                    errno.ENOSPC,
+                    "the size limit of the shared files is reached: remove files, or see `totemctl files limits`",
+                )
             if not backend.budget.take(held_bytes - draft.held_bytes, writes=True):
                 raise OSError(errno.ENOMEM, "the mount's memory limit for open files is reached")
             backend.reserved_bytes += more
@@ -365,16 +385,17 @@ class SharedFile:
                 self._commit_or_rescue(draft)
 
     def discard(self, handle: Handle) -> None:
-        """Drop a handle's uncommitted writes after its process was told of the failure, unless other handles have
-        written too."""
+        """Discard the file's buffered writes after a failure that was already reported to the process using `handle`.
+
+        The buffer is kept if it also contains writes from other handles.
+        """
         with self._write_lock:
             handle.has_written = handle.has_truncated = False
             if not self._writers():
                 self._set_draft(None)
 
     def abandon(self) -> None:
-        """Save the file's uncommitted content to the rescue directory on the local disk, because the mount is
-        stopping."""
+        """Save the file's uncommitted content to the local disk for manual recovery, because the mount is stopping."""
         draft = self.draft
         if draft is not None and draft.data:
             self._backend.rescue.save(self._entry.path, bytes(draft.data), "the mount was stopped with the file open")
@@ -402,7 +423,8 @@ class SharedFile:
             return
         if draft.refusal is not None:
             raise OSError(
-                draft.refusal.errno, f"the content is incomplete after a failed write: {draft.refusal.strerror}"
+                draft.refusal.errno,
+                f"cannot commit the file: its content is incomplete after a failed write: {draft.refusal.strerror}",
             )
         deadline = time.monotonic() + CHANGE_S
         while not self._try_commit(draft):
@@ -466,7 +488,7 @@ class SharedFile:
         draft.unconfirmed_commits.clear()
 
     def detach(self, handle: Handle) -> None:
-        """Forget a handle. The caller holds the backend's lock."""
+        """Remove a closed handle from this file's set of open handles. The caller must hold `Backend.lock`."""
         handle.move_to(None)
         self.handles.remove(handle)
         if not self.handles:

@@ -1,9 +1,10 @@
-"""The kernel's inodes. Each stands for one entry, identified by its permanent id (`ident`) regardless of renames.
+"""The inode table of the FUSE mount. Each inode stands for one file, directory or link, regardless of renames.
 
-The kernel has one size and one page cache per inode, which sendfile(2) and mappings use. When the size shrinks, it
-zeroes pages that are still in a socket's queue. So when another node changes a file's size, or rewrites a file that is
-being read here, the inode is *retired*: processes that have it open keep it, and later lookups get a new inode for the
-same entry. All inodes of an entry show the same `st_ino`.
+When another node resizes a file, or rewrites one that is being read here, later lookups get a new inode with the same
+`st_ino`. Processes that have the file open keep the old, *retired* inode.
+
+This protects readers that use mmap or sendfile(2). The kernel has only one size and one page cache per inode, and when
+the size shrinks it zeroes pages that may still be queued on a socket.
 """
 
 import errno
@@ -25,28 +26,27 @@ class Inode:
         self.number = number
         self.ident = entry.ident
         self.entry = entry
-        """The last known metadata, which an open file keeps after its removal."""
+        """The file's last known metadata. It stays available if the file is removed while it is open."""
         self.size = entry.size
-        """The file size that is reported to the kernel, unless the file has uncommitted writes."""
+        """The file size to report to the kernel. While writes are buffered, the buffer's size is reported instead."""
         self.is_resized = False
-        """Whether `size` was updated after a change on another node. The kernel may then have the old or the new
-        size."""
+        """Whether another node has changed the file's size, so that the kernel's cached size may be out of date."""
         self.frozen_until = 0.0
         """The time until which the size reported to the kernel stays fixed, even if another node changes the file."""
         self.newest = entry.version
         """The highest version of this entry that the mount has seen."""
         self.has_changed = False
-        """Whether the kernel may have cached attributes of more than one version."""
+        """Whether the file has changed since this inode was created, so the kernel's cached attributes may be stale."""
         self.lookups = 0
         """The kernel's reference count."""
         self.looked_at = 0.0
         self.pinned: Snapshot | None = None
-        """The file version whose size and mtime the inode reports, for as long as descriptors (`pins` of them) are
-        reading it."""
+        """The file version that open handles are reading, whose size and mtime stat(2) must keep reporting; or None."""
         self.pins = 0
+        """The number of open handles that need stat(2) to keep describing the file version that they are reading."""
 
     def update(self, entry: Stat) -> None:
-        """Record the entry's current metadata from the store."""
+        """Update the inode with the file's current metadata from the totemd-files server."""
         if entry.version != self.entry.version:
             self.has_changed = True
             self.newest = max(self.newest, entry.version)
@@ -54,7 +54,7 @@ class Inode:
 
 
 class Inodes:
-    """The inodes that the kernel references. The caller serializes all methods but `get`."""
+    """The table of FUSE inodes that the kernel references. Only `get` is thread-safe; other methods need a lock."""
 
     def __init__(self) -> None:
         top = Inode(TOP, Stat(ROOT, "/", "directory", 0, 0, 0o755, "root", "root", 0, 0))
@@ -73,11 +73,13 @@ class Inodes:
         return found
 
     def current(self, ident: int) -> Inode | None:
-        """Return the inode that lookups of this entry get."""
+        """Return the inode that a new lookup of the file with the id `ident` would get; None if it has none yet."""
         return self._by_ident.get(ident)
 
     def found(self, entry: Stat) -> Inode:
-        """Return the entry's inode, and count the lookup that is about to be reported to the kernel."""
+        """Return the inode for a file that was looked up, creating it if needed, and increment its FUSE lookup
+        count.
+        """
         inode = self._by_ident.get(entry.ident)
         # An ident is reused only if the file system was created again.
         if inode is None or inode.entry.kind != entry.kind:
@@ -89,7 +91,7 @@ class Inodes:
         return inode
 
     def retire(self, inode: Inode) -> None:
-        """Hide the inode from new lookups. Processes that have it open keep it."""
+        """Make future lookups of this file get a new inode. Processes that have the file open keep the old inode."""
         if self._by_ident.get(inode.ident) is inode:
             del self._by_ident[inode.ident]
 
@@ -100,7 +102,7 @@ class Inodes:
             self.retire(inode)
 
     def forget(self, number: int, lookups: int) -> None:
-        """Drop `lookups` of the kernel's references to an inode."""
+        """Subtract `lookups` from an inode's FUSE lookup count, and delete the inode when the count reaches zero."""
         inode = self._by_number.get(number)
         if inode is None or number == TOP:
             return

@@ -1,8 +1,8 @@
-"""The mount point of the shared files: what is mounted there, and the guard against writes to the bare directory.
+"""Inspects the mount point of the shared files, and write-protects it while they are not mounted.
 
-The guard is the directory's immutable attribute, which binds root too and survives crashes and reboots. Where the
-attribute cannot be set (some file systems, unprivileged containers) an empty read-only tmpfs covers the directory until
-the next boot. The shared files are mounted on top of either.
+The protection (the *guard*) is the directory's immutable attribute, which also stops root and survives crashes and
+reboots. Where that attribute cannot be set, as in unprivileged containers, an empty read-only tmpfs covers the
+directory until the next boot. In both cases the shared files are mounted on top.
 """
 
 import ctypes
@@ -27,7 +27,7 @@ FILES: Final = "totemd-files"
 """The source name under which a mount of the shared files appears in the mount table."""
 
 GUARD_TMPFS: Final = "totemd-guard"
-"""The source name, in the mount table, of the read-only tmpfs that keeps writes out of the unmounted directory."""
+"""The device name in /proc/mounts of the read-only tmpfs that write-protects the mount point while it is unused."""
 
 ATTEMPTS: Final = 5
 """Maximum number of attempts to empty and write-protect the mount point while some process keeps writing into it."""
@@ -48,7 +48,7 @@ Log = Callable[[str, str], None]
 
 
 def mounted_source(directory: Path) -> str | None:
-    """Return the source of the topmost mount at the directory, or None. An unresponsive mount does not block this."""
+    """Return the device name in /proc/mounts of the topmost mount at `directory`, or None. Works even if it hangs."""
     wanted = os.fsencode(_resolved(directory))
     source = None
     for line in Path("/proc/self/mounts").read_bytes().split(b"\n")[:-1]:
@@ -59,7 +59,7 @@ def mounted_source(directory: Path) -> str | None:
 
 
 def _resolved(directory: Path) -> Path:
-    """Follow symbolic links without a stat of the directory itself."""
+    """Resolve the symbolic links in a mount point's path without a stat(2) of the mount point, which could hang."""
     for _ in range(_LINKS_MAX):
         directory = Path(os.path.normpath(Path(os.path.realpath(directory.parent), directory.name)))
         try:
@@ -71,10 +71,10 @@ def _resolved(directory: Path) -> Path:
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Hold a lock that keeps other processes from mounting on this directory or changing its write protection.
+    """Hold a lock that keeps other totemd processes from mounting on `directory` or changing its write protection.
 
-    systemd may run such processes at the same time. Each directory has one byte of the lock file. Without a writable
-    /run there is no systemd, and no lock is taken.
+    The lock is needed because systemd may start such processes concurrently. It is skipped if /run is not writable,
+    since systemd is then not running.
     """
     with ExitStack() as opened:
         with suppress(OSError):
@@ -95,11 +95,10 @@ def unmount(directory: Path) -> None:
 
 
 def guard(directory: Path, log: Log, *, move_aside: bool) -> None:
-    """Write-protect the mount point, so that writes fail while the shared files are not mounted. Do nothing if they
-    are.
+    """Write-protect the mount point, so that writes to it fail while the shared files are not mounted.
 
-    If the directory contains local files, raise OperatorError, or with `move_aside` move them to a new sibling
-    directory.
+    Do nothing if the shared files are mounted now. If the directory is not empty, raise OperatorError, unless
+    `move_aside` is true: then move its contents to a new sibling directory.
     """
     directory = _resolved(directory)
     try:
@@ -119,14 +118,21 @@ def remove_guard(directory: Path) -> None:
     try:
         with locked(directory), suppress(FileNotFoundError):
             if _live_source(directory) == FILES:
-                raise OperatorError(f"{directory} is mounted: systemctl stop totemd-files-mount, then try again")
+                raise OperatorError(
+                    f"cannot remove the write protection while {directory} is mounted: "
+                    "run `systemctl stop totemd-files-mount`, then try again"
+                )
             _release(directory)
     except OSError as error:
-        raise MachineError(f"cannot remove the write guard of {directory}: {error.strerror}") from error
+        raise MachineError(
+            f"cannot remove the write protection of the mount point {directory}: {error.strerror}"
+        ) from error
 
 
 def about_local_files(directory: Path) -> str:
-    """Return a warning that names the directories to which local files were moved; empty if none exist."""
+    """Return a warning that says where stray files from the unmounted mount point were moved; empty if there are
+    none.
+    """
     try:
         found = sorted(
             name for name in os.listdir(directory.parent) if name.startswith(directory.name + _LOCAL_FILES_INFIX)
@@ -141,14 +147,13 @@ def about_local_files(directory: Path) -> str:
 
 
 def _live_source(directory: Path) -> str | None:
-    """Return what is mounted at the directory: the shared files (FILES), the protective tmpfs (GUARD_TMPFS) or nothing
-    (None).
+    """Return the device name of totemd's mount at `directory`, or None if nothing is mounted there.
 
-    Mounts of the shared files whose process has died are detached first. Raise OperatorError if any other file system
-    is mounted.
+    That mount is either the shared files or the tmpfs that write-protects the directory. Dead FUSE mounts of the shared
+    files are unmounted first. Raise OperatorError if an unrelated file system is mounted there.
     """
     if os.geteuid() != 0:
-        raise OperatorError(f"only root can change the write guard of {directory}")
+        raise OperatorError(f"only root can change the write protection of the mount point {directory}")
     while (source := mounted_source(directory)) == FILES and _is_dead(directory):
         unmount(directory)
     if source not in (FILES, GUARD_TMPFS, None):
@@ -176,7 +181,10 @@ def _guard_bare(directory: Path, *, move_aside: bool) -> None:
                     return
             if not move_aside:
                 _release(directory)
-                raise OperatorError(f"{directory} is not empty: empty it, or add --move-aside")
+                raise OperatorError(
+                    f"the mount point {directory} is not empty: empty it, or add --move-aside "
+                    "to move its contents to a new directory beside it"
+                )
             _release(directory)
             _move_aside(directory)
     finally:

@@ -1,7 +1,7 @@
-"""The file system's operations on inodes, as requests to the store.
+"""Implements the FUSE operations (lookup, open, rename, ...) with requests to the local totemd-files server.
 
-The kernel looks every name up again for each system call, so a change that was acknowledged on any node is seen by the
-next one. The kernel checks permissions against attributes that may be 10 ms old; the mount and the store check again.
+The kernel does not cache names, so every system call sees all changes that were acknowledged on any node before it. The
+kernel does cache attributes for 10 ms, so the mount and the server repeat its permission checks.
 """
 
 import errno
@@ -35,12 +35,12 @@ RETRYING_MAX: Final = 1000
 TRIES: Final = 5
 
 RENAME_NOREPLACE: Final = 1
-"""A flag of renameat2(2)."""
+"""The renameat2(2) flag that makes a rename fail if the destination exists."""
 
 
 @record
 class Space:
-    """The file system's size and entry limits, and how much of each is free."""
+    """The file system's total and free capacity, in bytes and in number of entries, for statfs(2)."""
 
     bytes_: int
     free_bytes: int
@@ -49,9 +49,10 @@ class Space:
 
 
 class Operations:
-    """The mount's operations, safe to call from any thread.
+    """The FUSE operations of the mount (lookup, open, read, ...), safe to call from any thread.
 
-    `who` returns the uid, gid and thread id of the current request. A `file` argument is a handle's number.
+    The callback `who` returns the uid, gid and thread id of the process that made the current request. In the methods,
+    `file` is a FUSE file handle.
     """
 
     def __init__(
@@ -68,13 +69,16 @@ class Operations:
         self._handles: dict[int, Handle] = {}
         self._numbers = count(1)
         self._retrying: dict[int, float] = {}
-        """The threads whose open(2) the kernel is retrying, with the time at which the first attempt failed.
+        """The application threads whose open(2) the kernel is retrying after ESTALE, each with the time of that error.
 
-        An attempt fails if the file was replaced or resized between lookup and open. The kernel retries only once, so
-        the next lookup of such a thread also fetches the content.
+        ESTALE is returned if a file changes between lookup and open. The kernel retries only once, so the second lookup
+        also fetches the content, which lets the second open succeed.
         """
         self._prefetched: dict[int, tuple[Stat, bytes]] = {}
-        """File contents fetched during the lookup of a retried open(2), for the open that follows, by inode number."""
+        """File contents that were fetched early, at lookup, so that an open(2) retried after ESTALE cannot fail again.
+
+        The key is the inode number.
+        """
 
     def end(self) -> None:
         """Save all uncommitted writes to the rescue directory on the local disk, because the mount is stopping."""
@@ -102,8 +106,11 @@ class Operations:
         return time.monotonic() < self._retrying.get(self._requester()[2], -LOOKUP_S) + LOOKUP_S
 
     def _inode_for(self, entry: Stat, frozen_s: float = 0.0) -> Inode:
-        """Return the inode to report for a looked-up entry: the existing one, or a new one if that is tied to other
-        content."""
+        """Return the inode to give the kernel for a file that was looked up.
+
+        The existing inode is replaced with a new one if the file's size has changed, or if open handles are still
+        reading older content.
+        """
         inode = self.inodes.current(entry.ident)
         pinned = None if inode is None else inode.pinned
         if pinned is not None and pinned.entry.version != entry.version and pinned.entry.size == entry.size:
@@ -127,12 +134,12 @@ class Operations:
         return file is not None and file.draft is not None
 
     def forget(self, number: int, lookups: int) -> None:
-        """Drop `lookups` of the kernel's references to an inode."""
+        """Implement FUSE FORGET: subtract `lookups` from the kernel's reference count of an inode."""
         with self._lock:
             self.inodes.forget(number, lookups)
 
     def getattr(self, inode: Inode) -> Attributes:
-        """Return the current attributes, even if the entry was removed."""
+        """Return an inode's current stat(2) attributes. This also works for an open file that has been removed."""
         exists = self._update(inode)
         with self._lock:
             if inode.pinned is None and time.monotonic() >= inode.frozen_until and not self._has_draft(inode):
@@ -142,7 +149,7 @@ class Operations:
         return self.attributes(inode, exists=exists)
 
     def _update(self, inode: Inode) -> bool:
-        """Refresh the inode's entry. Return False if the entry was removed."""
+        """Refresh the inode's metadata from the totemd-files server. Return False if the file has been removed."""
         try:
             entry = self._entries.stat(inode.ident)
         except FileNotFoundError:
@@ -152,7 +159,9 @@ class Operations:
         return True
 
     def attributes(self, inode: Inode, *, exists: bool = True) -> Attributes:
-        """Return the last known attributes, with the size and mtime of the content that a read would return."""
+        """Return an inode's cached stat(2) attributes, with size and mtime adjusted to match what read(2) would
+        return.
+        """
         entry, file, pinned = inode.entry, self._files.get(inode.ident), inode.pinned
         draft = None if file is None else file.draft
         if draft is not None:
@@ -196,7 +205,7 @@ class Operations:
         number, handle = self._attach(inode, flags, changes=changes)
         try:
             if changes and any(other.executes for other in list(handle.file.handles)):
-                raise OSError(errno.ETXTBSY, "the file is being executed")
+                raise OSError(errno.ETXTBSY, "cannot open the file for writing while it is being executed")
             if not (flags & os.O_TRUNC and exists):
                 self._take_snapshot(handle, flags & os.O_ACCMODE)
             if flags & os.O_TRUNC:
@@ -220,8 +229,9 @@ class Operations:
         return number, handle
 
     def _take_snapshot(self, handle: Handle, access: int) -> None:
-        """Choose the file version that a newly opened handle reads: the one that the kernel's lookup found, or a later
-        one."""
+        """Choose the version of the file that a newly opened handle will read. It is no older than the preceding
+        lookup.
+        """
         inode = handle.inode
         # There is no lookup if the file is opened through a bind mount or /proc/self/fd.
         reads_by_name = access == os.O_RDONLY and time.monotonic() < inode.looked_at + LOOKUP_S
@@ -250,15 +260,16 @@ class Operations:
         with self._lock:
             snapshot = self._retry_lookup(handle.inode) or handle.file.latest
             if snapshot is None:
-                raise OSError(errno.ESTALE, "the file was removed")
+                raise OSError(errno.ESTALE, "the file was removed while it was being opened")
             self._bind(handle, (handle.inode.pinned if access == os.O_RDONLY else None) or snapshot, access)
         if handle.file.latest is None and snapshot.data is not None:
             handle.file.adopt(snapshot.entry, snapshot.data)
 
     def _retry_lookup(self, inode: Inode) -> Snapshot | None:
-        """Handle a file that has changed between lookup and open: raise ESTALE, which makes the kernel repeat both.
+        """Raise ESTALE to make the kernel retry an open(2), because the file has changed since its lookup.
 
-        If this is already the repeated open, return instead the content that its lookup has fetched, if any.
+        The kernel retries only once. On the second attempt, therefore, return the content that was fetched during the
+        lookup, or None if there is none.
         """
         if self._is_retrying():
             prefetched = self._prefetched.get(inode.number)
@@ -266,7 +277,7 @@ class Operations:
         if len(self._retrying) >= RETRYING_MAX:
             self._retrying.clear()
         self._retrying[self._requester()[2]] = time.monotonic()
-        raise OSError(errno.ESTALE, "the file changed between the kernel's lookup and open")
+        raise OSError(errno.ESTALE, "the file changed while it was being opened; the kernel will retry")
 
     def _bind(self, handle: Handle, snapshot: Snapshot, access: int) -> None:
         inode = handle.inode
@@ -303,15 +314,20 @@ class Operations:
         inode = self.look_up(directory, name)
         try:
             if inode.entry.kind != "file":
-                raise OSError(errno.ESTALE, f"another node has just created {name!r} as a directory or link")
+                raise OSError(
+                    errno.ESTALE,
+                    f"cannot create file {name!r}: another node has just created it as a directory or link",
+                )
             return inode, self.open(inode, flags)
         except BaseException:
             self.forget(inode.number, 1)
             raise
 
     def read(self, file: int, size: int, offset: int, *, is_paged: bool = False) -> bytes:
-        """Read at most `size` bytes at `offset` from an open file. `is_paged` means that the read fills the page
-        cache."""
+        """Read at most `size` bytes at `offset` from an open file.
+
+        `is_paged` is true if the kernel is filling its page cache, as for mmap, rather than serving read(2).
+        """
         handle = self._handles[file]
         return handle.file.read(handle, size, offset, is_paged=is_paged)
 
@@ -321,7 +337,7 @@ class Operations:
         handle.file.refresh(handle)
 
     def write(self, file: int, data: bytes, offset: int, flags: int) -> None:
-        """Write all of `data`. `flags` are the descriptor's current flags."""
+        """Write all of `data` to an open file. `flags` are the descriptor's current open flags, such as O_APPEND."""
         handle = self._handles[file]
         handle.file.write(handle, data, None if flags & os.O_APPEND else offset)
         if flags & os.O_DSYNC:
@@ -371,13 +387,13 @@ class Operations:
         return Process(*self._requester())
 
     def _change(self, *steps: Mapping[str, object]) -> int:
-        """Commit steps that create, remove or rename entries. The store checks the calling process's permissions."""
+        """Commit operations that create, remove or rename files as one transaction, with the calling process's
+        rights.
+        """
         return self._calls.change(*steps, caller=self._process().names())
 
     def _path(self, directory: Inode, name: str) -> str:
-        """Return the current absolute path of `name` in `directory`. The store needs it to create or rename an
-        entry.
-        """
+        """Return the current absolute path, within the shared files, of the entry `name` in `directory`."""
         return f"{self._entries.fetch(directory.ident).path.rstrip('/')}/{_check_utf8(name)}"
 
     def _make(self, directory: Inode, name: str, kind: str, mode: int, step: Mapping[str, object]) -> Inode:
@@ -421,7 +437,7 @@ class Operations:
             if (entry.kind == "directory") != is_directory:
                 raise OSError(
                     errno.ENOTDIR if is_directory else errno.EISDIR,
-                    f"another node has replaced {name!r} with a {entry.kind}",
+                    f"cannot remove {name!r}: another node has replaced it with a {entry.kind}",
                 )
             try:
                 # The version makes sure that the path still leads to this entry.
@@ -435,10 +451,10 @@ class Operations:
                     raise
 
     def rename(self, directory: Inode, name: str, new_directory: Inode, new_name: str, flags: int) -> None:
-        """Move an entry.
+        """Rename or move a file, link or directory.
 
-        Uncommitted writes to it, or to files below it, are committed first, or other nodes would find an empty file at
-        the new name.
+        Buffered writes to the moved files are committed first. Otherwise other nodes could find an empty file under the
+        new name.
         """
         if flags & ~RENAME_NOREPLACE:
             raise OSError(errno.EINVAL, "RENAME_EXCHANGE and RENAME_WHITEOUT are not supported")
@@ -473,7 +489,7 @@ class Operations:
     # Metadata
 
     def set_rights(self, inode: Inode, mode: int | None, uid: int | None, gid: int | None) -> None:
-        """Set the given mode, owner and group in one change."""
+        """Set a file's mode, owner and group atomically. An argument that is None leaves that attribute unchanged."""
         mode = None if mode is None else _mode(mode)
         owner, group = None if uid is None else user_name(uid), None if gid is None else group_name(gid)
         self._update(inode)
@@ -509,7 +525,7 @@ class Operations:
 
 
 def _mode(mode: int) -> int:
-    """Return the permission bits of a mode. Raise OSError if it has bits that the replicated format cannot store."""
+    """Return the permission bits of `mode`. Raise OSError for setuid, setgid and sticky bits, which are unsupported."""
     if mode & 0o7000:
         raise OSError(errno.EPERM, "the setuid, setgid and sticky bits are not supported")
     return mode & MODE_MAX

@@ -14,7 +14,7 @@ from totemd.record import record
 ROOT: Final = 0
 
 KNOWN_S: Final = 10.0
-"""How long a name lookup is cached."""
+"""Seconds for which the uid or gid that belongs to a user or group name is cached."""
 
 TYPES: Final = {"file": stat.S_IFREG, "directory": stat.S_IFDIR, "link": stat.S_IFLNK}
 
@@ -34,10 +34,10 @@ class Attributes:
 
 
 def attributes(entry: Stat, links: int = 1) -> Attributes:
-    """Convert an entry to stat attributes; `links` is 0 if it was removed.
+    """Convert a file's metadata to stat(2) attributes. `links` is the link count: 0 for a removed file.
 
-    An owner or group that is unknown on this host becomes root. The permissions of others are then dropped, as are
-    those of an unknown group.
+    An owner or group name that this host does not know is shown as root. An unknown owner clears the mode's "other"
+    bits. An unknown group clears both the "group" and the "other" bits.
     """
     period = int(time.monotonic() / KNOWN_S)
     uid, gid = _uid(entry.owner, period), _gid(entry.group, period)
@@ -71,7 +71,9 @@ def user_name(uid: int) -> str:
     try:
         return "root" if uid == ROOT else pwd.getpwuid(uid).pw_name
     except KeyError:
-        raise OSError(errno.EINVAL, f"no user has uid {uid}") from None
+        raise OSError(
+            errno.EINVAL, f"no user has uid {uid} on this host, and shared files store their owner by name"
+        ) from None
 
 
 def group_name(gid: int) -> str:
@@ -79,4 +81,6 @@ def group_name(gid: int) -> str:
     try:
         return "root" if gid == ROOT else grp.getgrgid(gid).gr_name
     except KeyError:
-        raise OSError(errno.EINVAL, f"no group has gid {gid}") from None
+        raise OSError(
+            errno.EINVAL, f"no group has gid {gid} on this host, and shared files store their group by name"
+        ) from None

@@ -1,10 +1,10 @@
-"""The two processes of the FUSE mount: a supervisor and a server.
+"""The two processes of the FUSE mount: a supervisor and a FUSE server.
 
-The supervisor runs as root and only mounts, waits and unmounts. The server answers the kernel as the store's user; it
-inherits /dev/fuse as an open descriptor and needs no privileges.
+The supervisor runs as root and only mounts, waits and unmounts. The FUSE server answers the kernel's requests. It
+inherits an open /dev/fuse, and runs without privileges as the same user as totemd-files.
 
-When the server exits for any reason, the kernel fails all waiting requests and the supervisor unmounts. If the
-supervisor was killed too, the next one cleans up.
+When the FUSE server exits, the kernel fails all waiting requests and the supervisor unmounts. If the supervisor was
+killed too, the stale mount is removed at the next start.
 """
 
 import ctypes
@@ -25,7 +25,7 @@ from totemd.host.core_files import disable_core_dumps
 from totemd.host.portability import system_call
 
 STOP_S: Final = 5
-"""How long requests in progress may take at shutdown."""
+"""Seconds that the FUSE server gets at shutdown to finish its requests, before it is killed."""
 
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD)
 
@@ -77,9 +77,9 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
 
 
 def _store_owner(socket: str) -> tuple[int, int]:
-    """Return the uid and gid that the store runs as."""
+    """Return the uid and gid of the totemd-files server, taken from the owner of its socket."""
     if os.geteuid() != 0:
-        raise OperatorError("only root can mount the shared files; totemctl files works without a mount")
+        raise OperatorError("only root can mount the shared files; the `totemctl files` commands work without a mount")
     try:
         found = os.stat(socket)
     except OSError as error:
@@ -124,7 +124,8 @@ def _open_device() -> int:
         return os.open("/dev/fuse", os.O_RDWR | os.O_CLOEXEC)
     except OSError as error:
         raise MachineError(
-            f"cannot open /dev/fuse: {error.strerror}; modprobe fuse, or let this container use it"
+            f"cannot open /dev/fuse: {error.strerror}; run `modprobe fuse` or, in a container, "
+            "grant access to that device"
         ) from error
 
 
@@ -138,7 +139,7 @@ def _mount(directory: Path, device: int) -> None:
 
 
 def _run_server(device: int, socket: str, uid: int, gid: int, ready_writer: int, log: Log) -> None:
-    """Run the server process. This function does not return."""
+    """Drop privileges and serve FUSE requests in the forked child process, then exit. This function does not return."""
     status = 1
     try:
         # Only the supervisor should receive the terminal's Ctrl-C.
@@ -166,7 +167,7 @@ def _run_server(device: int, socket: str, uid: int, gid: int, ready_writer: int,
 
 
 def _stop_server(server: int) -> None:
-    """Stop the server process."""
+    """Stop the FUSE server process with SIGTERM, and kill it if it does not exit in time."""
     os.kill(server, signal.SIGTERM)
     if signal.sigtimedwait({signal.SIGCHLD}, STOP_S) is None:
         os.kill(server, signal.SIGKILL)

@@ -1,4 +1,4 @@
-"""Decodes the kernel's requests, calls `Operations`, and encodes the answers."""
+"""Decodes the kernel's FUSE requests, calls the matching file system operations, and encodes the replies."""
 
 import errno
 import fcntl
@@ -20,7 +20,7 @@ NAME_BYTES: Final = 255
 PAGE_BYTES: Final = 4096
 
 LISTED_MAX: Final = 1_000_000
-"""Maximum number of cached entries of all open directories. Evicted listings are fetched again on the next read."""
+"""Maximum total number of names in the cached listings of open directories. An evicted listing is fetched again."""
 
 WANTED: Final = (
     wire.POSIX_LOCKS
@@ -31,10 +31,10 @@ WANTED: Final = (
     | wire.PARALLEL_DIROPS
     | wire.HANDLE_KILLPRIV
 )
-"""The FUSE features that the mount requests.
+"""The FUSE capability flags that the mount requests from the kernel.
 
-Lock requests must reach the mount to be rejected; otherwise the kernel would grant them. HANDLE_KILLPRIV is safe
-because no file has a set-user-ID bit.
+The lock flags let the mount reject exclusive file locks, which the kernel would otherwise grant for this node only.
+HANDLE_KILLPRIV is safe because no file has a setuid bit.
 """
 
 _BODY: Final = wire.REQUEST.size
@@ -50,7 +50,7 @@ class Requests:
         self._on_init = began
         self._numbers = count(1)
         self._listings: dict[int, list[bytes]] = {}
-        """The entries of each open directory, as of its last read from the start."""
+        """The cached listing of each open directory, by FUSE handle. A read at offset 0 refreshes it."""
         self._handlers: dict[int, Callable[[Inode, bytes], bytes]] = {
             wire.LOOKUP: self._look_up,
             wire.GETATTR: self._getattr,
@@ -81,7 +81,10 @@ class Requests:
         }
 
     def answer(self, kind: int, inode: int, request: bytes) -> bytes | None:
-        """Return the reply to a request, or None if it needs none. An OSError is passed on to the calling process."""
+        """Handle a FUSE request and return the reply's body, or None if it needs no reply.
+
+        Raise OSError to fail the application's system call with that errno.
+        """
         answer = self._handlers.get(kind)
         if answer is not None:
             return answer(self._operations.inodes.get(inode), request)
@@ -276,10 +279,10 @@ def _test_lock(inode: Inode, request: bytes) -> bytes:
 
 
 def _lock_kind(request: bytes) -> int:
-    """Return a request's lock type. Raise OSError for an exclusive lock.
+    """Return the lock type of a flock(2) or fcntl(2) lock request. Raise OSError if the lock is exclusive.
 
-    An exclusive lock that holds on one node only is worse than none, and a lease can expire while its holder keeps
-    running. Since no node grants exclusive locks, a shared lock holds cluster-wide without any bookkeeping.
+    Exclusive locks cannot be granted safely: a local one would not exclude other nodes, and a cluster lock can expire
+    while its holder still runs. Shared locks therefore never conflict, and need no bookkeeping.
     """
     kind: int = wire.LOCK_IN.unpack_from(request, _BODY)[0]
     if kind == fcntl.F_WRLCK:

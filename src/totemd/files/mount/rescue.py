@@ -18,23 +18,26 @@ from totemd.files.core.entry import PRIVATE
 from totemd.files.mount.calls import StoreCalls
 
 BYTES_MAX: Final = 128 * 1024 * 1024
+"""Maximum total size of the files that are saved locally after failed commits. Beyond it, the oldest are deleted."""
 FILES_MAX: Final = 1000
-"""Limits on the total size and the number of files in the rescue directory. Beyond either, the oldest are deleted."""
+"""Maximum number of files that are saved locally after failed commits. Beyond it, the oldest are deleted."""
 
 REPORT_S: Final = 10.0
-"""The minimum interval, in seconds, between reports of failed commits to the event history; also their retry
-interval."""
+"""Seconds between attempts to report failed file commits to the cluster's event history."""
 
 REPORT_TRIES: Final = 8640
 
 _SHOWN_MAX: Final = 250
-"""Maximum number of characters of a path or a reason in a report."""
+"""Maximum length, in characters, of the path and of the error text in the report of a failed file commit."""
 
 _numbers: Final = count(1)
 
 
 class Rescue:
-    """Saves and reports uncommitted content, from any thread. It bypasses the store, which may be down."""
+    """Saves file contents that could not be committed to the cluster in a local directory, and reports each failure.
+
+    It is thread-safe, and writes the files itself because the totemd-files server may be down.
+    """
 
     def __init__(self, calls: StoreCalls, log: Callable[[str, str], None]) -> None:
         self._calls = calls
@@ -42,19 +45,27 @@ class Rescue:
         self._directory: Path | None = None
         self._lock = Lock()
         self._sending = Lock()
-        """Held during a report, so that a stopping mount waits for a report in progress."""
+        """The lock held while failed commits are reported to the event history, so that shutdown waits for the
+        report.
+        """
         self._first = ""
+        """The description of the first failed commit that has not been reported to the event history yet."""
         self._unreported = 0
-        """The text of the first pending report, and the number of pending reports."""
+        """The number of failed commits that have not been reported to the event history yet."""
         self._is_reporting = False
 
     def prepare(self) -> None:
-        """Ask the store for the rescue directory. Call this before anything is written."""
+        """Ask totemd-files in which directory to save files whose commit fails. Call this before accepting any
+        write.
+        """
         if self._directory is None:
             self._directory = Path(self._calls.ask(Request("files_rescue_directory", {}, as_map))["directory"])
 
     def save(self, path: str, data: bytes, reason: str) -> None:
-        """Save the content that was meant for `path`, and report its location in the log, the history and an alert."""
+        """Save `data`, which could not be committed to `path`, in a local file.
+
+        The local file's name is reported in the log, in the cluster's event history and in an alert.
+        """
         # More users can read the history than /private.
         is_private = path.startswith(f"/{PRIVATE}/")
         with self._lock:
@@ -77,7 +88,11 @@ class Rescue:
         assert directory is not None
         directory.mkdir(mode=0o700, exist_ok=True)
         for removed in _prune(directory, len(data)):
-            self._log("warning", f"removed the rescued file {printable(str(removed))} to make room")
+            self._log(
+                "warning",
+                f"removed the rescued file {printable(str(removed))} to make room: "
+                "the directory that keeps the contents of failed writes has reached its limit",
+            )
         stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         target = directory / f"{stamp}-{os.getpid()}-{next(_numbers):06}-{name[-50:]}"
         with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
@@ -103,8 +118,7 @@ class Rescue:
         self._is_reporting = False
 
     def report(self) -> None:
-        """Report the failed commits to the event history. They stay pending if the store or the daemon is
-        unreachable."""
+        """Report failed file commits to the cluster's event history. If that fails, keep them for the next attempt."""
         with self._sending:
             self._send()
 
@@ -124,8 +138,7 @@ class Rescue:
 
 
 def _prune(directory: Path, new_bytes: int) -> list[Path]:
-    """Delete the oldest rescued files to make room for one more of `new_bytes`, and return their paths. Names sort by
-    age."""
+    """Delete the oldest files saved after failed commits, to make room for a new one. Return the deleted paths."""
     total_bytes, removed = new_bytes, []
     for number, target in enumerate(sorted(directory.iterdir(), reverse=True), 2):
         if target.is_file():

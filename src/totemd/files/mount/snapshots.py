@@ -1,4 +1,4 @@
-"""Committed versions of open files, and the bound on the memory that the mount spends on file contents."""
+"""In-memory copies of the file versions that open handles are reading, and the memory limit for such copies."""
 
 from hashlib import blake2b
 from threading import Lock
@@ -24,7 +24,7 @@ class Fingerprint:
 
 
 def fingerprint_of(data: bytes) -> Fingerprint:
-    """Return the fingerprint of a content."""
+    """Return the size and digest of `data`, by which the same content can be recognized later."""
     return Fingerprint(len(data), blake2b(data, digest_size=16).digest())
 
 
@@ -37,7 +37,7 @@ class Budget:
         self._lock = Lock()
 
     def take(self, more_bytes: int, *, writes: bool) -> bool:
-        """Reserve bytes, or release them if negative. Return False if too few are free."""
+        """Reserve `more_bytes` of memory, or release memory if it is negative. Return False if not enough is free."""
         with self._lock:
             if more_bytes > max(0, self.free_bytes - (0 if writes else self._for_writers)):
                 return False
@@ -46,7 +46,7 @@ class Budget:
 
 
 class Snapshot:
-    """One version of a file, shared by the descriptors that read it. The caller serializes `retain` and `release`."""
+    """One version of a file's content, shared by the handles that read it. Its reference count is not thread-safe."""
 
     def __init__(self, budget: Budget, entry: Stat, data: bytes) -> None:
         self.entry = entry

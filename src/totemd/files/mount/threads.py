@@ -1,4 +1,4 @@
-"""The thread pool for the kernel's requests: always one more thread than active requests, up to THREADS_MAX."""
+"""The thread pool that serves FUSE requests. It grows, up to a limit, to keep one thread free for the next request."""
 
 import errno
 import os
@@ -17,8 +17,8 @@ from totemd.files.mount.wire import ANSWER, REQUEST, REQUEST_BYTES, WRITE
 THREADS_MAX: Final = CHANGES_MAX + 100
 """Maximum number of threads that serve FUSE requests.
 
-Each thread blocks on one request, so the limit exceeds that of pending changes (CHANGES_MAX) to leave threads for
-readers.
+Each commit in progress blocks one thread. There are more threads than allowed commits, so that reads can still be
+served.
 """
 
 IDLE_THREADS_MAX: Final = 16
@@ -35,7 +35,7 @@ def who() -> tuple[int, int, int]:
 
 
 class Threads:
-    """Serves requests from a descriptor of /dev/fuse that is already mounted."""
+    """The thread pool that reads and answers the kernel's requests on the /dev/fuse descriptor of an existing mount."""
 
     def __init__(self, device: int, requests: Requests, log: Callable[[str, str], None]) -> None:
         self._device = device
@@ -97,7 +97,9 @@ class Threads:
                 self._idle += 1
 
     def _check_running(self) -> None:
-        """Raise OSError if the mount is stopping: a write acknowledged from now on would miss the rescue."""
+        """Raise OSError if the mount is stopping, because data written now would be neither committed nor saved
+        locally.
+        """
         if self._ended.is_set():
             raise OSError(errno.ENOTCONN, "the mount is stopping")
 

@@ -75,7 +75,7 @@ INVALIDATE_INODE: Final = 2
 """The code of the notification that invalidates an inode."""
 
 DIRECT_IO: Final = 1
-"""An open flag: reads bypass the page cache and reach the mount."""
+"""The FUSE open reply flag that makes the kernel bypass its page cache and pass every read(2) to the mount."""
 
 REQUEST: Final = Struct("=4xIQQIII4x")
 """The request header: opcode, request id, inode, uid, gid, pid."""
@@ -101,9 +101,9 @@ CREATE_IN: Final = Struct("=II8x")
 """The body of a CREATE request: open flags and mode. The file name follows."""
 OPEN_OUT: Final = Struct("=QI4x")
 FILE_IN: Final = Struct("=Q")
-"""The file handle, with which every request on an open file begins."""
+"""The layout of the file handle, which is the first field of each FUSE request on an open file."""
 TRANSFER_IN: Final = Struct("=QQII8xI4x")
-"""A read or write request: file handle, offset, size, the request's flags, the descriptor's flags."""
+"""The layout of a FUSE READ or WRITE request: file handle, offset, size, FUSE flags and open(2) flags."""
 WRITE_OUT: Final = Struct("=I4x")
 LOCK_IN: Final = Struct("=32xI")
 """The body of a file lock request, of which only the lock type is decoded."""
@@ -113,8 +113,10 @@ STATFS_OUT: Final = Struct("=QQQQQIII28x")
 size."""
 
 _ENTRY_OUT: Final = Struct("=Q24x4xI")
-"""The start of a lookup reply: the inode number, and how many ns its attributes stay valid. The name is never
-cached."""
+"""The layout of the start of a FUSE LOOKUP reply: inode number, and attribute cache timeout in nanoseconds.
+
+The timeout for caching the name is always 0.
+"""
 _ATTR_OUT: Final = Struct("=8xI4x")
 _ATTRIBUTES: Final = Struct("=QQQQQQIIIIIII12x")
 _INVALIDATION: Final = Struct("=Qqq")
@@ -152,5 +154,7 @@ def encode_listed(name: str, kind: int, ident: int, following: int) -> bytes:
 
 
 def names_in(request: bytes, begin: int) -> list[str]:
-    """Return the names at the end of a request. Invalid UTF-8 is preserved so that it can be rejected later."""
+    """Return the NUL-terminated file names at the end of a FUSE request. Invalid UTF-8 is kept, to be rejected
+    later.
+    """
     return request[begin:-1].decode("utf-8", "surrogateescape").split("\0")

@@ -1,4 +1,7 @@
-"""Validation and conversion of client requests. Every replica can decode a file operation that passes these checks."""
+"""Validates the arguments of client requests to totemd-files, and converts them to file operations.
+
+The checks are strict enough that no replica will reject a resulting operation as malformed.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final
@@ -25,7 +28,7 @@ TIMEOUT_S: Final = 10.0
 
 TIMEOUT_MAX_S: Final = 3600.0
 WAIT_MAX_S: Final = 1e9
-"""The longest wait for a lock: effectively unlimited."""
+"""The longest time, in seconds, that a client may ask to wait for a lock. It is effectively unlimited."""
 
 NAME_MAX: Final = 64
 """Maximum number of characters in a user or group name."""
@@ -102,16 +105,16 @@ STEP_ARGUMENTS: Final[Mapping[str, tuple[Argument, ...]]] = {
     "rename": (_AT, _TO, _optional("replaces", True)),
     "rights": (_AT, *_RIGHTS, Argument("mtime_ns", NUMBER, required=False)),
 }
-"""The arguments of each file operation in a change request, by the operation's name (its `do` key)."""
+"""The arguments that clients may give for each kind of file operation ("put", "rename", ...)."""
 
 
 def step_from(given: object, number: int) -> Step:
-    """Convert one step of a client's change request from a map to a `Step`. Raise BadRequest if it is invalid.
+    """Convert one file operation in a client's request from a map to a `Step`. Raise BadRequest if it is invalid.
 
-    `number` is the step's position in the request, for error messages.
+    `number` is the operation's position in the request, for error messages.
     """
     if not isinstance(given, dict):
-        raise BadRequest(f"step {number} is {shown(given)}; it must be a map")
+        raise BadRequest(f"step {number} is {shown(given)}; it must be a map that describes one file operation")
     named = dict(given)
     what = named.pop("do", None)
     specification = STEP_ARGUMENTS.get(what) if type(what) is str else None
@@ -119,6 +122,7 @@ def step_from(given: object, number: int) -> Step:
         words = ", ".join(STEP_ARGUMENTS)
         raise BadRequest(
             f'step {number}: "do" is {shown(what)}{suggestion(what, STEP_ARGUMENTS)}; it must be one of {words}'
+            " (the kinds of file operation)"
         )
     return _build_step(what, check_arguments(f"step {number} ({what})", specification, named))
 

@@ -23,9 +23,9 @@ def peer_credentials(connection: socket.socket | trio.socket.SocketType) -> tupl
 
 
 def is_privileged(uid: int) -> bool:
-    """Return whether a user is privileged: root, or the store's own user, who can read its files anyway.
+    """Return whether `uid` bypasses permission checks: true for root and for the user that totemd-files runs as.
 
-    The mount runs as the store's user, and makes changes on behalf of other users.
+    That user can read the database anyway. The FUSE mount runs as that user, to act on behalf of others.
     """
     return uid in (0, os.geteuid())
 

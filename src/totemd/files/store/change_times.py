@@ -5,14 +5,14 @@ from totemd.files.core.state import Stored
 
 
 class ChangeTimes:
-    """At most one ctime for each existing entry. The times are local to a replica, not part of the replicated state."""
+    """The ctime (time of last change) of each file and directory. Each node keeps its own; they are not replicated."""
 
     __slots__ = ("_by_ident", "_unrecorded_ns")
 
     def __init__(self, by_ident: dict[int, int], unrecorded_ns: int) -> None:
-        """Start with the ctimes in `by_ident`, keyed by entry id.
+        """Create the table of ctimes from `by_ident`, which maps entry ids to nanoseconds.
 
-        `unrecorded_ns` is the ctime reported for entries that were last changed by a release that recorded no ctimes.
+        `unrecorded_ns` is the fallback for files last changed under an older totemd release, which saved no ctimes.
         """
         self._by_ident = by_ident
         self._unrecorded_ns = unrecorded_ns
@@ -22,9 +22,9 @@ class ChangeTimes:
         return self._by_ident.get(entry.ident, self._unrecorded_ns)
 
     def advance(self, changes: Stored, time_ns: int, unwritten: dict[int, int]) -> None:
-        """Update the ctimes of the entries changed at `time_ns`, and also put them in `unwritten`, to be saved to disk.
+        """Set the ctime of each changed file to `time_ns`, and add it to `unwritten`, the ctimes to be saved to disk.
 
-        Every change of an entry increases its ctime, even if the clock of the writing node is behind.
+        A file's ctime always increases, even if the clock of the writing node is behind.
         """
         for ident, before in changes.previous:
             if changes.entries[ident] is None:

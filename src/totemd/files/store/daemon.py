@@ -1,6 +1,6 @@
-"""The store's connection to the daemon.
+"""The connection from totemd-files to the local totemd daemon.
 
-Group and ring events are dispatched immediately and in order. Sending to the group never blocks.
+Process group and ring events are dispatched immediately and in order. Sending to a group never blocks.
 """
 
 from collections import deque
@@ -37,10 +37,10 @@ from totemd.record import record
 T = TypeVar("T")
 
 HELLO_S: Final = 10.0
-"""Timeout for the daemon's reply to the store's hello."""
+"""Timeout in seconds for the daemon's handshake reply when totemd-files connects to it."""
 
 READY_S: Final = 1.0
-"""Delay before a temporarily rejected request is retried, if the daemon has not signalled readiness by then."""
+"""The longest wait, in seconds, before retrying a request that the daemon has rejected as busy."""
 
 _RECEIVE_BYTES: Final = 2 * FILES_BUFFER_BYTES
 
@@ -65,7 +65,8 @@ class Countdowns:
 def _decode_event(name: str, value: object) -> object:
     """Decode an event from the daemon.
 
-    Group messages bypass the client library's slower, uncompiled record classes, because each file change causes three.
+    Process group messages are frequent (three per file change), so they are decoded here, which is faster than the
+    general client library.
     """
     if name in ("deliver", "whisper") and isinstance(value, dict):
         nodeid, pid, data = value.get("nodeid"), value.get("pid"), value.get("data")
@@ -82,9 +83,10 @@ _DAEMON: Final = ServerInfo(
 
 
 class Daemon:
-    """A connection to the local daemon, at `path` or the default socket. Use it with `async with`.
+    """A connection to the local totemd daemon, at `path` or the default socket. Use it with `async with`.
 
-    Events go to the callback `hear`. The callback `room` is called when `post` accepts messages again.
+    The callback `hear` receives each event from the daemon. The callback `room` is called when a full socket becomes
+    writable again.
     """
 
     def __init__(
@@ -100,19 +102,21 @@ class Daemon:
         self._pending_requests: dict[int, Callable[[Reply | None], None]] = {}
         """The callback of each pending request, by id. It is called with None if no reply will come."""
         self._ready = trio.Event()
-        """Set when a daemon that has rejected requests as busy signals that they can be retried."""
+        """An event that is set when the daemon signals that it is no longer busy, so rejected requests can be
+        retried.
+        """
         self._changed = trio.Event()
-        """Set when the daemon's hello arrives or the connection ends."""
+        """An event that is set when the daemon's handshake reply arrives or the connection ends."""
         self._unsent: deque[memoryview] = deque()
         """Data that the socket has not accepted yet."""
         self._corked: list[bytes] = []
-        """Outgoing group messages that are buffered, to be written to the socket together with the next one.
+        """Outgoing message fragments that are held back, to be written to the daemon's socket in one system call.
 
-        A daemon that was woken for each message would preempt the store on its CPU.
+        Separate writes would wake the daemon each time, and it would preempt this process.
         """
         self._corked_bytes = 0
         self._prefixes = {0: _request_prefix()}
-        """Cached request prefixes: key 0 for multicasts, a node id for unicasts."""
+        """The pre-encoded header of a send request to the daemon, by destination node id; key 0 is for multicasts."""
         where = socket_path(path)
         self._socket = new_socket(FILES_BUFFER_BYTES)
         self._socket.setblocking(False)
@@ -124,7 +128,7 @@ class Daemon:
         readiness.register(self._socket.fileno(), self._on_ready)
 
     async def __aenter__(self) -> Self:
-        """Exchange hellos. Raise TotemdClientError if the daemon does not accept the connection."""
+        """Perform the handshake with the daemon. Raise TotemdClientError if it does not accept the connection."""
         try:
             await self._handshake()
         except BaseException:
@@ -143,7 +147,10 @@ class Daemon:
 
     @property
     def confirms_presence(self) -> bool:
-        """Whether the daemon has the watchdog requests that are needed to extend locks locally. Older ones do not."""
+        """Whether the daemon can monitor this process with a watchdog, which older daemons cannot.
+
+        Without the watchdog, every lock renewal must go through the other nodes.
+        """
         return "presence" in self.welcome.features
 
     async def _handshake(self) -> None:
@@ -170,9 +177,9 @@ class Daemon:
     # Requests
 
     async def ask(self, request: Request[T], heed: Callable[[T], object] | None = None) -> T:
-        """Send a request and return its result, retrying while the daemon is busy.
+        """Send a request to the daemon and return the result, retrying while the daemon is busy.
 
-        The callback `heed` also receives the result, in order with the events.
+        If given, the callback `heed` is called with the result before any later event from the daemon is dispatched.
         """
         while True:
             ready = self._ready
@@ -211,10 +218,10 @@ class Daemon:
     # Sending
 
     def post(self, data: bytes, only: int = 0, *, more: bool = False) -> bool:
-        """Multicast `data` to the process group. Return False if the socket is full or closed.
+        """Multicast `data` to the file replicas' process group. Return False if the daemon's socket is full or closed.
 
-        The callback `room` is called once a full socket has drained. If `only` is a node id, send an unreliable,
-        unordered unicast to the members on that node instead. `more` says that another message follows immediately.
+        If `only` is a node id, send an unreliable, unordered unicast to that node instead. If `more` is true, another
+        message follows immediately, and both may be written together.
         """
         if self._unsent or self.failure is not None:
             return False
@@ -231,7 +238,7 @@ class Daemon:
         return True
 
     def share(self, data: bytes) -> None:
-        """Multicast to the group `totemd.locks`, unless the socket is full."""
+        """Multicast the remaining lease times of locks to the other nodes. Drop the message if the socket is full."""
         if self.confirms_presence and not self._unsent and self.failure is None:
             request = requests.cpg_post(LOCKS, data, safe=False)
             self._send(encode_frame({"id": POST, "do": request.do, "with": request.arguments}))
@@ -317,7 +324,10 @@ class Daemon:
 
 
 def _request_prefix(only: int = 0) -> bytes:
-    """Return the encoded prefix of a multicast or unicast request, up to its data."""
+    """Encode the fixed header that precedes the payload in a request to the daemon to send a group message.
+
+    `only` is the destination node id of a unicast, or 0 for a multicast.
+    """
     request = requests.cpg_whisper(FILES, b"", only) if only else requests.cpg_post(FILES, b"", safe=False)
     arguments = {name: value for name, value in request.arguments.items() if name != "data"}
     packed: bytes = msgpack.packb({"id": POST, "do": request.do, "with": {**arguments, "data": b""}})

@@ -28,7 +28,7 @@ from totemd.record import record
 
 FORMAT: Final = 3
 FORMAT_BEFORE: Final = 2
-"""The previous database format, which is still accepted. It differs only in how the state's digest is computed."""
+"""The number of the previous database format, which can still be read. Only its checksum algorithm differs."""
 
 _CORRUPTION_ERRORS: Final = sqlite3.Error, ValueError, TypeError, OverflowError
 """The exceptions that a corrupt database can cause."""
@@ -39,13 +39,13 @@ OLD_BYTES_MAX: Final = 512 * 1024 * 1024
 """Size limit for all retained older file versions, counting their contents plus a fixed overhead for each."""
 
 OLD_DISK_SHARE: Final = 0.25
-"""The largest share of the disk that older versions may use.
+"""The largest fraction of the disk that older versions of files may use.
 
-All replicas grow at the same rate, so small disks would otherwise fill up together and block all writes.
+Without this limit, small disks would fill up on all nodes at the same time and block all writes.
 """
 
 HISTORY_RECORD_BYTES: Final = 512
-"""Sizes the undo log: it may have one record for every this many bytes of the space allowed for older file versions.
+"""The divisor that turns the disk space allowed for older file versions into the maximum number of history records.
 
 A record itself takes about 100 bytes.
 """
@@ -56,7 +56,7 @@ _PAGE_BYTES: Final = 16 * 1024
 """The SQLite page size. With the default of 4 KiB, writing a large file takes twice as long."""
 
 _CACHE_KIB: Final = 12 * 1024
-"""The SQLite cache size: large enough for the index of entries by content, which is written in random order."""
+"""The SQLite cache size in KiB. It is large enough to hold the index on content hashes, which is updated randomly."""
 
 _TABLES: Final = f"""
 BEGIN;
@@ -85,7 +85,7 @@ _ENTRIES: Final = (
 )
 
 _OLD: Final = "path, kind, version, mtime_ns, mode, owner, grp, until_ns, bytes"
-"""The columns of an OldVersion."""
+"""The SQL column list for the metadata of an older file version, in the order of the fields of `OldVersion`."""
 
 
 @record
@@ -105,7 +105,11 @@ class OldVersion:
 
 @record
 class Loaded:
-    """The state loaded from the database at startup, with the replica id, file system id, promised epoch and ctimes."""
+    """Everything that is read from a replica's database at startup.
+
+    This is the replicated state, the ids of the replica and of the file system, the highest accepted replication epoch,
+    and the files' ctimes.
+    """
 
     state: State
     copy: bytes
@@ -144,15 +148,15 @@ class Database:
         except (OSError, *_CORRUPTION_ERRORS) as error:
             raise self.failure(error) from error
         self.has_digests = found == str(FORMAT).encode()
-        """Whether the digests in the database and its journal can be verified."""
+        """Whether the stored checksums can be verified. The previous database format computed them differently."""
         if not self.has_digests and found != str(FORMAT_BEFORE).encode():
             format_ = "no format" if found is None else f"format {found.decode(errors='replace')}"
-            raise MachineError(f"{path} has {format_}; this version of totemd supports format {FORMAT}")
+            raise MachineError(f"the database {path} has {format_}; this version of totemd supports format {FORMAT}")
 
     def failure(self, error: Exception) -> MachineError:
         """Convert an error that makes the replica unusable into a MachineError for the operator."""
         if "locked" in str(error):
-            return MachineError(f"{self.path}: in use by another totemd-files")
+            return MachineError(f"{self.path}: in use by another totemd-files process; only one may open this database")
         if isinstance(error, OSError) or "full" in str(error):
             return MachineError(f"{self.path}: {getattr(error, 'strerror', None) or error}")
         return MachineError(
@@ -181,7 +185,10 @@ class Database:
             self._connection.close()
 
     def load(self, new_copy: bytes) -> Loaded:
-        """Load the stored state. A new database gets the id `new_copy`. Raise MachineError if it is corrupt."""
+        """Load the replica's state from the database. Raise MachineError if the database is corrupt.
+
+        If the database has no unique id yet, `new_copy` is saved as its id.
+        """
         try:
             database_id = self._fact("copy")
             if database_id is None or len(database_id) != REPLICA_ID_BYTES:
@@ -192,7 +199,7 @@ class Database:
             parents: dict[object, object] = {}
             for row in self._connection.execute(_ENTRIES):
                 if row[-1] is None:
-                    raise BadPacket("content", f"the data of file {row[2]} is missing")
+                    raise BadPacket("content", f"the data of file {row[2]} is missing from the database")
                 ident, parent, *rest = row
                 entry = entry_from([ident, parents.setdefault(parent, parent), *rest])
                 buckets.setdefault(bucket_of(entry.ident), []).append(entry)
@@ -203,7 +210,7 @@ class Database:
                 state.load(int(self._fact("version") or b"0"), items, buckets)
             digest = self._fact("digest")
             if self.has_digests and digest is not None and digest != state.digest():
-                raise BadPacket("digest", "the data does not match its checksum")
+                raise BadPacket("digest", "the data does not match its checksum: the database is corrupt")
             self._history = History(self._connection, time.time_ns())
             promised = int(self._fact("promised") or b"0")
             return Loaded(state, database_id, self._fact("store") or b"", promised, self._history.change_times())
@@ -248,10 +255,10 @@ class Database:
             self._history.limit(self._old_bytes_max // HISTORY_RECORD_BYTES)
 
     def _digest_of(self, content: bytes) -> bytes:
-        """Return the key under which a content is stored.
+        """Return the hash under which a file's content is stored in the database.
 
-        Large contents use GMAC, which is thirty times as fast as an unkeyed hash. Forging a collision requires the key:
-        the database's id, which never leaves the disk.
+        Large contents are hashed with GMAC, which is thirty times as fast as an unkeyed hash. Users cannot forge
+        collisions, because the GMAC key is the database's id, which never leaves this node.
         """
         if len(content) < LARGE_BYTES:
             return blake2b(content, digest_size=16).digest()
@@ -270,7 +277,7 @@ class Database:
             return entry.kind, entry.version, entry.mtime_ns, entry.mode, entry.owner, entry.group
 
         def content(data: bytes) -> bytes:
-            """Queue a content for writing, once, and return its digest."""
+            """Add a file's content to those that will be inserted, without duplicates, and return its hash."""
             digest = digest_of(data)
             contents[digest] = data
             return digest
@@ -296,7 +303,7 @@ class Database:
             self._history.write(new, new.version, digest_of)
 
     def tidy(self, now_ns: int) -> None:
-        """Delete expired older versions. Raise OSError if the disk fails."""
+        """Delete the older file versions whose retention period has ended. Raise OSError if the disk fails."""
         with self._transaction():
             self._prune(now_ns)
             self._history.expire(now_ns - OLD_S * 10**9)
@@ -320,10 +327,10 @@ class Database:
         )
 
     def entries(self, idents: Sequence[int]) -> tuple[int, dict[int, Entry]]:
-        """Read entries by id. Return the database's state version, and those of the entries that exist and are
-        readable.
+        """Read the files and directories with the given ids from the database, skipping missing or invalid rows.
 
-        Raise OSError if the database is corrupt.
+        Return the file system version that the database has reached, and the entries by id. Raise OSError if the
+        database is corrupt.
         """
         placeholders = ", ".join("?" * len(idents))
         found: dict[int, Entry] = {}
@@ -336,7 +343,9 @@ class Database:
             raise OSError(f"{self.path}: {error}") from error
 
     def mend(self, entries: Sequence[Entry]) -> None:
-        """Rewrite entries whose stored form is corrupt. Raise OSError if the disk fails."""
+        """Overwrite corrupt files and directories in the database with intact copies. Raise OSError if the disk
+        fails.
+        """
         lost = [(self._digest_of(one.data),) for one in entries]
         batch = Unwritten()
         batch.entries.update({one.ident: one for one in entries})
@@ -351,13 +360,15 @@ class Database:
             return self._history.since(time_ns, after, limit, now_ns)
 
     def history_contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
-        """Return the file contents for undo log records, as many as fit in `bytes_max`. Raise OSError if the disk
-        fails."""
+        """Return the old file contents for the given history records, up to `bytes_max` in total.
+
+        Raise OSError if the disk fails.
+        """
         with self._transaction():
             return self._history.contents(records, bytes_max)
 
     def old_versions(self, path: str, limit: int) -> list[OldVersion]:
-        """Return the older versions at `path` and below it, newest first."""
+        """Return up to `limit` older versions of the files at or below `path`, newest first."""
         rows = self._connection.execute(
             f"SELECT {_OLD} FROM old WHERE path = ? OR (path > ? AND path < ?)"
             " ORDER BY until_ns DESC, number DESC LIMIT ?",
@@ -366,10 +377,10 @@ class Database:
         return [OldVersion(*row) for row in rows]
 
     def old_at(self, path: str, time_ns: int, after: str, paths: int) -> tuple[list[OldVersion], str]:
-        """Return the older versions at and below `path` that were current at the wall-clock time `time_ns`.
+        """Return one page of the older file versions at or below `path` that were current at the time `time_ns`.
 
-        Examine at most `paths` paths, starting after `after`. Also return the last path examined, or an empty string at
-        the end.
+        The page starts after the path `after`, and `paths` limits how many paths it covers. The second result is the
+        `after` for the next page, or empty on the last page.
         """
         first, end = _below(path)
         found = [] if after else self._old_one(path, time_ns)
@@ -400,6 +411,6 @@ class Database:
 
 
 def _below(path: str) -> tuple[str, str]:
-    """Return the two bounds between which all paths below a directory sort."""
+    """Return the lower and upper string bounds for an SQL range query that matches all paths below a directory."""
     above = path.rstrip("/")
     return f"{above}/", f"{above}0"

@@ -26,23 +26,26 @@ AGAIN_S: Final = 0.5
 """The retry interval after a failed disk write."""
 
 PRUNE_INTERVAL_S: Final = 3600.0
-"""How often expired older versions are deleted."""
+"""Seconds between runs that delete older file versions whose retention period has ended."""
 
 STARTUP_NICE: Final = 10
 """The nice increment of the thread that loads the database at startup."""
 
 REPLACED_BYTES: Final = 16 * 1024 * 1024
-"""The amount of overwritten file content, buffered in memory for the history, that triggers a database write."""
+"""The bytes of older file versions that may accumulate in memory before they are written to the database."""
 
 
 class Disk:
-    """Writes to disk in the background: the kernel or a thread writes the journal, and another thread the database."""
+    """Persists a replica's changes in the background: first to a write-ahead journal, later to the SQLite database."""
 
     def __init__(self, path: Path, new_copy: bytes) -> None:
-        """Open the replica; a new one gets the id `new_copy`. Raise MachineError if it is inaccessible or corrupt."""
+        """Open or create the replica's database and journal. Raise MachineError if they are inaccessible or corrupt.
+
+        `new_copy` is the unique id to give a newly created database.
+        """
         self.path: Final = path
         self.error = ""
-        """Why writes are failing; empty if they succeed."""
+        """The error message of the failing disk writes; empty while the disk works."""
         self._database = Database(path)
         self.loaded: Final = _run_at_low_priority(self._database.load, new_copy)
         self._worker = DiskWorker()
@@ -50,34 +53,39 @@ class Disk:
             self._journal = Journal(path, self.loaded.copy, self._worker)
         except OSError as error:
             raise self._database.failure(error) from error
-        self._version = self._checkpointed = self.loaded.state.version
-        """The latest version on disk, and the latest version in the database."""
+        self._version = self.loaded.state.version
+        """The newest file system version that is durable, in either the journal or the database."""
+        self._checkpointed = self.loaded.state.version
+        """The newest file system version that has been written to the database, and not only to the journal."""
         self._journaled = Unwritten()
         """The changes that are in the journal but have not been written to the database yet."""
         self._digest = b""
         """The digest of the replicated state at the latest version on disk."""
         self._in_flight: Unwritten | None = None
-        """The batch that is being written."""
+        """The batch of changes that is being written to disk; None if no write is in progress."""
         self._announced = 0
-        """The number of operations that are already being written to the journal, but have not been applied yet."""
+        """The number of operations whose journal write was started early and that are not applied in memory yet."""
         self._next = Unwritten()
-        """The batch to write next."""
+        """The changes that are queued for the next disk write."""
         self._on_written: Callable[[Unwritten], None] = lambda _: None
         self._journal_refused = trio.Event()
-        """Set when the current batch must go to the database, because the journal cannot take it."""
+        """An event that is set when a batch of changes cannot be journaled and must be written to the database
+        directly.
+        """
         self._checkpoint_wanted = trio.Event()
         self._database_lock = trio.Lock()
         """Serializes access to the database."""
         self.lost_up_to = 0
-        """A version that this replica once had on disk, if a gap in the journal shows that writes were lost; otherwise
-        0."""
+        """Nonzero if a gap in the journal shows that writes were lost: the version that this replica must reach
+        again.
+        """
         self._replay_journal(self.loaded)
 
     def _replay_journal(self, loaded: Loaded) -> None:
-        """Replay at startup the journaled operations that the database lacks, up to the first gap in the journal.
+        """At startup, reapply the operations that are in the journal but not yet in the database.
 
-        A crash can only tear the last batch. An intact batch that does not follow from the state therefore shows that
-        acknowledged writes are lost. Such a gap is found again at each start, until the replica has caught up.
+        Stop at a gap in the journal, and record that acknowledged writes were lost: a crash alone can only damage the
+        last record. The gap is found again at each start until the replica has caught up.
         """
         state, replayed = loaded.state, Unwritten()
         try:
@@ -112,7 +120,9 @@ class Disk:
         self._journal.lengthen()
 
     def close(self) -> None:
-        """Flush to the database and close it. Closing is optional, but it speeds up the next start."""
+        """Write the journaled changes to the database, and close both. This is optional, but speeds up the next
+        start.
+        """
         self._worker.close()
         if self._journaled:
             with suppress(OSError):
@@ -121,15 +131,16 @@ class Disk:
         self._database.close()
 
     def announce(self, causes: Sequence[OperationRecord]) -> None:
-        """Start to journal operations that are about to be applied, unless a write is in progress or queued.
+        """Start writing operations to the journal before they are applied in memory, so that the two overlap.
 
-        The disk then works while they are applied. A `put` must follow for each operation.
+        Do nothing if another disk write is in progress or queued. The caller must still pass each operation's result to
+        `put`.
         """
         if causes and self._in_flight is None and not self._next and self._append(causes):
             self._in_flight, self._announced = Unwritten(), len(causes)
 
     def put(self, effect: Store | Promise) -> None:
-        """Queue a state change or a newly accepted replication epoch for writing to disk. `begin` starts the write."""
+        """Queue a change of the replica's persistent state for the next disk write, without starting that write."""
         if not self._announced:
             self._next.add(effect, time.time_ns(), self.loaded.ctimes)
             return
@@ -140,7 +151,7 @@ class Disk:
             self._in_flight.digest = self.loaded.state.digest()
 
     def begin(self) -> None:
-        """Start writing the queued changes to disk as one batch. If a write is in progress, they follow it."""
+        """Start writing all queued changes to disk as one batch, unless another write is still in progress."""
         if self._in_flight is None and self._next:
             batch, self._next = self._next, Unwritten()
             batch.digest = self.loaded.state.digest()
@@ -149,10 +160,9 @@ class Disk:
                 self._journal_refused.set()
 
     async def ask(self, question: Callable[..., T], *arguments: object) -> T:
-        """Call the `Database` method `question` in a thread and return its result, after flushing pending changes to
-        the database.
+        """Run a database query in a thread and return its result. `question` is the `Database` method to call.
 
-        Raise OSError if the disk fails.
+        Journaled changes are written to the database first. Raise OSError if the disk fails.
         """
         async with self._database_lock:
             await self._checkpoint()
@@ -161,7 +171,9 @@ class Disk:
     async def run(
         self, readiness: Readiness, written: Callable[[Unwritten], None], log: Callable[[str, str], None]
     ) -> None:
-        """Run until cancelled. The callback `written` receives each batch, in order, once it is on disk."""
+        """Run the background disk writes until cancelled. Call `written` with each batch of changes once it is
+        durable.
+        """
         self._on_written = written
         readiness.register(self._worker.bell, self._on_journal_write)
         try:
@@ -201,7 +213,7 @@ class Disk:
         self._finish()
 
     def _finish(self) -> None:
-        """Report the current batch as written, and start the next."""
+        """Tell the replica that the current batch of changes is on disk, and start writing the next batch."""
         batch, self._in_flight = self._in_flight, None
         assert batch is not None
         self._digest = batch.digest
@@ -209,7 +221,7 @@ class Disk:
         self.begin()
 
     async def _write(self, log: Callable[[str, str], None]) -> None:
-        """Write the current batch to the database, retrying until it succeeds."""
+        """Write the current batch of changes directly to the database, retrying until that succeeds."""
         assert self._in_flight is not None
         self._journaled.follow(self._in_flight)
         while True:
@@ -219,7 +231,7 @@ class Disk:
                 break
             except OSError as error:
                 if not self.error:
-                    log("error", f"{error}; the other replicas continue, and this one will retry")
+                    log("error", f"cannot write to disk: {error}; the other replicas continue, and this one will retry")
                 self.error = str(error)
             await trio.sleep(AGAIN_S)
             more, self._next = self._next, Unwritten()
@@ -269,10 +281,9 @@ class Disk:
 
 
 def _run_at_low_priority(work: Callable[..., T], *arguments: object) -> T:
-    """Run `work` in a low-priority thread.
+    """Run `work` in a low-priority thread, and return its result.
 
-    Loading a million files keeps a CPU busy for a long time, and a daemon without real-time priority would forward the
-    token late.
+    This keeps a long database load from taking the CPU from the totemd daemon, which would then forward the token late.
     """
     done = Future[T]()
 

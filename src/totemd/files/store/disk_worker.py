@@ -1,4 +1,4 @@
-"""The disk worker: runs blocking writes through the kernel's asynchronous IO or in a thread."""
+"""Runs disk writes in the background, with Linux asynchronous IO or in a worker thread."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -13,23 +13,27 @@ from totemd.host.portability import RUSAGE_THREAD, Wakeup
 Job: TypeAlias = Callable[[], int]
 
 BLOCKED_SUBMITS_MAX: Final = 8
-"""The number of consecutive blocking io_submit(2) calls after which writes go to the worker thread instead.
+"""After this many io_submit(2) calls in a row have blocked, disk writes switch to a worker thread.
 
-Submissions do block on some file systems.
+On some file systems, io_submit(2) is not really asynchronous.
 """
 
 AGAIN_AFTER: Final = 16
-AGAIN_AFTER_MAX: Final = 1 << 16
-"""Initial and maximum number of writes done in the worker thread before asynchronous IO is tried again.
+"""The number of disk writes done in a thread, after asynchronous IO was found to block, before it is first retried.
 
-The number doubles after each failed attempt. Retrying matters because under load even a fast disk can seem to block.
+Retrying matters because under load even a fast disk can seem to block.
+"""
+AGAIN_AFTER_MAX: Final = 1 << 16
+"""The most disk writes that are done in a thread between two attempts to return to asynchronous IO.
+
+The interval doubles up to this limit each time asynchronous IO turns out to block.
 """
 
 
 class DiskWorker:
-    """The disk worker, which runs one write at a time in the background.
+    """Runs one disk write at a time in the background, with Linux asynchronous IO or in a thread.
 
-    The descriptor `bell` becomes readable on completion; the caller must then call `end`.
+    The file descriptor `bell` becomes readable when the write has finished. The caller then gets the result from `end`.
     """
 
     def __init__(self) -> None:
@@ -40,12 +44,13 @@ class DiskWorker:
             with suppress(OSError):
                 self._aio = KernelWrites(self.bell)
         self._uses_aio = False
-        """Whether the current job is run by the kernel rather than the thread."""
+        """Whether the disk write in progress uses Linux asynchronous IO rather than the worker thread."""
         self._blocked_submits = 0
         """The number of consecutive io_submit(2) calls that have blocked."""
         self._bypassed_writes = 0
+        """The number of disk writes done in the worker thread since asynchronous IO was last tried."""
         self._retry_after = AGAIN_AFTER
-        """The number of writes that have bypassed asynchronous IO, and the number after which it is retried."""
+        """The number of disk writes to do in the worker thread before asynchronous IO is tried again."""
         self._jobs: SimpleQueue[Job | None] = SimpleQueue()
         self._result: int | BaseException = 0
         self._thread = Thread(target=self._work, name="disk", daemon=True)
@@ -60,14 +65,15 @@ class DiskWorker:
             self._wakeup.set()
 
     def begin(self, job: Job) -> None:
-        """Run a job in the thread."""
+        """Start running `job`, a blocking disk write, in the worker thread."""
         self._jobs.put(job)
 
     def write(self, file: int, address: int, size: int, place: int) -> bool:
-        """Start an asynchronous write of the memory at `address`. Return False if it was not started.
+        """Start writing the buffer at `address` to a file with Linux asynchronous IO. Return False if that is not
+        possible.
 
-        The memory must not change until the write ends. The kernel starts at once, whereas a thread would wait for the
-        GIL.
+        The buffer must not change until the write ends. This starts sooner than a write in a thread, which must wait
+        for the GIL.
         """
         if self._aio is None:
             return False
@@ -87,7 +93,7 @@ class DiskWorker:
         return self._uses_aio
 
     def end(self) -> int:
-        """Return the job's result or the number of bytes written. If the job has failed, raise its exception."""
+        """Return the byte count of the background write that has just finished, or raise its exception if it failed."""
         self._wakeup.clear()
         if self._uses_aio and self._aio is not None:
             self._uses_aio = False
@@ -97,7 +103,7 @@ class DiskWorker:
         return self._result
 
     def close(self) -> None:
-        """Wait for the current job, and shut down."""
+        """Wait for any disk write in progress, and stop the worker thread."""
         if self._aio is not None:
             self._aio.close()
         self._jobs.put(None)

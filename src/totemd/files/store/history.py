@@ -1,10 +1,11 @@
-"""The undo log of a replica: every entry as it was before each change, with the time of the change on this node.
+"""The undo log of a replica, used to restore files to a past time. It records each entry as it was before each change.
 
-The tree at a past time is the current tree with all later changes undone. Periods for which that does not hold are
-recorded as gaps. Contents are not stored here: they stay in the database for as long as an older version has them.
+The tree at a past time is the current tree with all later changes undone. Periods whose changes were not all recorded
+are marked as gaps. Times come from this node's clock. The log holds only metadata, and refers to file contents
+elsewhere in the database.
 
-The tables are an addition to format 3. Earlier releases ignore them, and do not update the `history_version` fact.
-That is how a downgrade is noticed afterwards.
+Older releases use the same database format but ignore the log. Changes made after a downgrade are detected later,
+because the stored `history_version` has not advanced.
 """
 
 import sqlite3
@@ -19,10 +20,13 @@ from totemd.files.store.unwritten import Unwritten
 from totemd.record import record
 
 CLOCK: Final = "clock"
-"""A reason for a gap in the undo log: the clock was set back, so the requested time is ambiguous."""
+"""The reason code for a gap in the file history where the clock was set back, which makes a restore time ambiguous."""
 
 GAPS_MAX: Final = 100
-"""Maximum number of undo log gaps reported in one reply. A single gap is enough to make a restore inexact."""
+"""Maximum number of gaps (periods with unrecorded changes) that one reply about the file history lists.
+
+Omitting further gaps is harmless: one is enough to show that a restore would be inexact.
+"""
 
 _TABLES: Final = (
     """CREATE TABLE IF NOT EXISTS history (
@@ -40,8 +44,10 @@ _FIELDS: Final = attrgetter("ident", "parent", "name", "kind", "version", "mtime
 
 @record
 class Gap:
-    """A period for which the undo log lacks the individual changes. `version` is the file system's version at its
-    end."""
+    """A period whose individual changes are missing from the file history.
+
+    `version` is the file system version at the end of the period.
+    """
 
     reason: str
     since_ns: int
@@ -51,9 +57,10 @@ class Gap:
 
 @record
 class PastEntry:
-    """An undo log record: an entry as it was before the change with the version `until_version`.
+    """A record of the file history: the metadata that a file, directory or link had before a change.
 
-    If the entry still has this content, `same_as` is its current version, otherwise 0.
+    `until_version` is the version of that change. If the file's content is still the same today, `same_as` is the
+    file's current version; otherwise it is 0.
     """
 
     number: int
@@ -72,10 +79,10 @@ class PastEntry:
 
 @record
 class Page:
-    """One page of the undo log's records since a requested time.
+    """One page of the file history, with the former state of the files that have changed since a requested time.
 
-    `version` is a file system version that had been applied by that time. `after` is the cursor for the next page, or 0
-    at the end.
+    `version` is a version that the file system had reached by that time. `after` is the cursor for the next page, or 0
+    on the last page.
     """
 
     entries: list[PastEntry]
@@ -85,10 +92,10 @@ class Page:
 
 
 class History:
-    """The undo log of a `Database`, which owns the connection and the transactions."""
+    """The undo log of file changes, kept in the replica's SQLite database. The caller manages the transactions."""
 
     def __init__(self, connection: sqlite3.Connection, now_ns: int) -> None:
-        """Open the log without writing, because a store must be able to start on a full disk."""
+        """Open the undo log without writing to it, because totemd-files must be able to start on a full disk."""
         self._connection = connection
         self._started_ns = now_ns
         recorded, self._version = self._fact("history_version"), self._fact("version") or 0
@@ -98,7 +105,7 @@ class History:
             self._query_int("SELECT max(version) FROM entries") > (recorded or 0)
         )
         self.is_prepared = self._exists and not self._missed_changes
-        """Whether the undo log's tables are ready for use: `prepare` has been committed, or was not needed."""
+        """Whether the undo log's database tables exist and are up to date, so that no setup is needed before use."""
         self._unrecorded_ns = (self._fact("unrecorded_ns") or 0) if self.is_prepared else now_ns
         if not self._exists and not self._missed_changes:
             self._unrecorded_ns = 0
@@ -122,7 +129,10 @@ class History:
         return ChangeTimes({ident: shared.setdefault(time, time) for ident, time in rows}, self._unrecorded_ns)
 
     def prepare(self) -> None:
-        """Create the undo log's tables, and record a gap if a release without an undo log has changed the database."""
+        """Create the undo log's tables if they are missing.
+
+        If an older totemd release has changed files without logging that, mark the period as a gap in the log.
+        """
         for table in _TABLES:
             self._connection.execute(table)
         if self._missed_changes:
@@ -132,7 +142,7 @@ class History:
         self._set_fact("unrecorded_ns", self._unrecorded_ns)
 
     def _add_gap(self, reason: str, until_ns: int, version: int) -> None:
-        """Record a gap (a period without individual records) from the end of the undo log until `until_ns`."""
+        """Record that the undo log lacks the changes made between its last record and the time `until_ns`."""
         since_ns = max(
             self._query_int("SELECT until_ns FROM history ORDER BY number DESC LIMIT 1"),
             self._query_int("SELECT until_ns FROM history_gaps ORDER BY version DESC LIMIT 1"),
@@ -140,8 +150,10 @@ class History:
         self._connection.execute("INSERT INTO history_gaps VALUES (?, ?, ?, ?)", (reason, since_ns, until_ns, version))
 
     def write(self, new: Unwritten, version: int, digest_of: Callable[[bytes], bytes]) -> None:
-        """Append the changes in the batch `new` to the undo log, and save their ctimes. `version` is the resulting
-        version."""
+        """Append a batch of file changes to the undo log, and save the ctimes of the changed files.
+
+        `version` is the file system version after the batch.
+        """
         run_all = self._connection.executemany
         if new.dropped is not None:
             self._add_gap(PRUNED, *new.dropped)
@@ -168,7 +180,7 @@ class History:
         self._connection.executemany("INSERT INTO history VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
 
     def limit(self, records_max: int) -> None:
-        """If there are more than `records_max` records, drop the oldest down to three quarters of that."""
+        """If the undo log has more than `records_max` records, delete the oldest until it is at 75 % of that limit."""
         last = self._query_int("SELECT max(number) FROM history")
         if last - self._query_int("SELECT min(number) FROM history") >= records_max:
             self._drop(last - records_max * 3 // 4)
@@ -188,7 +200,10 @@ class History:
             run("INSERT INTO history_gaps VALUES (?, 0, ?, ?)", (PRUNED, *last))
 
     def since(self, time_ns: int, after: int, limit: int, now_ns: int) -> Page:
-        """Return up to `limit` records of changes after `time_ns`, oldest first, and the gaps that affect that time."""
+        """Return one page of the undo log's records for changes after `time_ns`, starting with the oldest changes.
+
+        The page also lists the unrecorded periods that would make a restore to that time inexact.
+        """
         run = self._connection.execute
         # An absence that began later does not matter: the state before it is recorded.
         query = "SELECT * FROM history_gaps WHERE until_ns > ?1 AND (reason != ?2 OR since_ns <= ?1) ORDER BY version"
@@ -217,18 +232,20 @@ class History:
         )
 
     def _is_ambiguous(self, time_ns: int, number: int, now_ns: int) -> bool:
-        """Return whether a clock change leaves it unclear that record `number` is the last one before `time_ns`.
+        """Return whether the clock was set back, so that it is unclear which logged changes happened before `time_ns`.
 
-        A record from the future was written while the clock was ahead, so its true time is unknown.
+        `number` is the last undo log record with a timestamp up to `time_ns`. Timestamps that are out of order or in
+        the future reveal the clock change.
         """
         next_ns = self._query_int("SELECT until_ns FROM history WHERE number = ?", number + 1)
         later = "SELECT 1 FROM history WHERE number < ? AND until_ns > ? AND until_ns <= ? LIMIT 1"
         return next_ns > now_ns or self._query_int(later, number, time_ns, now_ns) > 0
 
     def contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
-        """Return the contents of as many records as fit in `bytes_max`; None for a content that is no longer kept.
+        """Return the old file content for each given undo log record, or None where it is no longer kept.
 
-        Each record is given by number and version. The first is returned even if it is larger.
+        `records` are (record number, file version) pairs. The list ends before it would exceed `bytes_max`, but always
+        includes the first content.
         """
         query = "SELECT data FROM history JOIN contents ON content = digest WHERE number = ? AND version = ?"
         found: list[bytes | None] = []

@@ -1,4 +1,4 @@
-"""Requests for older versions of files (protocol/, chapter "Files")."""
+"""Handles client requests for older versions of files, as specified in protocol/, chapter "Files"."""
 
 import time
 from collections.abc import Callable
@@ -21,27 +21,28 @@ from totemd.ipc.native.arguments import Argument, Arguments, Kind
 T = TypeVar("T")
 
 OLD_MAX: Final = 1000
-"""Maximum number of older versions in one reply."""
+"""Maximum number of older file versions that one reply to a client lists."""
 
 OLD_PATHS: Final = 100
-"""Maximum number of paths that one `files_old_at` reply covers."""
+"""Maximum number of paths in one page of the reply when a client asks for the files as they were at a past time."""
 
 RECORDS_MAX: Final = 1000
-"""Maximum number of undo log records in one reply. Even with the longest names they fit in a frame."""
+"""Maximum number of file history records in one reply. This many fit in a message even with the longest names."""
 
 
 class HistoryRequests(Handler):
-    """Answers one client's requests for older versions."""
+    """Answers one client's requests for older versions of files."""
 
     async def old(self, given: Arguments, ident: int) -> Answer:
-        """Return the older versions at a path and below it, newest first."""
+        """List the older versions of the files at or below the requested path, newest first."""
         path = "/" + "/".join(split(given["path"]))
         return {"versions": _old_maps(await self._store.disk.ask(Database.old_versions, path, OLD_MAX))}
 
     async def old_at(self, given: Arguments, ident: int) -> Answer:
-        """Return the older versions at and below a path that were current at a given time.
+        """Return one page of the older file versions, at or below a path, that were current at the requested time.
 
-        If `more` is set, the next page starts after `after`.
+        If the reply's `more` field is true, the client passes the reply's `after` field in its request for the next
+        page.
         """
         path = "/" + "/".join(split(given["path"]))
         found, after = await self._store.disk.ask(Database.old_at, path, given["time_ns"], given["after"], OLD_PATHS)
@@ -51,7 +52,7 @@ class HistoryRequests(Handler):
         return {"versions": versions, "after": after, "more": after != ""}
 
     async def old_get(self, given: Arguments, ident: int) -> Answer:
-        """Return the content of an older version."""
+        """Return the content that a file had at the requested older version."""
         path, version = given["path"], given["version"]
         data = await self._store.disk.ask(Database.old_content, path, version)
         if data is None:
@@ -78,12 +79,17 @@ class HistoryRequests(Handler):
         return {"contents": await self._ask(Database.history_contents, given["records"], PART_BYTES)}
 
     async def _wait_for_database(self, timeout_s: float) -> None:
-        """Wait until the database's undo log includes every change that a client can have seen on this node."""
+        """Wait until all file changes applied on this node so far are in the database, so that history queries see
+        them.
+        """
         version = self._store.state.version
         deadline = trio.current_time() + timeout_s
         while (await self._ask(Database.entries, ()))[0] < version:
             if trio.current_time() > deadline:
-                raise FileError("busy", "the latest changes are not on this node's disk; try another node")
+                raise FileError(
+                    "busy",
+                    "cannot read the file history: the latest changes are not on this node's disk; try another node",
+                )
             await trio.sleep(0.01)
 
     async def _ask(self, question: Callable[..., T], *arguments: object) -> T:
@@ -98,7 +104,7 @@ def _as_map(one: object) -> dict[str, object]:
 
 
 def _old_maps(found: list[OldVersion]) -> list[Answer]:
-    """Return the first versions in `found`, as many as fit in one reply."""
+    """Convert older file versions to maps for a reply to a client, stopping when the reply is full."""
     maps: list[Answer] = []
     size = 0
     for one in found:

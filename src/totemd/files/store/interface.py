@@ -1,6 +1,6 @@
-"""The requests that local clients send to the store, framed as on the daemon's socket (protocol/, chapter "Files").
+"""Handles the requests that local clients send to totemd-files, as specified in protocol/, chapter "Files".
 
-Each request gets one reply, and a client may have several in flight. They run with the caller's permissions.
+Each request runs with its user's permissions and gets one reply. A client may have several requests in flight.
 """
 
 from collections import deque
@@ -52,17 +52,17 @@ from totemd.record import replace
 from totemd.services.history.event import EventKind
 
 SUBSCRIPTIONS_MAX: Final = 20
-"""Maximum number of subscriptions per client."""
+"""Maximum number of subscriptions to file change events that one client may have."""
 
 USER_SUBSCRIPTIONS_MAX: Final = 200
-"""Maximum number of subscriptions for all clients of one non-root user."""
+"""Maximum number of subscriptions to file change events for all clients of one non-root user together."""
 
 CHANGE: Final = "files_change"
-"""The name of the request that changes files. It is the most expensive request, and has a fast path."""
+"""The protocol name of the client request that writes, renames or removes files."""
 
 
 class Interface(LockRequests, HistoryRequests):
-    """Answers one client's requests."""
+    """Answers the file, lock and administration requests of one client connection to totemd-files."""
 
     def __init__(
         self,
@@ -76,15 +76,15 @@ class Interface(LockRequests, HistoryRequests):
     ) -> None:
         """Set up the request handler for one client connection.
 
-        `session` is the client's number, unique until the store restarts. `later` starts tasks that outlive the
-        connection. `share` is held during each replicated operation, to limit how many are in flight.
+        `session` is the connection's number, unique within this process. `later` is a function that starts a background
+        task, which may outlive the connection. `share` is a semaphore that limits how many writes are in flight.
         """
         super().__init__(store, caller, session, later, share)
         self._outbox = outbox
         self._recent = recent
         self._watched: dict[int, Subscription] = {}
         self._snapshot: list[Entry] = []
-        """A snapshot of all entries, taken when the client began a `files_copy`."""
+        """The snapshot of all files and directories that the client is fetching page by page, as for a backup."""
         self._snapshot_index = 0
 
     def ended(self) -> None:
@@ -94,14 +94,13 @@ class Interface(LockRequests, HistoryRequests):
         self._watched.clear()
 
     def answer(self, request: "Request", given: Mapping[Any, object], ident: int) -> Answer | Awaitable[Answer]:
-        """Check and handle a client's request. Return the reply, or an awaitable of it for a request type that may
-        wait.
+        """Validate and handle a client's request. Return the reply, or an awaitable if the request may have to wait.
 
-        Raise FileError or BadRequest to reject the request.
+        Raise FileError or BadRequest if the request is rejected.
         """
         arguments = check_arguments(request.name, request.arguments, given)
         if request.for_root and not self._caller.is_root:
-            raise FileError("access", f"{request.name}: only root may do this")
+            raise FileError("access", f"permission denied for the request {request.name}: only root may do this")
         return request.handle(self, arguments, ident)
 
     # Reading
@@ -143,7 +142,9 @@ class Interface(LockRequests, HistoryRequests):
         }
 
     def _requested_entry(self, given: Arguments) -> Entry:
-        """Return the entry at `path` or, if a `name` is given, the entry of that name in it."""
+        """Return the file or directory at a request's `path`. If the request has a `name`, return that child of
+        `path`.
+        """
         tree, name = self._store.state.tree, given.get("name")
         entry = reach(self._caller, tree, given["path"])
         if name is None:
@@ -173,7 +174,7 @@ class Interface(LockRequests, HistoryRequests):
         return found
 
     def get(self, given: Arguments, ident: int) -> Answer:
-        """Return a file with its content."""
+        """Return the metadata and content of the requested file."""
         entry = self._requested_entry(given)
         path = self._path(entry)
         if entry.kind == DIRECTORY:
@@ -184,9 +185,10 @@ class Interface(LockRequests, HistoryRequests):
         return {**self._entry_map(entry, path), "data": entry.data}
 
     def list(self, given: Arguments, ident: int) -> Answer:
-        """List a directory in path order; with `whole`, recursively as far as the caller's permissions allow.
+        """Return one page of a directory listing, sorted by path.
 
-        If `more` is set, the next page starts after the last path.
+        If the request sets `whole`, include all subdirectories that the user may read. The reply's `more` field says
+        whether another page follows.
         """
         tree, entry = self._store.state.tree, self._requested_entry(given)
         path = self._path(entry)
@@ -197,7 +199,9 @@ class Interface(LockRequests, HistoryRequests):
         # Unlike a path, a name stays valid when the directory is renamed between two parts.
         after = (*names, given["after_name"]) if given["after_name"] else split(given["after"])
         if after and after[: len(names)] != names:
-            raise BadRequest(f"files_list: after is {shown(given['after'])}; it must be a path below {path}")
+            raise BadRequest(
+                f"files_list: the paging argument 'after' is {shown(given['after'])}; it must be a path below {path}"
+            )
         entries: list[Answer] = []
         size = 0
         more = False
@@ -240,10 +244,10 @@ class Interface(LockRequests, HistoryRequests):
             after = page[-1].name
 
     def copy(self, given: Arguments, ident: int) -> Answer:
-        """Return one page of a consistent snapshot of the tree.
+        """Return one page of a consistent snapshot of all files, as for a backup.
 
-        The first pass returns all entries, each with its parent's entry id. An optional second pass, with `contents`,
-        returns the file contents from the same snapshot. `begin` requests the first page of a pass.
+        The client first pages through the metadata of all entries. It may then set `contents` to page through the file
+        contents of the same snapshot. In both passes, it sets `begin` to get the first page.
         """
         contents = given["contents"]
         if given["begin"]:
@@ -271,17 +275,17 @@ class Interface(LockRequests, HistoryRequests):
     # Changing
 
     async def change(self, given: Arguments, ident: int) -> Answer:
-        """Apply the steps of a client's change atomically on all replicas, and return the new version and the change's
-        id."""
+        """Apply a client's file operations atomically on all replicas. Return the new version and the transaction's
+        id.
+        """
         number, outcome = await self._commit(self._parse_change(given), given["timeout_s"])
         return self._change_reply(number, outcome)
 
     def change_on_fast_path(self, given: Mapping[Any, object], answer: Callable[[Answer | FileError], None]) -> bool:
-        """Start a client's change on the fast path, which needs no trio task and takes half the time. Most changes
-        qualify.
+        """Submit a client's file transaction without starting a trio task, which halves the processing time.
 
-        Return False, having done nothing, if the client is unprivileged or the request cannot be submitted. The caller
-        then uses `change`, which reports errors.
+        The callback `answer` receives the reply. Return False without doing anything if the client is unprivileged or
+        the submission fails. The caller then falls back to the normal handler, `change`.
         """
         if not self._caller.is_root:
             return False
@@ -316,7 +320,10 @@ class Interface(LockRequests, HistoryRequests):
         return Change(steps, caller)
 
     def _private_step(self, step: Step) -> Step:
-        """Adapt a file operation in /private to what all replicas support. Raise FileError on an unencrypted ring."""
+        """Return a file operation in the root-only directory /private, adjusted for compatibility with older releases.
+
+        Raise FileError if the ring is not encrypted, because /private requires encryption.
+        """
         if not self._store.sealed:
             text = f"/{PRIVATE} exists only in encrypted rings: set totem.secauth, or crypto_cipher on knet"
             raise FileError("not_supported", text)
@@ -343,7 +350,7 @@ class Interface(LockRequests, HistoryRequests):
         return {"version": outcome.version}
 
     async def outcome(self, given: Arguments, ident: int) -> Answer:
-        """Return the outcome of a change that timed out: done, refused, not_done or unknown."""
+        """Tell a client what became of an earlier write that timed out: "done", "refused", "not_done" or "unknown"."""
         incarnation, _, number = given["name"].partition("-")
         try:
             key = bytes.fromhex(incarnation), int(number)
@@ -351,7 +358,8 @@ class Interface(LockRequests, HistoryRequests):
             key = b"", 0
         if len(key[0]) != INCARNATION_BYTES:
             raise BadRequest(
-                f"files_outcome: name is {shown(given['name'])}; it must be the id that was reported for a change"
+                f"files_outcome: the argument 'name' is {shown(given['name'])}; "
+                "it must be the id that was reported for a change, in its reply or its timeout error"
             )
         await self.barrier(given, ident)
         found = self._store.state.outcome(*key)
@@ -370,14 +378,18 @@ class Interface(LockRequests, HistoryRequests):
         """Subscribe to all changes at a path and below it, starting now or after a given version."""
         if ident in self._watched or len(self._watched) >= SUBSCRIPTIONS_MAX:
             raise FileError(
-                "busy", f"a client can have at most {SUBSCRIPTIONS_MAX} subscriptions, each with a unique request id"
+                "busy",
+                "cannot watch the path: "
+                f"a client can have at most {SUBSCRIPTIONS_MAX} subscriptions, each with a unique request id",
             )
         watchers = self._recent.watchers.values()
         if not self._caller.is_root and (
             sum(one.caller.user == self._caller.user for one in watchers) >= USER_SUBSCRIPTIONS_MAX
         ):
             raise FileError(
-                "busy", f"{self._caller.user} has too many subscriptions: the limit is {USER_SUBSCRIPTIONS_MAX}"
+                "busy",
+                f"cannot watch the path: user {self._caller.user} has too many subscriptions: "
+                f"the limit is {USER_SUBSCRIPTIONS_MAX}",
             )
         path = split(given["path"])
         state = self._store.state
@@ -394,7 +406,7 @@ class Interface(LockRequests, HistoryRequests):
         return {"version": state.version}
 
     def untrack(self, given: Arguments, ident: int) -> Answer:
-        """Cancel a subscription made with `files_watch`."""
+        """Cancel one of the client's subscriptions to file change events."""
         subscription = self._watched.pop(given["id"], None)
         if subscription is not None:
             del self._recent.watchers[subscription]
@@ -404,7 +416,7 @@ class Interface(LockRequests, HistoryRequests):
     # Administration
 
     async def limits(self, given: Arguments, ident: int) -> Answer:
-        """Set the size and entry limits."""
+        """Set the file system's maximum file size, total size and number of entries."""
         tree = self._store.state.tree
         present = tree.limits
         if (given["total_bytes"] or tree.bytes) < tree.bytes or (given["entries"] or tree.count) < tree.count:
@@ -419,7 +431,7 @@ class Interface(LockRequests, HistoryRequests):
         """Stop counting a node's replica towards the write majority."""
         replicas = [copy for copy, one in self._store.state.copies.items() if one.nodeid == given["nodeid"]]
         if not replicas:
-            raise FileError("not_found", f"node {given['nodeid']} has no replica")
+            raise FileError("not_found", f"node {given['nodeid']} has no replica of the shared files")
         for copy in replicas:
             await self._commit(RemoveReplica(copy), given["timeout_s"])
         return {}
@@ -474,22 +486,24 @@ class Interface(LockRequests, HistoryRequests):
         return {}
 
     def rescue_directory(self, given: Arguments, ident: int) -> Answer:
-        """Tell the mount where to save content that it cannot commit."""
+        """Return the local directory in which the FUSE mount saves files that it could not commit to the cluster."""
         return {"directory": str(self._store.disk.path.absolute().parent / "rescued")}
 
     async def rescued(self, given: Arguments, ident: int) -> Answer:
-        """Record in the history and the cluster's log that the mount could not commit a file."""
+        """Record the FUSE mount's report that it could not commit a file, in the event history and the cluster log."""
         await self._store.note_in_history(EventKind.FILE_RESCUED, given["text"])
         self._store.notes.say("error", given["text"])
         return {}
 
     def values(self, given: Arguments, ident: int) -> Answer:
-        """Return the status values of all nodes."""
+        """Return the key-value pairs that each node publishes as its status."""
         values = self._store.notes.values()
         return {"nodes": [{"nodeid": nodeid, "values": dict(known)} for nodeid, known in values.items()]}
 
     def set_value(self, given: Arguments, ident: int) -> Answer:
-        """Publish a status value of this node. It lasts until the store stops."""
+        """Publish a key-value pair to all nodes as part of this node's status. It lasts until totemd-files stops
+        here.
+        """
         self._store.notes.set(given["name"], given["value"])
         return {}
 
@@ -546,7 +560,7 @@ REQUESTS: Final = {
 
 
 def find_request(name: object) -> Request:
-    """Return the request with this name, or raise BadRequest."""
+    """Return the definition of the request type with this name. Raise BadRequest if there is none."""
     request = REQUESTS.get(name) if type(name) is str else None
     if request is None:
         raise BadRequest(f"unknown request {shown(name)}{suggestion(name, REQUESTS)}")
@@ -554,7 +568,7 @@ def find_request(name: object) -> Request:
 
 
 def entry_map(entry: Entry, path: str) -> dict[str, object]:
-    """Return an entry as clients receive it, without its content."""
+    """Return the metadata of a file, directory or link as the map that is sent to clients."""
     return {
         "path": path,
         "ident": entry.ident,
@@ -570,7 +584,7 @@ def entry_map(entry: Entry, path: str) -> dict[str, object]:
 
 
 def _map_bytes(entry: Entry, path: str) -> int:
-    """Return an upper bound for the size of an `entry_map` in a frame."""
+    """Return an upper bound for the bytes that one file's metadata takes in a reply to a client."""
     return 4 * (len(path) + len(entry.owner) + len(entry.group)) + 200 + (len(entry.data) if entry.kind == LINK else 0)
 
 

@@ -26,41 +26,45 @@ from totemd.packed import packed_up_to_bytes
 from totemd.record import record
 
 BLOCK_BYTES: Final = 4096
-"""The alignment of batches in the journal. An aligned write never rewrites live data and can bypass the page cache."""
+"""The block size to which journal records are aligned.
+
+Alignment allows direct IO, and ensures that a write never touches the block of the preceding record.
+"""
 
 PART_BYTES: Final = 16 * 1024 * 1024
 """The size of each journal file."""
 
 GROWS_BYTES: Final = 1024 * 1024
-"""The step by which a journal file grows to its full size. A write that extends a file is several times slower."""
+"""The bytes by which a journal file is extended at a time. Extending is slow, so it is done rarely, in large steps."""
 
 SHORT_BYTES: Final = 64 * 1024
-"""The largest batch for which a journal file grows by a whole step of GROWS_BYTES.
+"""The largest journal record that also preallocates space for later records when it has to extend the journal file.
 
-Larger batches extend the file only as far as they need, so that little padding is written.
+A larger record extends the file only by its own size, so that little padding is written.
 """
 
 PREALLOCATE_MIN_FREE_BYTES: Final = 1 << 30
 """The minimum free disk space at which the journal files are preallocated to their full size."""
 
 _BUFFER_BYTES: Final = 2 * 1024 * 1024
-"""The size of the reusable write buffer: one huge page on most hosts.
+"""The size of the reusable buffer for journal writes: one huge page on most hosts.
 
-Allocating a buffer for each batch would take longer than all other work on the batch.
+The buffer is reused because allocating one would take longer than all other preparation of a write.
 """
 
 _HEADER: Final = Struct(">16sII")
-"""The batch header: database id, length and checksum.
+"""The header of a journal record: database id, length and checksum.
 
-Users do not know the id, so they cannot write file content that passes for a batch.
+Users do not know the database id, so they cannot craft file content that would be mistaken for a record.
 """
 
 
 @record
 class Batch:
-    """One journal record: operations that apply to the replica at version `before`.
+    """One journal record: a batch of operations that were written to disk together.
 
-    `digest` is the replica's digest at that version, or empty if unknown.
+    `before` is the file system version before the operations. `digest` is the checksum of the state at that version, or
+    empty if unknown.
     """
 
     before: int
@@ -94,8 +98,11 @@ class Journal:
     """
 
     def __init__(self, beside: Path, copy: bytes, helper: DiskWorker) -> None:
-        """Open the journal next to the database file `beside`, whose id is `copy`. The disk worker `helper` must not be
-        shared."""
+        """Open or create the journal files next to the database file `beside`.
+
+        `copy` is the database's unique id. `helper` performs the background writes, and must be used by this journal
+        only.
+        """
         self._database_id = copy
         self._worker = helper
         self._paths = [Path(f"{beside}-operations{number}") for number in (1, 2)]
@@ -105,18 +112,23 @@ class Journal:
             # Syncing a new file does not make its name durable.
             sync_directory(self._paths[0].parent)
         self._last_versions = [-1, -1]
-        """For each of the two journal files, the version to which its last batch applies; -1 if it has no batch."""
+        """For each of the two journal files, the file system version just before its newest record; -1 if it is
+        empty.
+        """
         self._active = 0
         self._offset = 0
         self._memory = _allocate_aligned(_BUFFER_BYTES)
         self._address = addressof(c_char.from_buffer(self._memory))
         self._in_flight = 0, 0, 0
-        """The write in progress: the preceding version, the size written, and the offset of the next batch."""
+        """The journal write in progress, as (file system version before it, bytes to write, offset of the next
+        record).
+        """
 
     def batches(self) -> list[Batch]:
-        """Read all intact batches from the journal in version order, including those after a corrupt one.
+        """Return all intact records of the journal, oldest first, skipping corrupt ones.
 
-        The database may already contain the earliest batches. Later writes are appended after the newest one.
+        The oldest may already be in the database. This call also moves the write position to just after the newest
+        record.
         """
         found = []
         for number, path in enumerate(self._paths):
@@ -128,7 +140,7 @@ class Journal:
         return sorted(found, key=lambda one: one.before)
 
     def _read(self, path: Path) -> Iterator[tuple[int, Batch]]:
-        """Yield each intact batch with the offset of the next block."""
+        """Yield (end offset, record) for each intact record in one journal file."""
         found, offset = path.read_bytes(), 0
         while offset + _HEADER.size <= len(found):
             database_id, size, checksum = _HEADER.unpack_from(found, offset)
@@ -143,10 +155,10 @@ class Journal:
                 offset += BLOCK_BYTES
 
     def lengthen(self) -> None:
-        """Preallocate the files if the disk has room to spare. Call this before the first write.
+        """Preallocate the journal files to their full size if the disk has plenty of room. Call this before the first
+        write.
 
-        Otherwise each large batch must extend a file, which takes 50 % longer. After an error, the files grow on
-        demand.
+        Writes that must extend a file take 50 % longer. If preallocation fails, the files grow on demand.
         """
         with suppress(OSError):
             if disk_usage(self._paths[0]).free < PREALLOCATE_MIN_FREE_BYTES:
@@ -158,17 +170,18 @@ class Journal:
                 self._sizes[number] = os.fstat(file).st_size
 
     def needs(self, settled: int) -> bool:
-        """Return whether the inactive journal file holds operations that the database, at version `settled`, still
-        lacks.
+        """Return whether the database must be updated before the older of the two journal files can be overwritten.
 
-        The file cannot be reused until the database has them.
+        `settled` is the file system version that the database has reached.
         """
         return self._last_versions[1 - self._active] >= settled
 
     def has_room(self, size: int, settled: int) -> bool:
-        """Return whether `size` bytes can be appended to the journal, switching to the other journal file if necessary.
+        """Return whether `size` more bytes fit in the journal, switching between its two files if the current one is
+        full.
 
-        That file may be overwritten only if the database, at version `settled`, has all its batches.
+        A file is reused only if all its records are in the database. `settled` is the version that the database has
+        reached.
         """
         size = _round_up(_HEADER.size + size, BLOCK_BYTES)
         if self._offset + size > PART_BYTES and not self.needs(settled):
@@ -176,8 +189,10 @@ class Journal:
         return self._offset + size <= PART_BYTES
 
     def begin(self, data: tuple[bytes, bytes], before: int) -> None:
-        """Start appending an encoded batch, which applies to version `before`. Call `end` when the disk worker has
-        finished."""
+        """Start appending an encoded record to the journal in the background. Call `end` when the write has finished.
+
+        `before` is the file system version before the record's operations.
+        """
         offset, file_size = self._offset, self._sizes[self._active]
         length = len(data[0]) + len(data[1])
         end = offset + _round_up(_HEADER.size + length, BLOCK_BYTES)
@@ -207,7 +222,7 @@ class Journal:
         return write_durably(self._files[self._active], memory[:size], self._offset)
 
     def end(self) -> None:
-        """Complete the write that `begin` started. Raise OSError if it has failed."""
+        """Advance the journal's write position after a background write has finished. Raise OSError if it failed."""
         before, size, end = self._in_flight
         if self._worker.end() != size:
             raise OSError(f"short write to the journal: fewer than {size} bytes were written")
@@ -224,7 +239,7 @@ class Journal:
 def _allocate_aligned(size: int) -> memoryview:
     """Allocate page-aligned memory, as direct IO requires.
 
-    Use huge pages if available. Each page is separate work for the disk, so half a megabyte then takes half as long.
+    Huge pages are used if available, because they halve the time that a 512 KiB write takes.
     """
     memory = mmap(-1, size + _BUFFER_BYTES, MAP_PRIVATE)
     with suppress(OSError):

@@ -18,17 +18,17 @@ _IOCB_FLAG_RESFD: Final = 1
 """IOCB_FLAG_RESFD: signal an eventfd when the write completes."""
 
 _IOCB: Final = Struct("<QIIHhIQQqQII")
-"""struct iocb."""
+"""The binary layout of Linux's `struct iocb`, which describes one asynchronous IO request."""
 
 _EVENT: Final = Struct("<QQqq")
-"""struct io_event."""
+"""The binary layout of Linux's `struct io_event`, which reports the result of an asynchronous IO request."""
 
 
 class KernelWrites:
     """Runs one asynchronous write at a time. A write is durable when it completes."""
 
     def __init__(self, bell: int) -> None:
-        """Set up a context that signals the eventfd `bell` on completion. Raise OSError if the host lacks support."""
+        """Create a Linux AIO context that signals the eventfd `bell` after each write. Raise OSError if unsupported."""
         calls = _CALLS.get(platform.machine())
         if calls is None:
             raise OSError(f"asynchronous disk writes are not supported on architecture {platform.machine()}")
@@ -51,7 +51,10 @@ class KernelWrites:
         return found
 
     def begin(self, file: int, address: int, size: int, place: int) -> bool:
-        """Start writing the memory at `address`. Return False or raise OSError if the write was not started."""
+        """Start writing `size` bytes from the memory at `address` to `file`, at the offset `place`.
+
+        Return whether the kernel has queued the write. Raise OSError if io_submit(2) fails.
+        """
         _IOCB.pack_into(
             self._iocb, 0, 0, 0, RWF_DSYNC, _PWRITE, 0, file, address, size, place, 0, _IOCB_FLAG_RESFD, self._eventfd
         )

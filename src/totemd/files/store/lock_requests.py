@@ -1,4 +1,4 @@
-"""Requests for locks (protocol/, chapter "Files")."""
+"""Handles client requests to acquire, renew, release and list cluster locks (see protocol/, chapter "Files")."""
 
 from contextlib import AbstractAsyncContextManager
 from typing import Final
@@ -23,10 +23,10 @@ from totemd.files.store.store import FileStore
 from totemd.ipc.native.arguments import Argument, Arguments
 
 USER_LOCKS_MAX: Final = 100
-"""Maximum number of locks that one non-root user may hold across the cluster, since the total is limited too."""
+"""Maximum number of cluster locks that one non-root user may hold, so that no user can fill the lock table."""
 
 GIVE_UP_AGAIN_S: Final = 1.0
-"""The retry interval for removing a client that has given up from a lock's wait queue."""
+"""Seconds between attempts to remove a client from a lock's wait queue after the client has stopped waiting."""
 
 
 class LockRequests(Handler):
@@ -37,10 +37,12 @@ class LockRequests(Handler):
     ) -> None:
         super().__init__(store, caller, session, spawn, limiter)
         self._withdrawals: dict[trio.Event, str] = {}
-        """The locks that the client has stopped waiting for, but from whose wait queues it has not been removed yet."""
+        """The names of the locks for which cancelling this client's abandoned request is still in progress."""
 
     def _lock_name(self, given: Arguments) -> str:
-        """Return the requested lock's name. Raise FileError if it belongs to another user or to root."""
+        """Return the lock name from a request. Raise FileError if a non-root user's lock name lacks the prefix
+        "USER/".
+        """
         name: str = given["name"]
         if not self._caller.is_root and not name.startswith(f"{self._caller.user}/"):
             text = (
@@ -64,7 +66,7 @@ class LockRequests(Handler):
         # If the session already holds the lock, it keeps it whatever becomes of this request.
         already_held = self._is_own(name)
         needs_withdrawal = False
-        """Whether the client may hold the lock, or be queued for it, without knowing that."""
+        """Whether the lock request must be cancelled on exit, because it may still be queued or granted unnoticed."""
         try:
             while True:
                 wanted = Acquire(name, self._session, given["lease_ms"], waits=trio.current_time() < deadline)
@@ -97,9 +99,9 @@ class LockRequests(Handler):
         )
 
     async def _acquire_or_renew(self, operation: Acquire | Renew, lease_ms: int, timeout_s: float) -> int:
-        """Acquire or renew a lock for one lease from now, and return its fencing token; 0 if the client has to wait.
+        """Acquire or renew a lock, and return its fencing token; 0 if the client was put in the wait queue.
 
-        A renewal is not replicated if this node can extend the lock by itself.
+        The lease starts now. Where that is safe, this node renews the lock by itself, without a message to the others.
         """
         presence = self._store.presence
         if presence is None:
@@ -123,7 +125,9 @@ class LockRequests(Handler):
             if await is_extended():
                 return token
         if timeout_scope.cancelled_caught:
-            raise FileError("busy", f"the daemon did not answer within {timeout_s:g} s")
+            raise FileError(
+                "busy", f"cannot acquire or renew lock {name!r}: the daemon did not answer within {timeout_s:g} s"
+            )
         term, submitted_at, failure = extensions.term, trio.current_time(), None
         async with trio.open_nursery() as nursery:
             if token:
@@ -140,8 +144,10 @@ class LockRequests(Handler):
         return token
 
     async def _confirm_grant(self, name: str, token: int) -> bool:
-        """Return whether the client really holds a lock, by renewing it. A grant seen locally may not have been
-        committed."""
+        """Return whether a lock that was just granted to the client is really held, by renewing it.
+
+        The check is needed because this node sees a grant before a majority has committed it.
+        """
         try:
             await self._renew(name, token, TIMEOUT_S)
         except FileError as error:
@@ -176,15 +182,17 @@ class LockRequests(Handler):
             await is_done.wait()
 
     async def _wait_for_withdrawals(self, name: str) -> None:
-        """Wait until the client's abandoned requests for this lock have been withdrawn from the wait queue.
+        """Wait until this client's earlier, abandoned requests for the lock have been cancelled.
 
-        A withdrawal that is still pending would release the lock right after a new request is granted.
+        Otherwise a late cancellation could release the lock right after a new request has acquired it.
         """
         with trio.move_on_after(TIMEOUT_S) as timeout_scope:
             while before := [is_done for is_done, other in self._withdrawals.items() if other == name]:
                 await before[0].wait()
         if timeout_scope.cancelled_caught:
-            raise FileError("busy", f"the outcome of the last attempt to acquire lock {name!r} is not known yet")
+            raise FileError(
+                "busy", f"the outcome of the last attempt to acquire lock {name!r} is not known yet: try again later"
+            )
 
     @property
     def _own_session(self) -> Session:

@@ -26,8 +26,10 @@ def _with_checksum(body: bytes) -> bytes:
 
 
 class MarksFile:
-    """The file of high-water marks: each replica's id with the newest version it is known to have had, then a
-    CRC-32."""
+    """The file that records the newest version each replica is known to have had on disk, to detect lost writes.
+
+    It consists of (replica id, version) pairs followed by a CRC-32.
+    """
 
     def __init__(self, database: Path) -> None:
         self._path = Path(f"{database}-marks")
@@ -39,8 +41,10 @@ class MarksFile:
                 self.saved = tuple(_MARK.iter_unpack(body))
 
     def save(self, marks: MarkItems) -> None:
-        """Replace the file with these (replica id, version) pairs if they have changed. After an error, the next call
-        retries."""
+        """Save the newest known on-disk version of each replica, unless the file already has these values.
+
+        A write error is ignored, and the next call tries again.
+        """
         if marks == self.saved:
             return
         new = self._path.with_name(f"{self._path.name}.new")
@@ -51,8 +55,10 @@ class MarksFile:
             self.saved = marks
 
     async def keep_saved(self, current: Callable[[], MarkItems]) -> None:
-        """Periodically save the replicas' high-water marks from `current` if they have changed, and once more when
-        cancelled."""
+        """Save the newest known on-disk version of each replica periodically, and once more when cancelled.
+
+        The callback `current` returns the (replica id, version) pairs to save.
+        """
         try:
             while True:
                 await trio.sleep(SAVE_EVERY_S)

@@ -1,7 +1,7 @@
-"""The output queue of one client.
+"""The queue of replies and file change events that wait to be sent to one client.
 
-A slow reader delays only itself. If it falls too far behind, its events are dropped and replaced by one event that
-tells it to read everything again.
+A slow client does not delay the others. If its queue overflows, its events are replaced with a single event that tells
+it to reread the watched files.
 """
 
 from collections import deque
@@ -13,27 +13,30 @@ import trio
 from totemd.ipc.native.frames import encode_frame
 
 ANSWERS_BYTES_MAX: Final = 2 * 1024 * 1024
-"""The size of queued replies beyond which the client's further requests are not processed."""
+"""The limit in bytes on one client's unsent replies. While it is exceeded, the client's further requests wait."""
 
 EVENTS_BYTES_MAX: Final = 4 * 1024 * 1024
 """Size limit for the queued events of all of a client's subscriptions."""
 
 EVENT_COST_BYTES: Final = 200
-"""The memory overhead of an event, besides its strings."""
+"""The estimated memory in bytes that a queued file change event takes, not counting its paths."""
 
 
 EVENT: Final = "file"
-"""The name of every change event on the wire."""
+"""The value of the `event` field in the messages that notify clients of file changes."""
 
 
 class Subscription:
-    """The queued events of one subscription. `ident` is the id of the client's request that created it."""
+    """The unsent file change events for one path that a client watches. `ident` is the id of the watch request."""
 
     __slots__ = ("_bytes", "_events", "ident", "is_lost", "start_anew")
 
     def __init__(self, ident: int, start_anew: Callable[[], Mapping[str, object]]) -> None:
-        """Create an empty event queue. `start_anew` builds the event that tells the client to reread everything after
-        an overflow."""
+        """Create an empty queue of file change events.
+
+        If the queue overflows, the callback `start_anew` builds an event that tells the client to reread the watched
+        files.
+        """
         self.ident = ident
         self.start_anew = start_anew
         self.is_lost = False
@@ -46,7 +49,7 @@ class Subscription:
         self._bytes += cost_bytes
 
     def take(self) -> tuple[Mapping[str, object], int] | None:
-        """Return the next event and its cost in bytes, or None."""
+        """Remove and return the next file change event with its estimated memory size; None if the queue is empty."""
         if self.is_lost:
             self.is_lost = False
             return self.start_anew(), 0
@@ -57,7 +60,7 @@ class Subscription:
         return event
 
     def drop(self) -> int:
-        """Drop all queued events, and return their cost in bytes."""
+        """Drop all queued file change events, and return the estimated bytes of memory that this frees."""
         dropped, self._bytes = self._bytes, 0
         self._events.clear()
         return dropped
@@ -71,11 +74,11 @@ class Outbox:
         self._answers_bytes = 0
         self._events_bytes = 0
         self._written = 0
-        """The size of the reply that is being written."""
+        """The size in bytes of the reply that is being written to the client's socket."""
         self._not_empty = trio.Event()
         self._drained = trio.Event()
         self.is_idle = False
-        """Whether everything is written and the queue is empty. A reply may then bypass the queue."""
+        """Whether nothing is queued or being sent to the client, so that a new reply may go straight to the socket."""
 
     def answer(self, data: bytes) -> None:
         """Queue a reply frame."""
@@ -85,7 +88,11 @@ class Outbox:
         self._not_empty.set()
 
     def tell(self, subscription: Subscription, data: Mapping[str, object], text_bytes: int) -> None:
-        """Queue an event, or drop the subscription's events if the client is too far behind."""
+        """Queue a file change event for the client.
+
+        If the queue is full, replace the subscription's events with one that tells the client to reread the watched
+        files.
+        """
         if subscription.is_lost:
             return
         cost = text_bytes + EVENT_COST_BYTES
@@ -105,7 +112,11 @@ class Outbox:
         subscription.is_lost = False
 
     async def take(self) -> tuple[bytes, bool]:
-        """Return the next frame to write, and whether it is a reply. The previous frame must have been written."""
+        """Wait for the next message to send to the client. Return its bytes, and True for a reply or False for an
+        event.
+
+        Call this only after the previous message has been sent.
+        """
         self._answers_bytes -= self._written
         self._written = 0
         if self._answers_bytes <= ANSWERS_BYTES_MAX:

@@ -1,8 +1,7 @@
-"""Polls the daemon to confirm that the cluster still counts this process as present, so that it may extend locks
-locally.
+"""Polls the local daemon to confirm that this process is still part of a quorate cluster.
 
-The rules are in docs/locks.md. The polls use a connection of their own: while the ring is stalled, requests on the main
-connection wait behind its multicasts.
+While it is, it may renew its clients' locks without asking the other nodes; see docs/locks.md. The polls use a separate
+connection, because a stalled ring blocks the main one.
 """
 
 from math import inf
@@ -17,26 +16,32 @@ from totemd.files.store.readiness import Readiness
 
 
 class Presence:
-    """Polls the daemon for confirmation that this process may still extend locks locally.
+    """Polls the daemon to confirm that this node may still renew its clients' locks without asking the other nodes.
 
-    An instance lasts for one daemon connection. All clients share one request in flight.
+    Concurrent renewals share one poll. Each connection to the daemon gets a new instance.
     """
 
     def __init__(self, extensions: Extensions) -> None:
         self.extensions = extensions
         self._wanted = trio.Event()
         self._answered = trio.Event()
-        """An event that is set when the daemon answers the next poll, which has not been sent yet."""
+        """The event on which lock renewals wait for the daemon's reply to the next quorum poll."""
         self._in_flight = trio.Event()
 
     async def confirm(self) -> None:
-        """Poll the daemon now, and wait until `extensions` has the answer to a poll that was sent after this call."""
+        """Ask the daemon whether this node may still renew locks by itself, and wait until the reply is recorded.
+
+        The reply to a request that was sent before this call does not count.
+        """
         self._wanted.set()
         await self._answered.wait()
 
     async def run(self, main: Daemon, path: str | None, readiness: Readiness) -> None:
-        """Poll the daemon periodically and on demand until cancelled. If polling fails, close the `main` connection
-        too."""
+        """Keep asking the daemon whether this node may renew locks by itself, periodically and on demand, until
+        cancelled.
+
+        The requests use their own connection. If it fails, `main`, the primary connection to the daemon, is ended too.
+        """
         try:
             async with Daemon(path, readiness, lambda event: None, lambda: None) as connection:
                 await self._poll(connection)

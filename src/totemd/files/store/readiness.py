@@ -1,8 +1,7 @@
-"""Runs callbacks as soon as a descriptor is ready, without waking a trio task.
+"""An epoll loop that runs callbacks as soon as a file descriptor is ready, without waking a trio task.
 
-`host.loop` lets this poller sleep in place of trio. A change passes through here five times on its node, from the
-client's request to the last replica's acknowledgement. Waking a task each time would cost as much as all other work on
-the change.
+Each file write causes five such events on its node. Waking a trio task for each would double the CPU cost of the write.
+`host.loop` integrates this loop with trio.
 """
 
 import select
@@ -21,18 +20,21 @@ Call: TypeAlias = Callable[[], object]
 
 
 class Readiness:
-    """Dispatches descriptor events to callbacks while `run` is active."""
+    """An epoll loop that calls a registered callback whenever its file descriptor is ready."""
 
     def __init__(self) -> None:
         self._epoll = select.epoll()
         self._calls: dict[int, Call] = {}
         self.trio_wanted = False
-        """Whether a trio task has become runnable. Used by `Loop`."""
+        """Whether a trio task has become runnable, so that this epoll loop must return control to trio."""
         self.trio_descriptor = -1
-        """trio's own epoll descriptor. Used by `Loop`."""
+        """The file descriptor of trio's own epoll instance. When it is readable, this loop returns control to trio."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Dispatch until cancelled. Callbacks must not block; their exceptions are raised here."""
+        """Run the callbacks of ready file descriptors until cancelled.
+
+        A callback must not block. Any exception from a callback is raised here.
+        """
         await Loop(self, self._epoll).run(task_status)
 
     def register(self, descriptor: int, call: Call) -> None:
@@ -41,7 +43,9 @@ class Readiness:
         self._epoll.register(descriptor, select.EPOLLIN)
 
     def expect(self, descriptor: int, *, room: bool) -> None:
-        """Set whether the descriptor's callback is also called when it is writable."""
+        """Turn write-readiness callbacks for a descriptor on (`room` is true) or off. Read-readiness always stays
+        on.
+        """
         self._epoll.modify(descriptor, select.EPOLLIN | (select.EPOLLOUT if room else 0))
 
     def unregister(self, descriptor: int) -> None:

@@ -1,4 +1,4 @@
-"""The parts that all requests to the store have in common: their description, and the state of a connection."""
+"""Common code for client requests to totemd-files: the definition of a request type, and the handlers' base class."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
@@ -21,7 +21,7 @@ PART_BYTES: Final = 512 * 1024
 """The size of one page of a long reply. The client requests the pages one by one."""
 
 PART_ENTRIES: Final = 1000
-"""Maximum number of entries in one page of a long reply. A page is built without yielding to other tasks."""
+"""Maximum number of files or locks in one page of a listing. It limits how long building a page blocks other work."""
 
 Answer: TypeAlias = Mapping[str, object]
 Later: TypeAlias = Callable[[Callable[[], Awaitable[None]]], None]
@@ -29,18 +29,20 @@ Later: TypeAlias = Callable[[Callable[[], Awaitable[None]]], None]
 
 @record
 class Request:
-    """The description of one request type (protocol/, chapter "Files")."""
+    """The definition of one type of client request: its name, arguments and handler (see protocol/, chapter
+    "Files").
+    """
 
     name: str
     arguments: tuple[Argument, ...]
     handle: Callable[[Any, Arguments, int], Answer | Awaitable[Answer]]
     waits: bool = False
-    """Whether the reply may be deferred. The client's next requests are answered in the meantime."""
+    """Whether this type of request may wait, as for a commit. The client's later requests are answered meanwhile."""
     for_root: bool = False
 
 
 def optional(name: str, kind: Any, default: object = None) -> Argument:
-    """Describe an optional argument."""
+    """Return the definition of an optional request argument, with its type and default value."""
     return Argument(name, kind, required=False, default=default)
 
 
@@ -60,10 +62,15 @@ class Handler:
         self._limiter = limiter
 
     async def _commit(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
-        """Commit an operation. Unprivileged users may have only a few operations in flight at a time."""
+        """Replicate a client's operation, wait until it is committed, and return its sequence number and result.
+
+        An unprivileged client first waits if too many operations of such clients are in flight.
+        """
         async with self._limiter:
             self._check_quota(operation)
             return await self._store.do(operation, timeout_s)
 
     def _check_quota(self, operation: Operation) -> None:
-        """Raise FileError if the operation would exceed a limit of the caller."""
+        """Raise FileError if the operation would exceed a per-user quota. Subclasses override this; the default
+        allows all.
+        """

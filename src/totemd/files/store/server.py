@@ -44,19 +44,22 @@ REQUESTS_MAX: Final = 64
 """Maximum number of unanswered requests per client. Further requests wait."""
 
 LARGE_BYTES: Final = 16 * 1024
-"""The size above which an unprivileged client's request is answered before its next is read, to bound memory use."""
+"""The size in bytes above which a request from an unprivileged client counts as large.
+
+To limit memory use, nothing more is read from the client until its large request has been answered.
+"""
 
 REQUEST_BURST_MAX: Final = 16
-"""Maximum number of one client's requests that are answered without yielding."""
+"""Maximum number of one client's requests that are answered in a row before other clients get a turn."""
 
 HELLO_S: Final = 10.0
-"""Timeout for a client's hello."""
+"""Seconds that a newly connected client has to send its handshake message."""
 
 GOODBYE_S: Final = 0.2
 """Timeout for telling a client why its connection is closed."""
 
 CHANGES_MAX: Final = 16
-"""Maximum number of changes in flight for all unprivileged users together. Further ones wait."""
+"""Maximum number of file and lock operations in flight for all unprivileged users together. Further ones wait."""
 
 BOUNDS: Final = FrameBounds(array_entries_max=STEPS_MAX, map_entries_max=16)
 
@@ -66,7 +69,7 @@ Job = Callable[[], Awaitable[None]]
 
 
 class Server:
-    """Serves clients until cancelled."""
+    """The Unix socket server of totemd-files, which accepts local clients and answers their requests."""
 
     def __init__(self, store: FileStore, directory: Path, version: str) -> None:
         """Bind the socket. Raise MachineError if it is already in use."""
@@ -82,7 +85,9 @@ class Server:
         self._connections: Counter[int] = Counter()
         """The number of connections, by uid."""
         self._read_lock = trio.Lock()
-        """Serializes the reads of unprivileged users, so that the store can do its own work between them."""
+        """The lock that lets only one read request of unprivileged users run at a time, so they cannot starve
+        replication.
+        """
         self._changes = trio.Semaphore(CHANGES_MAX)
 
     async def run(self) -> None:
@@ -144,7 +149,7 @@ class Server:
         except* Exception as errors:
             # A bug triggered by one client must not affect the others.
             text = "".join(traceback.format_exception(errors))
-            self._store.log("error", f"internal error in totemd, closed a connection of {caller.user}: {text}")
+            self._store.log("error", f"internal error in totemd, closed a connection of user {caller.user}: {text}")
         finally:
             interface.ended()
 
@@ -178,9 +183,9 @@ class _Connection:
         self._frame_bytes = 0
         """The size in bytes of the last frame received from the client."""
         self._interface: Interface | None = None
-        """The request handler for the fast path, which answers directly from the socket's read callback.
+        """The handler that answers a privileged client's requests directly in the socket's read callback, for speed.
 
-        None for an unprivileged client.
+        None for an unprivileged client, whose requests always go through a trio task.
         """
         self._wakeup = trio.Event()
         """An event that wakes the connection's trio task when the socket's read callback has work for it."""
@@ -214,7 +219,9 @@ class _Connection:
             return 0
 
     async def handshake(self, welcome: Frame) -> bool:
-        """Exchange hellos. Return False if the client's hello is invalid or does not arrive."""
+        """Read the client's handshake message and reply to it. Return False if it is invalid or does not arrive in
+        time.
+        """
         with trio.move_on_after(HELLO_S):
             while (frame := await self._receive()) is not None:
                 hello = frame.get("hello")
@@ -227,8 +234,10 @@ class _Connection:
         return False
 
     async def _receive(self) -> Frame | None:
-        """Return the client's next frame that was not answered on the fast path, or None at the end of the
-        connection."""
+        """Wait for the client's next message and return it; None when the connection ends.
+
+        Requests that the socket's read callback has already answered are not returned.
+        """
         while True:
             try:
                 frame, self._postponed = self._postponed or self._take(), None
@@ -273,9 +282,9 @@ class _Connection:
         self._wakeup.set()
 
     def _answer_on_fast_path(self, data: bytes) -> bool:
-        """Append `data` to the input buffer, and answer the complete requests in it on the fast path.
+        """Buffer `data` from the client, and answer its complete requests at once, without waking a trio task.
 
-        Return False if requests remain that need the connection's trio task, which yields to other clients.
+        Return False if some requests could not be answered this way and are left for the connection's task.
         """
         self._decoder.append(data)
         if self._interface is None:
@@ -341,16 +350,18 @@ class _Connection:
         ident, given = frame.get("id"), frame.get("with")
         try:
             if type(ident) is not int:
-                raise BadRequest(f'"id" is {shown(ident)}; it must be an integer')
+                raise BadRequest(f'the request field "id" is {shown(ident)}; it must be an integer')
             if given is not None and not isinstance(given, dict):
-                raise BadRequest(f'"with" is {shown(given)}; it must be a map of arguments')
+                raise BadRequest(f'the request field "with" is {shown(given)}; it must be a map of arguments')
             return ident, find_request(frame.get("do")), given or {}
         except BadRequest as error:
             self._answer(ident if type(ident) is int else 0, error={"code": "bad_request", "message": str(error)})
             return None
 
     def _answer_now(self, interface: Interface, ident: int, request: Request, given: Mapping[object, object]) -> bool:
-        """Try to handle a request without a task. Return False, having done nothing, if it needs one."""
+        """Try to handle a client's request without starting a trio task. Return False, with no effect, if it needs
+        one.
+        """
         if request.waits:
             return request.name == CHANGE and interface.change_on_fast_path(given, partial(self._reply, ident))
         try:

@@ -1,8 +1,8 @@
-"""Change counters ("stamps") in shared memory, which let the mount validate its cache without a request to the store.
+"""Change counters ("stamps") in shared memory, which let the FUSE mount validate its cache without asking totemd-files.
 
-The store counts the changes that it applies. Word 0 of the file is that count; each other word is the count at the last
-change of any entry whose id maps to it. The store writes the words before it acknowledges a change, so a cached entry
-whose word has not grown is exactly what the store would return.
+The first 64-bit word counts all changes. Each file's id maps to one of the other words, which is set to that count
+whenever the file changes. totemd-files updates the words before it acknowledges a change, so cached metadata is current
+as long as its word has not increased.
 """
 
 import mmap
@@ -14,18 +14,25 @@ from typing import Final
 from totemd.errors import MachineError
 
 FILE_NAME: Final = "files.stamps"
-"""The name of the shared-memory file with the change counters, in the directory of the store's socket."""
+"""The name of the shared-memory file through which totemd-files invalidates the FUSE mount's cache.
+
+The file is in the same directory as the totemd-files socket.
+"""
 
 SLOTS: Final = 65521
-"""The number of change counters that entry ids map to. It is prime, so that evenly spaced ids do not share a
-counter."""
+"""The number of shared-memory counters that tell the FUSE mount which files have changed.
+
+A file's counter is chosen by its id modulo this number. A prime spreads evenly spaced ids over all counters.
+"""
 
 _BYTES: Final = 8 * (1 + SLOTS)
 
 
 class StampWriter:
-    """Writes the shared-memory change counters by which the mount validates its cache. Each store start creates a new
-    file."""
+    """Writes the shared-memory counters that tell the FUSE mount which of its cached files have changed.
+
+    The shared-memory file is recreated each time totemd-files starts.
+    """
 
     def __init__(self, directory: Path) -> None:
         path = directory / FILE_NAME
@@ -40,7 +47,9 @@ class StampWriter:
             raise MachineError(f"cannot create {path}: {error.strerror}") from error
 
     def changed(self, idents: Iterable[int]) -> None:
-        """Increase the total change count, and record it as the last change of the entries with these ids."""
+        """Mark the files with these ids as changed in shared memory, which invalidates them in the FUSE mount's
+        cache.
+        """
         words = self._words
         count = words[0] + 1
         for ident in idents:
@@ -49,9 +58,9 @@ class StampWriter:
 
 
 class StampReader:
-    """Reads the store's shared-memory change counters, by which the mount validates its cache.
+    """Reads the shared-memory counters through which totemd-files tells the FUSE mount which files have changed.
 
-    Opening raises OSError or ValueError if there is no valid file.
+    The constructor raises OSError or ValueError if the shared-memory file is missing or invalid.
     """
 
     def __init__(self, path: Path) -> None:
@@ -60,9 +69,14 @@ class StampReader:
             self._words = memoryview(mmap.mmap(file.fileno(), _BYTES, access=mmap.ACCESS_READ)).cast("Q")
 
     def count(self) -> int:
-        """Return the number of changes so far. Read it before the request whose answer is to be cached."""
+        """Return the number of changes that totemd-files has applied since it started.
+
+        Read this before fetching metadata to cache, and pass it to `is_unchanged` later to validate that metadata.
+        """
         return self._words[0]
 
     def is_unchanged(self, ident: int, since: int) -> bool:
-        """Return whether an entry is certainly unchanged since the change count `since`."""
+        """Return True if the file `ident` is sure not to have changed since the global change counter was at
+        `since`.
+        """
         return self._words[1 + ident % SLOTS] <= since

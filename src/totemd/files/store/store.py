@@ -1,4 +1,4 @@
-"""A running replica: feeds it the daemon's events, and routes its effects to the disk, the group and clients."""
+"""Connects the file replication state machine to the outside: the totemd daemon, the disk and local clients."""
 
 import os
 import time
@@ -60,20 +60,21 @@ class FileStore:
 
     def __init__(self, disk: Disk, socket: str | None, log: Callable[[str, str], None], *, founds: bool) -> None:
         self.readiness = Readiness()
-        """Dispatches descriptor events while the store runs."""
+        """The epoll loop that runs callbacks when a socket is ready or a disk write has finished."""
         self.disk = disk
         self.state: State = disk.loaded.state
         self.sealed = False
-        """Whether the ring is encrypted, which /private requires."""
+        """Whether ring traffic is encrypted. The root-only directory /private can be written only if it is."""
         self.followers: list[Follower] = []
-        """Callbacks that receive each change."""
+        """The callbacks that are called with each change applied to this node's replica."""
         self.refused = 0
-        """The number of malformed messages received."""
+        """The number of malformed messages received from other replicas."""
         self.nodes: dict[int, str] = {}
         """Node names, by node id."""
         self.listed_names: dict[int, str] = {}
-        """Node names from the current nodelist, by node id. They override the name stored when a node's replica was
-        added."""
+        """The node names in the current nodelist, by node id. Status output prefers them to names saved with the
+        replicas.
+        """
         self.nodeid = 0
         self._clock: Callable[[], float] = trio.current_time
         self._socket = socket
@@ -82,31 +83,30 @@ class FileStore:
         self._marks_file = MarksFile(disk.path)
         self._outbox: deque[Send] = deque()
         self._daemon: Daemon | None = None
-        """The connection to the daemon; None while there is none, or this store has not joined the process group
-        yet."""
+        """The connection to the totemd daemon; None until this process has connected and joined its process group."""
         self._nodes_changed = trio.Event()
         self._wakes_at = inf
-        """When the timer task wakes up next."""
+        """The monotonic time at which the task that runs the replica's timers will next wake up."""
         self._timer_wakeup = trio.Event()
         """An event that wakes the timer task before its planned time."""
         self._is_busy = False
         """Whether the replica has handled any input since the timer task last woke up."""
         self._waiting: dict[int, Callable[[Outcome], None]] = {}
-        """The callback for each pending operation's outcome, by number."""
+        """The callbacks that await the results of submitted operations, by the operation's sequence number."""
         self.replica: Replica | None = None
         """The replication state machine; None until the daemon has reported this node's id."""
         self.presence: Presence | None = None
-        """The poller that asks the daemon whether locks may be extended locally.
+        """The poller that asks the daemon whether this node may renew locks without asking the other nodes.
 
-        None while there is no connection, or if the daemon is too old to support that.
+        None while the daemon is not connected, or if it is too old to support such polls.
         """
 
     # Clients
 
     async def do(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
-        """Commit an operation, and return its number and outcome.
+        """Replicate a file or lock operation, wait until it is committed, and return its sequence number and result.
 
-        Raise FileError if it is rejected, or if its outcome is still unknown at the timeout.
+        Raise FileError if it is rejected, or if its result is still unknown after `timeout_s`.
         """
         is_answered, found = trio.Event(), list[Outcome]()
 
@@ -123,7 +123,10 @@ class FileStore:
         return number, found[0]
 
     def begin(self, operation: Operation, timeout_s: float, answer: Callable[[Outcome], None]) -> int:
-        """Submit an operation and return its number, or raise FileError. `answer` receives the outcome."""
+        """Submit a file or lock operation for replication without waiting, and return its sequence number.
+
+        The callback `answer` receives the result later. Raise FileError if the operation cannot be submitted.
+        """
         if self.replica is None:
             raise FileError("no_quorum", "there is no connection to the cluster")
         # The steps of a change were already validated in `arguments`.
@@ -146,13 +149,18 @@ class FileStore:
 
     @property
     def notes(self) -> Notes:
-        """The status values and the cluster log. Raises FileError if the store has never reached the daemon."""
+        """The cluster log and the key-value pairs that each node publishes as its status.
+
+        Raises FileError if this process has not yet connected to the daemon.
+        """
         if self.replica is None:
             raise FileError("no_quorum", "there is no connection to the cluster")
         return self.replica.notes
 
     async def note_in_history(self, kind: str, text: str) -> None:
-        """Add an event to this node's history. Raise FileError if the daemon is unreachable or too old."""
+        """Add an event to this node's history of cluster events. Raise FileError if the daemon is unreachable or too
+        old.
+        """
         if self._daemon is None:
             raise FileError("no_quorum", "there is no connection to the cluster")
         try:
@@ -201,7 +209,10 @@ class FileStore:
                 self.log("error", text)
 
     def _save_conflict_copies(self, effect: SaveConflictCopies) -> None:
-        """Save the files that only this replica has. This blocks, because the next effect overwrites them on disk."""
+        """Save backup copies of files whose changes never reached a majority of the replicas.
+
+        The copies are written synchronously, because the majority's state overwrites the files right afterwards.
+        """
         state_directory = self.disk.path.parent
         directory = state_directory / "aside" / time.strftime("%Y-%m-%dT%H%M%S")
         saved, lost = [], []
@@ -212,7 +223,9 @@ class FileStore:
             except OSError as error:
                 lost.append(path)
                 self.log(
-                    "error", f"{path} was changed only on this node, and cannot be saved in {target}: {error.strerror}"
+                    "error",
+                    f"{path} was changed only on this node, and cannot be saved in {target}: {error.strerror}. "
+                    "The change is lost, because the cluster's version replaces it",
                 )
             else:
                 saved.append(path)
@@ -224,7 +237,10 @@ class FileStore:
                 self.notes.say(severity, text)
 
     def _schedule(self) -> None:
-        """After any input, start pending disk writes and wake the timer task if the replica's deadline is earlier."""
+        """Start any queued disk writes, and reschedule the timer task if the replica now has an earlier deadline.
+
+        Call this after each event that the replica has handled.
+        """
         self.disk.begin()
         self._is_busy = True
         if self._wakes_at < self._clock() + UNICAST_ACK_S:
@@ -264,7 +280,9 @@ class FileStore:
                 await trio.sleep(AGAIN_S)
 
     async def _serve(self, daemon: Daemon) -> TotemdClientError:
-        """Join the group and serve until the connection ends. Return the reason."""
+        """Join the replicas' process group, and replicate until the daemon connection ends. Return the error that
+        ended it.
+        """
         self._outbox.clear()
         self.nodeid = daemon.welcome.nodeid
         await self._load_nodes(daemon)

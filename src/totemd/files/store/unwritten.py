@@ -1,4 +1,4 @@
-"""Changes that are not on the disk yet: the latest state of each entry, and a bounded amount of history."""
+"""Collects file changes in memory until they are written to disk, including the older versions for the file history."""
 
 from collections import deque
 from typing import Final
@@ -9,21 +9,22 @@ from totemd.files.store.change_times import ChangeTimes
 from totemd.record import record
 
 REPLACED_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Memory limit for the history that waits to be written to disk, not counting its largest change.
+"""Memory limit in bytes for older file versions that wait to be written to the file history on disk.
 
-If the disk is stuck, the oldest changes are dropped from the history.
+If a stuck disk makes them exceed it, the oldest are dropped. The single largest transaction does not count towards the
+limit.
 """
 
 OLD_COST_BYTES: Final = 200
-"""The bytes charged for each older version of an entry, in addition to its content."""
+"""The estimated overhead in bytes of keeping one older file version. Size limits count it on top of the content."""
 
 CAUSES_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Size limit for the operations of a batch. Beyond it, their effects go to the database instead of the journal."""
+"""The size limit in bytes for the operations in one journal write. A larger batch goes directly to the database."""
 
 
 @record
 class Applied:
-    """One change of the tree, as kept for the undo log. `replaced` and `previous` hold the entries' former states."""
+    """One applied file transaction with the former state of the files it changed, to be written to the file history."""
 
     time_ns: int
     """The time of the change by this node's clock."""
@@ -31,12 +32,12 @@ class Applied:
     replaced: tuple[tuple[str, Entry], ...]
     previous: tuple[tuple[int, Entry | None], ...]
     is_late: bool
-    """Whether the other replicas applied this change earlier, while this replica was offline or catching up."""
+    """Whether this replica got the change late, while catching up, so that its local timestamp is not the true time."""
     cost_bytes: int
 
 
 class Unwritten:
-    """A batch of changes to the replica, and any newly accepted epoch, merged for a single disk write."""
+    """Changes to a replica's persistent state that are merged into one batch, to be written to disk together."""
 
     __slots__ = (
         "_is_late",
@@ -59,27 +60,31 @@ class Unwritten:
         self.version: int | None = None
         """The file system's version after this batch; None if the batch holds no state change."""
         self.digest = b""
-        """The digest of the replicated state after this batch; empty unless the caller has set it."""
+        """The checksum of the replica's whole state after this batch of changes; empty if it has not been computed."""
         self.entries: dict[int, Entry | None] = {}
         self.ctimes: dict[int, int] = {}
         self.items: dict[str, bytes | None] = {}
         self.changes: deque[Applied] = deque()
         self.dropped: tuple[int, int] | None = None
-        """The time and version of the latest change that was dropped from the history to save memory; None if none
-        was."""
+        """The (time, version) up to which file history records were discarded to save memory; None if none were."""
         self.replaced_bytes = 0
         """The memory used by the former file versions that this batch holds for the undo log."""
         self._largest_bytes = 0
         self._is_late = False
         self.causes: list[OperationRecord] | None = []
-        """The operations to journal; None if the batch must go straight to the database, as after a state transfer."""
+        """The operations that produced this batch of changes, to be written to the journal.
+
+        None if the batch must be written directly to the database, for example after a state transfer.
+        """
         self.causes_bytes = 0
 
     def __bool__(self) -> bool:
         return self.promise is not None or self.version is not None
 
     def add(self, effect: Store | Promise, now_ns: int, ctimes: ChangeTimes | None = None) -> None:
-        """Add a state change or a newly accepted epoch to this batch, and advance the ctimes of changed entries."""
+        """Add one change of the replica's persistent state to this batch, and update the ctimes of the changed
+        files.
+        """
         if isinstance(effect, Promise):
             self.promise, self.causes = effect, None
             return

@@ -1,8 +1,8 @@
-"""Verifies that all replicas are identical, in memory and on disk.
+"""Verifies that all replicas of the shared files are identical, in memory and on disk.
 
-The requester acquires a lock, which makes all replicas check their data at the same point in the total order. Each
-publishes its result as a status value. Corruption in memory is repaired from disk and vice versa; the digests computed
-at write time tell which is correct.
+The requesting node acquires a special cluster lock. On seeing that, all replicas check their data at the same point in
+the total order, and publish their results. Corruption in memory is repaired from disk and vice versa; checksums
+computed at write time tell which copy is correct.
 """
 
 from collections.abc import Iterator, Sequence
@@ -22,15 +22,15 @@ from totemd.record import record
 
 LOCK: Final = "totemd/verify"
 VALUE: Final = "totemd/verified"
-"""The name of the status value in which each replica publishes its verification result."""
+"""The key under which each node publishes the result of verifying its replica to the other nodes."""
 
 LEASE_MS: Final = 600_000
 
 AGAIN_S: Final = 0.05
-"""The interval for polling whether all replicas have answered."""
+"""Seconds between checks of whether all replicas have published their verification results."""
 
 PART: Final = 500
-"""The number of entries checked without yielding, so that other work does not wait long for the disk or the CPU."""
+"""The number of files that are verified at a time, before other tasks get a turn at the CPU and the disk."""
 
 
 @record
@@ -42,7 +42,7 @@ class Finding:
     """
 
     token: int
-    """The id of this verification: the fencing token of the lock that the requester took to start it."""
+    """The id of the verification run. It is the fencing token of the cluster lock that was taken to start the run."""
     version: int
     digest: bytes
     problem: str
@@ -55,7 +55,7 @@ class Finding:
 
 
 def finding_from(value: bytes) -> Finding | None:
-    """Decode a result, or return None if `value` is malformed."""
+    """Decode a replica's verification result, or return None if `value` is malformed."""
     try:
         fields = msgpack.unpackb(value)
     except (ValueError, TypeError):
@@ -79,7 +79,11 @@ class Verification:
         store.followers.append(self._follow)
 
     def _follow(self, changes: Stored) -> None:
-        """Take a snapshot when the verification lock is granted. All replicas must be identical at that point."""
+        """Snapshot the replica for checking if `changes` shows that some node has started a verification.
+
+        The start signal is the grant of a special cluster lock, so all replicas take their snapshots at the same
+        version.
+        """
         state = self._store.state
         lock = state.locks.get(LOCK) if STORED + LOCK in changes.items else None
         if lock is not None and lock.token != self._finding.token:
@@ -89,7 +93,7 @@ class Verification:
             self._requested.set()
 
     async def run(self) -> None:
-        """Check the replica on each request, until cancelled."""
+        """Check and repair this node's replica each time a verification is requested, until cancelled."""
         while True:
             await self._requested.wait()
             self._requested = trio.Event()
@@ -142,7 +146,10 @@ class Verification:
         return repaired, ""
 
     async def _wrong_on_disk(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Return the entries that differ on disk, ignoring those that have changed since or are not written yet."""
+        """Return the in-memory entries whose copy in the database is different or missing.
+
+        Entries that are not written yet, or that have changed during the verification, are skipped.
+        """
         tree = self._store.state.tree
         version, stored = await self._store.disk.ask(Database.entries, [one.ident for one in entries])
         return [

@@ -1,4 +1,4 @@
-"""Notifies watching clients of changes, as far as their permissions allow."""
+"""Sends file change events to the clients that watch a path. Each client sees only what its permissions allow."""
 
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -11,12 +11,15 @@ from totemd.files.store.store import FileStore
 from totemd.record import record
 
 EVENTS_MAX: Final = 4096
-"""The minimum number of past events kept for clients that resume from an earlier version."""
+"""The number of recent file change events that are always kept, so that a reconnecting client can get those it
+missed.
+"""
 
 NOTIFICATIONS_MAX: Final = 50_000
-"""The most notifications (steps times watching clients) that one change may cause.
+"""Maximum number of notifications for one transaction, counted as its file operations times the number of watchers.
 
-Beyond it, all watchers are told to read everything again, because the store does no other work while it notifies them.
+Sending more would block the server for too long, so each watcher instead gets one event that tells it to reread its
+files.
 """
 
 Names = tuple[str, ...]
@@ -24,13 +27,13 @@ Names = tuple[str, ...]
 
 @record
 class EventPath:
-    """A path in an event, with the permissions that the directories above it had at the time."""
+    """The path of a changed file, with the permissions that its parent directories had when it changed."""
 
     names: Names
     above: tuple[Rights, ...] | None
-    """The permissions of the directories above the path, from the root down.
+    """The permissions of each parent directory of the changed path, from the root down.
 
-    None if the same change has removed one of these directories, which is reported too.
+    None if the same transaction removed one of these directories. That removal has its own event.
     """
 
 
@@ -53,7 +56,7 @@ class Watcher:
         self._subscription = subscription
 
     def tell(self, known: RecordedEvent) -> None:
-        """Send an event to the client, as far as it is relevant and visible."""
+        """Send a file change event to the client if it affects the watched path and the client's user may see it."""
         event, place, to = known.event, known.place, known.to
         if to is not None and self._sees(place) and self._sees(to):
             self._send(event.version, event.what, place.names, to.names)
@@ -68,23 +71,26 @@ class Watcher:
             self._send_if_visible(place, event.version, "all")
 
     def _send_if_visible(self, place: EventPath, version: int, what: str) -> None:
-        """Send the client an event about the path `place`, if that is inside the watched path or is one of its
-        ancestors."""
+        """Notify the client of a change at the path `place`, provided that the client's user may see that path.
+
+        The change is sent only if it is at, below or above the watched path.
+        """
         if self._sees(place) or (self._is_ancestor(place) and self._has_permission(place)):
             self._send(version, what, max(place.names, self._path, key=len))
 
     def start_anew(self, version: int) -> None:
-        """Tell the client to read everything again, because the individual changes are not available."""
+        """Tell the client to reread all watched files, because their individual change events are not available."""
         self._send(version, "all", self._path)
 
     def _sees(self, place: EventPath) -> bool:
-        """Return whether `place` is inside the watched path and visible to the caller."""
+        """Return whether the changed path `place` is at or below the watched path, and the client's user may see it."""
         return place.names[: len(self._path)] == self._path and self._has_permission(place)
 
     def _has_permission(self, place: EventPath) -> bool:
-        """Return whether the caller may see a path.
+        """Return whether the watching user has permission to learn of a change at the path `place`.
 
-        Reaching the watched path needs search permission. Seeing the names below it also needs read permission.
+        The user needs search (x) permission on all its parent directories. From the watched directory downwards, read
+        permission is needed too.
         """
         if self.caller.is_root:
             return True
@@ -103,7 +109,7 @@ class Watcher:
 
 
 def event_map(version: int, what: str, path: Names, to: Names | None = None) -> Mapping[str, object]:
-    """Return an event as clients receive it."""
+    """Return a file change event as the map that is sent to clients."""
     return {
         "version": version,
         "what": what,
@@ -113,7 +119,7 @@ def event_map(version: int, what: str, path: Names, to: Names | None = None) -> 
 
 
 class RecentEvents:
-    """The recent events, shared by all watchers."""
+    """Sends file change events to all watching clients, and keeps recent ones for clients that reconnect."""
 
     def __init__(self, store: FileStore) -> None:
         self._events: list[RecordedEvent] = []
@@ -150,7 +156,7 @@ class RecentEvents:
         return EventPath(names, above if len(above) == len(names) else None)
 
     def since(self, version: int) -> Iterable[RecordedEvent] | None:
-        """Return the events after `version`, or None if they are not all available."""
+        """Return the file change events after the file system version `version`; None if some are no longer kept."""
         if not self._first <= version <= self._state.version:
             return None
         return [known for known in self._events if known.event.version > version]
