@@ -11,7 +11,7 @@ from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder
 from types import ModuleType
 
 FORMER_PACKAGES = frozenset({"cli.alerts", "cli.web", "cluster", "filestore", "qb", "shell"})
-"""Packages that no longer exist. They import as empty packages that hold the aliases of their modules."""
+"""Packages of earlier releases that have been removed. They stay importable, so that old module paths keep working."""
 
 MOVED_MODULES = {
     "alerts.following": "alerts.monitor",
@@ -356,7 +356,7 @@ MOVED_MODULES = {
     "totem.token": "totem.ordering.token",
     "totem.window": "totem.ordering.window",
 }
-"""Former and current module names, relative to `totemd`."""
+"""A map from each moved module's old import path to its current one, both relative to `totemd`."""
 
 RENAMED = {
     "alerts.document": {"trial": "sample_alert"},
@@ -775,13 +775,18 @@ RENAMED = {
     "wire.nodelists": {"REMEMBERED": "DECODE_CACHE_SIZE"},
     "wire.packets": {"Whisper": "UnorderedUnicast", "encode_whisper": "encode_unordered_unicast"},
 }
-"""Former and current names, by current module. "Class.former" is a member of the class with that current name."""
+"""For each module, a map from the old names of renamed objects to their current names.
+
+A key of the form "Class.old_name" stands for a renamed member; the class is given by its current name.
+"""
 
 _PREFIX = "totemd."
 
 
 def _add_alias(module: ModuleType, former: str, current: str) -> None:
-    """Define the name `former`. Raise AttributeError if the module has not defined the current name yet."""
+    """Make the old name `former` an alias of a renamed object. Raise AttributeError if that object is not defined
+    yet.
+    """
     class_name, _, former = former.rpartition(".")
     if class_name:
         cls = getattr(module, class_name)
@@ -794,7 +799,7 @@ def _add_alias(module: ModuleType, former: str, current: str) -> None:
 
 
 class _NameAliaser:
-    """Finder that adds the former names to modules once they are loaded."""
+    """An import hook that adds the old names of renamed objects to a module, as aliases, once it is loaded."""
 
     def __init__(self) -> None:
         self._pending = {_PREFIX + module: names for module, names in RENAMED.items()}
@@ -824,7 +829,7 @@ class _NameAliaser:
 
 
 class _AliasImporter:
-    """Finder and loader for the former paths."""
+    """An import hook that resolves the old import path of a moved module to the current module."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         former = name.removeprefix(_PREFIX)
@@ -844,6 +849,9 @@ class _AliasImporter:
 
 
 def install() -> None:
-    """Make the former paths and names work. The paths go first, so that files of an older installation are ignored."""
+    """Install the import hooks that keep the module paths and names of earlier releases working.
+
+    They take precedence over normal imports, so that files left by an older installation are ignored.
+    """
     sys.meta_path.insert(0, _AliasImporter())
     sys.meta_path.insert(sys.meta_path.index(PathFinder), _NameAliaser())

@@ -95,7 +95,7 @@ class ConfigError(OperatorError):
 
 
 class AddressAway(ConfigError):
-    """The node's `address` is not configured on this host: either it is not up yet, or the file is wrong."""
+    """The error that this node's configured address is not on any local interface: not up yet, or misconfigured."""
 
     def __init__(self, error: ConfigError, address: str) -> None:
         super().__init__(error.text, file=error.file, line=error.line, key=error.key)

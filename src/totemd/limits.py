@@ -1,19 +1,22 @@
-"""All size and count limits, each with its reason. "Peer" marks a limit that corosync nodes assert or rely on."""
+"""All size and count limits, each with its reason. Some are fixed by what corosync peers accept."""
 
 PROCESSOR_COUNT_MAX = 384
-"""Maximum members of one ring (peer: the longest list in a join or commit token)."""
+"""Maximum number of members in one ring. corosync accepts no longer list in a join or commit token."""
 
 LINKS_MAX = 8
-"""Maximum links of one ring (peer: knet's link limit)."""
+"""Maximum number of redundant network links of one ring, as in knet."""
 
 RETRANSMIT_ENTRIES_MAX = 30
-"""Maximum retransmit requests in one token (peer: corosync's receive buffer for tokens is 1500 bytes)."""
+"""Maximum number of retransmit requests in one token, which must fit corosync's 1500-byte receive buffer."""
 
 SEQUENCE_WINDOW = 16384
-"""Maximum live sequence numbers of a ring (peer: corosync asserts that a token is never further ahead of its aru)."""
+"""Maximum number of messages that a ring may have sent but not yet confirmed as received by all members.
+
+corosync fails an assertion if the token's seq is further ahead of its aru.
+"""
 
 MESSAGE_SIZE_MAX = 1024 * 1024
-"""Maximum size of an application message in bytes (peer: corosync's reassembly buffer is this plus 64 KiB)."""
+"""Maximum size of an application message in bytes. corosync's reassembly buffer is only 64 KiB larger."""
 
 REASSEMBLY_SIZE_MAX = MESSAGE_SIZE_MAX + 65536
 """Maximum size of one sender's partly reassembled message, in bytes."""
@@ -31,10 +34,10 @@ IP_UDP_HEADERS = {False: 28, True: 48}
 """Size of the IP and UDP headers in bytes, keyed by whether the datagram is IPv6."""
 
 MCAST_HEADER_SIZE = 45
-"""Size of an mcast header in bytes. A recovery message carries two headers."""
+"""Size in bytes of a multicast message's header. A message that is encapsulated for recovery carries two of them."""
 
 SEND_QUEUE_BYTES = 4 * 1024 * 1024
-"""Capacity of each of the two send queues, in bytes of full-sized packets."""
+"""Capacity in bytes of each of the ring's two send queues. Every queued packet counts as a full-sized one."""
 
 DATAGRAM_SIZE_MAX = 65536
 """Largest datagram that is read; UDP cannot carry more."""
@@ -43,7 +46,7 @@ CPG_NAME_MAX = 128
 """Maximum length of a process group name, in bytes."""
 
 SERVICE_ID_MAX = 63
-"""Highest service id (peer: corosync indexes a table of 64 entries without a bounds check)."""
+"""The highest allowed service id. corosync uses the id to index a table of 64 entries without a bounds check."""
 
 STATE_FILE_BYTES_MAX = 16 * 1024 * 1024
 """Maximum size of a file that a service keeps in the state directory."""
@@ -55,8 +58,9 @@ SYNC_SERVICES_MAX = 128
 """Maximum entries in the service list of SERVICE_BUILD."""
 
 CMAP_KEY_MIN = 3
+"""Minimum length of a cmap key, in characters."""
 CMAP_KEY_MAX = 255
-"""Minimum and maximum length of a cmap key, in characters."""
+"""Maximum length of a cmap key, in characters."""
 
 CMAP_VALUE_MAX = 16384
 """Maximum size of a cmap value, in bytes."""
@@ -65,37 +69,44 @@ CMAP_KEYS_MAX = 100_000
 """Maximum number of cmap keys. Without a limit, clients could exhaust the daemon's memory."""
 
 FRAME_SIZE_MAX = MESSAGE_SIZE_MAX + 65536
-"""Maximum size of a frame on the native socket, in bytes."""
+"""Maximum size in bytes of one message on totemd's own (non-libqb) client socket."""
 
 FILES_STEPS_MAX = 1000
-"""Maximum number of operations in one change to the shared files."""
+"""Maximum number of operations in one transaction on the replicated file system."""
 
 FILES_BUFFER_BYTES = MESSAGE_SIZE_MAX // 2
-"""Buffer size requested for the sockets that carry shared files; the kernel doubles it. A file then fits in one write
-instead of five, each of which would wake both ends."""
+"""The buffer size requested for the replicated file system's sockets, in bytes; the kernel doubles it.
+
+It lets a large file pass in a single write, which saves wakeups of both processes.
+"""
 
 CLIENT_BACKLOG_BYTES_MAX = 32 * 1024 * 1024
-"""Maximum bytes queued for a client that has read nothing for CLIENT_SILENCE_MAX_S. Beyond that, the client is
-disconnected and told why."""
+"""Maximum number of bytes queued for a client that has stopped reading. Beyond that, it is disconnected and told
+why.
+"""
 
 CLIENT_SILENCE_MAX_S = 30.0
 """Time without reading after which a client counts as stalled: far longer than any pause of a working client."""
 
 CLIENTS_BACKLOG_BYTES_MAX = 1024 * 1024 * 1024
-"""Bytes queued for all clients together, beyond which the client with the largest backlog is disconnected. A client
-that still reads could only get there by sending faster than it reads, and is throttled long before."""
+"""Maximum number of bytes queued for all clients together. Beyond that, the client with the most is disconnected.
+
+This is a last resort: clients that merely send faster than they read are throttled long before.
+"""
 
 QB_UNREAD_BYTES = 16 * 1024 * 1024
-"""Bytes queued for a libqb client, beyond which it may send no faster than it reads."""
+"""Number of unread bytes queued for a libqb client above which the client is throttled to send no faster than it
+reads.
+"""
 
 QB_UNREAD_TOGETHER_BYTES = CLIENTS_BACKLOG_BYTES_MAX // 4
 """Bytes queued for all clients together, beyond which local senders are throttled because readers cannot keep up."""
 
 CLIENTS_MAX = 1000
-"""Maximum concurrent connections on the native socket."""
+"""Maximum number of concurrent connections on totemd's own (non-libqb) client socket."""
 
 SUBSCRIPTIONS_MAX = 1000
-"""Maximum subscriptions and groups of one native connection."""
+"""Maximum number of event subscriptions and joined groups per connection on totemd's own (non-libqb) client socket."""
 
 READERS_MAX = 100
 """Maximum read-only connections on all sockets together, so that read-only users cannot lock others out."""
@@ -122,13 +133,13 @@ CMAP_TRACKERS_MAX = 10_000
 """Maximum concurrent cmap trackers. Every change is checked against all of them."""
 
 QB_ITERATORS_MAX = 256
-"""Maximum iterators of one libcmap connection. An iterator over the statistics stores all their keys."""
+"""Maximum number of open iterators per libcmap connection. Each may hold a copy of all statistics keys."""
 
 QB_TRACKERS_MAX = 1000
 """Maximum trackers of one libcmap connection."""
 
 QB_REPLY_VALUE_MAX = MESSAGE_SIZE_MAX - 40
-"""Maximum size to which a value is padded in a reply to libcmap. No client's buffer is larger."""
+"""Maximum size in bytes of the value field, including padding, in a reply to libcmap. No client has a larger buffer."""
 
 ITERATIONS_MAX = 32
 """Maximum open group iterations of one libcpg connection. Each holds a list of all groups."""
@@ -140,17 +151,19 @@ QB_CLIENTS_MAX = 1000
 """Maximum concurrent libqb connections. Each takes seven file descriptors and 3 MiB of shared memory."""
 
 REMOVED_NODES_MAX = 1000
-"""Maximum tombstones in a configuration. Each removed node leaves one, and the oldest are dropped."""
+"""Maximum number of removed nodes that the cluster configuration remembers. The oldest entries are dropped first."""
 
 VOTES_MAX = 0x7FFFFFFF
-"""Maximum votes of one node in a managed cluster."""
+"""Maximum number of quorum votes of one node in a managed cluster (one that replicates its own configuration)."""
 
 TICKET_TTL_MAX_S = 7 * 86400
 """Maximum lifetime of a join ticket in seconds. While it is valid, a ticket gives as much access as the cluster key."""
 
 HISTORY_BYTES_PER_NODE_MAX = 40 * 1024
-"""Maximum size of one node's history, which all nodes replicate: a few hundred events. The history of a full ring fits
-into one state file."""
+"""Maximum size in bytes of one node's log of cluster events: enough for a few hundred events.
+
+Every node stores all nodes' logs, and they must fit into one state file even in the largest ring.
+"""
 
 HISTORY_EVENT_BYTES_MAX = 12 * 1024
-"""Maximum size of one history event. In a cluster of hundreds of nodes, an event may list all of them."""
+"""Maximum size in bytes of one entry in the log of cluster events. It leaves room to list hundreds of nodes."""

@@ -8,7 +8,7 @@ import msgpack
 _BYTES_8: Final = Struct(">BB")
 _BYTES_16: Final = Struct(">BH")
 _BYTES_32: Final = Struct(">BI")
-"""msgpack's headers for a byte string: a type code and the length."""
+"""The layout of msgpack's bin 32 header: a type code and a 32-bit length."""
 
 
 def packed_up_to_bytes(value: object, size: int) -> bytes:

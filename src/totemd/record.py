@@ -1,10 +1,10 @@
-"""The decorator for wire records, events and effects.
+"""The `@record` decorator, which defines the fast value classes used for packets, events and IO requests.
 
-A record is a slotted dataclass that the type checker treats as frozen. It is not frozen at run time, because a frozen
-dataclass calls `object.__setattr__` for each field, which makes construction about six times as slow for every packet.
+A record is a slotted dataclass that only the type checker treats as frozen: freezing it at run time would make
+construction about six times as slow.
 
-Only the constructor is compiled for each class. `dataclass` compiles every method, which for a hundred classes took a
-tenth of the daemon's startup time; attrgetter compares and hashes the fields nearly as fast.
+Only the constructor is generated for each class. Generating every method, as `dataclass` does, would take a tenth of
+the daemon's startup time, and generic comparison and hashing are nearly as fast.
 """
 
 from collections.abc import Callable

@@ -21,7 +21,10 @@ class MembershipKind(Enum):
 
 @record
 class RingMembership:
-    """A new membership, with members in ascending order. Both kinds carry the id of the new regular ring."""
+    """A transitional or regular configuration, as the ring reports it after a membership change.
+
+    Members are in ascending order of node id. Even a transitional configuration carries the new regular ring's id.
+    """
 
     kind: MembershipKind
     ring: RingId
@@ -33,13 +36,13 @@ class RingMembership:
     cause: Cause
     """The event that started the change, in machine-readable form."""
     departures: tuple[Departure, ...] = ()
-    """The way in which each node in `left` departed."""
+    """For each node that has left the ring, how it departed (for example by clean shutdown or crash)."""
     largest_part: tuple[NodeId, ...] = ()
-    """The members that come from the largest of the previous rings. Set only in a regular membership."""
+    """The largest group of members that come from the same previous ring. Empty in a transitional configuration."""
 
 
 class Upper(Protocol):
-    """The layer above the ring."""
+    """The callbacks through which the ring reports packets, membership changes and token visits to the layer above."""
 
     def packet_delivered(self, sender: NodeId, payload: bytes) -> None:
         """Handle the next packet in the total order."""
@@ -51,8 +54,7 @@ class Upper(Protocol):
         """Flush partly packed messages into the send queue: a valid token has arrived."""
 
     def token_sent(self) -> None:
-        """Run a step of service synchronization, if one is due. Called after this node has forwarded or parked the
-        token."""
+        """Run the next step of service synchronization, if any. The ring calls this at the end of a token visit."""
 
     def waits_for_token(self) -> bool:
         """Return whether the upper layer needs a token visit, to flush packed messages or to run a synchronization

@@ -9,7 +9,10 @@ from totemd.record import record
 
 
 class CauseKind(Enum):
-    """The kind of a cause. Clients see the values, so they must not change (protocol/, chapter "Native socket")."""
+    """The kind of event that started a membership change.
+
+    Clients see the values, so they must not change (protocol/, chapter "Native socket").
+    """
 
     # Learned from joins and leaves
     JOINS = "joins"
@@ -94,9 +97,9 @@ class Cause:
 
     kind: CauseKind
     nodes: tuple[NodeId, ...] = ()
-    """The nodes concerned, unless the cause concerns only this node."""
+    """The nodes that triggered the membership change, such as one that joined or failed. May be empty."""
     details: tuple[object, ...] = ()
-    """Positional arguments for the message template."""
+    """Values to insert into the human-readable description of the cause, such as a timeout or an address."""
 
     def __str__(self) -> str:
         """Describe the cause for people."""
@@ -112,7 +115,7 @@ class Departure(Enum):
     LEFT = "left"
     """The node shut down cleanly and sent a leave."""
     CRASHED = "crashed"
-    """The daemon exited without a leave, and its last will was received."""
+    """The node's daemon crashed, and a helper process on its host notified the other nodes."""
     CUT_OFF = "cut_off"
     """The node is running, but a broken link makes a ring with it impossible."""
     QUARANTINED = "quarantined"

@@ -26,8 +26,10 @@ Random: TypeAlias = Callable[[], float]
 """A source of random numbers in [0, 1). Like time, randomness is injected by the caller."""
 
 LOAN_RETRANSMITS: Final = 10
-"""Number of times a lent token (one sent directly to a node that wants to send) is retransmitted within one token
-retransmit timeout."""
+"""Divisor that derives the retransmit interval of a lent token from the normal token retransmit timeout.
+
+A lent token is one that is sent out of ring order, directly to a node that wants to send.
+"""
 LOAN_ANSWER_S: Final = 0.05
 """Maximum wait for evidence that a token lent to another node has arrived, before it is retransmitted."""
 
@@ -76,7 +78,7 @@ class Core:
         self.loan_answer_s = min(parameters.token_retransmit_timeout_s / LOAN_RETRANSMITS, LOAN_ANSWER_S)
 
     def check(self) -> None:
-        """Assert the invariants of all parts. The simulator calls this after every input."""
+        """Assert that the ring's protocol state is consistent. The simulator calls this after every input."""
         membership = self.membership
         if membership.has_left:
             return
@@ -100,18 +102,17 @@ class Core:
         self.emit(Log(level, "TOTEM", text))
 
     def broadcast(self, data: bytes, *, to_self: bool) -> None:
-        """Send to all other nodes and, if `to_self` is set, to this node through the loopback queue."""
+        """Send a packet to all other nodes. With `to_self`, this node also processes the packet itself."""
         if not self.membership.silent:
             self.emit(Broadcast(data))
         if to_self:
             self.loopback.append(data)
 
     def unicast(self, nodeid: NodeId, data: bytes) -> None:
-        """Send to one node.
+        """Send a packet to one node.
 
-        A token addressed to this node goes through the loopback queue, so a single node needs no network. Like any
-        packet, it is held until the ring number is on disk; otherwise a single node could reuse that number after a
-        crash.
+        A token for this node itself bypasses the network. It still waits for a pending disk write of the ring sequence
+        number, so that the number cannot be reused after a crash.
         """
         if nodeid != self.me:
             self.emit(Unicast(nodeid, data))

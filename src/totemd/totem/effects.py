@@ -1,7 +1,7 @@
-"""The effects that the ring asks its driver to perform, strictly in order.
+"""The IO requests (send, store, log) that the ring protocol emits, and that its caller must perform strictly in order.
 
-Safety depends on the order: if a ring number is not on disk yet, `PersistRingSeq` precedes the packet that uses the
-number (protocol/, chapter "Membership").
+Safety depends on the order: a ring number must be on disk before a packet that uses it is sent (protocol/, chapter
+"Membership").
 """
 
 from typing import TypeAlias
@@ -29,9 +29,9 @@ class Unicast:
 class PersistRingSeq:
     """A request to replace the ring sequence number on disk with `seq`.
 
-    With `ahead`, the write may happen in the background; otherwise it must complete before any later effect is
-    performed. If `emit` cannot complete the write immediately, it returns True, and the driver calls
-    `effects_performed` when this effect and all later ones are done.
+    Later IO requests must wait for the write, unless `ahead` is set, which allows a background write. A handler that
+    cannot write immediately returns True. It calls `Ring.effects_performed` once it has finished the write and the
+    requests that waited.
     """
 
     seq: int
@@ -40,9 +40,9 @@ class PersistRingSeq:
 
 @record
 class LastWill:
-    """The packet to send to all other nodes when this daemon's process exits.
+    """A request to set the crash notice: the packet that a helper process sends to all nodes if this daemon dies.
 
-    It replaces any earlier last will. Empty `data` means send nothing. `repeat` allows sending it more than once.
+    It replaces the previous notice. Empty `data` means send nothing. `repeat` allows sending it more than once.
     """
 
     data: bytes

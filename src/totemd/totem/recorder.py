@@ -10,17 +10,20 @@ from typing import Final, TypeAlias
 from totemd.totem.stats import RingStats
 
 SECONDS_MAX: Final = 600
-"""Number of rows kept. Only seconds with a token visit get a row."""
+"""Number of seconds of token statistics that are kept. Seconds without a token visit are not stored."""
 
 Second: TypeAlias = tuple[float, int, int, int, int, int]
-"""One row: end time by the node's clock; token visits; longest token absence in tenths of a millisecond; and message
-packets sent, received and requested for retransmission."""
+"""The token statistics of one second.
+
+The fields are: end time, token visits, longest time between visits (in 0.1 ms), packets sent, packets received, and
+retransmissions requested.
+"""
 
 
 class Recorder:
-    """A ring buffer of per-second token statistics.
+    """A circular buffer of per-second token statistics.
 
-    On each token visit, the caller first calls `turn` if `ends_at` has passed, then updates `visits` and `longest_s`.
+    The caller updates the counters itself at each token visit, after calling `turn` if a new second has begun.
     """
 
     __slots__ = ("_counted", "_stats", "ends_at", "longest_s", "seconds", "visits")
@@ -34,7 +37,7 @@ class Recorder:
         self.longest_s = 0.0
 
     def turn(self, now: float) -> None:
-        """Store the row for the second that has ended, and start the next."""
+        """Store the token statistics of the second that has ended, and reset the counters for the next second."""
         stats = self._stats
         before, self._counted = self._counted, (stats.mcast_tx, stats.mcast_rx, stats.retransmits_requested)
         if self.visits:

@@ -1,8 +1,8 @@
-"""The ring: packets, requests and time in, effects and upcalls out (protocol/, "Ordering" to "Recovery").
+"""The Totem ring protocol as a state machine without IO (protocol/, chapters "Ordering" to "Recovery").
 
-The driver calls `start`, `receive`, `submit`, `handle_timer` and a few other requests. The ring passes effects to
-`emit`. After each input, the driver performs them strictly in order and sleeps until `next_deadline()`. `receive` never
-raises because of a packet's content.
+The caller feeds in packets, messages to send and the current time. The ring hands IO requests to the `emit` callback.
+After each input, the caller performs them strictly in order, then sleeps until `next_deadline()`. A packet's content
+never causes an exception.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -43,12 +43,16 @@ from totemd.wire.packets import (
 )
 
 LOOPBACK_STEPS = 4
-"""Maximum number of packets sent to this node itself that are handled per input. Without a limit, the token of a
-single-node ring would block the caller until it parks."""
+"""Maximum number of self-addressed packets that the ring processes per call.
+
+Without a limit, a single-node ring that keeps passing the token to itself would block the caller.
+"""
 
 
 class Ring:
-    """One node's ring protocol. `stored_ring_seq` is the number that the previous incarnation stored, or 0."""
+    """One node's instance of the Totem ring protocol. `stored_ring_seq` is the ring number found on disk at startup,
+    or 0.
+    """
 
     def __init__(
         self,
@@ -133,10 +137,11 @@ class Ring:
         node_of: Callable[[NodeId | str], NodeId | None],
         now: float,
     ) -> int:
-        """Handle `datagrams` from index `begin` on the fast path, and return how many were consumed.
+        """Handle received multicast messages on the fast path, starting at `datagrams[begin]`. Return how many were
+        handled.
 
-        Stop, without side effects, at the first datagram that is not a member's next message in sequence. `node_of`
-        maps a datagram's source to its node.
+        Stop at the first datagram that is not the next message in sequence. `node_of` maps source addresses to node
+        ids.
         """
         core = self._core
         core.now = now
@@ -173,20 +178,20 @@ class Ring:
         return True
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """Resend a partly sent message from its first packet, preceded by the packet `preface`.
+        """Resend a partly sent message from its first fragment, because new members have missed the earlier fragments.
 
-        This is needed after a membership change, because new members have not received the first part.
+        `preface` is an extra packet to send before the message.
         """
         self._core.ordering.restart_unfinished(preface)
 
     def request_token(self) -> None:
-        """Request a token visit, so that an idle token does not stay parked."""
+        """Request that the token come to this node, even if it has stopped rotating because the ring is idle."""
         direct.want_token(self._core)
 
     def use_token(self, now: float) -> None:
-        """Send queued packets if the idle token is at this node, or else request the token.
+        """Send queued packets if this node is holding the token, or else request the token.
 
-        Call this after each batch of inputs. Otherwise `next_deadline` asks for an immediate timer instead.
+        Call this after each batch of inputs. If the call is omitted, an immediate timer does the same work.
         """
         core = self._core
         if core.lending.wanted:
@@ -195,9 +200,9 @@ class Ring:
             self._run_loopback()
 
     def synchronized(self) -> None:
-        """Let ordinary packets flow again, now that synchronization is complete.
+        """Resume sending ordinary packets, because service synchronization is complete.
 
-        Packets left in the transitional queue are sent first, instead of waiting for the next membership change.
+        Any packets still queued from the synchronization are sent first.
         """
         core = self._core
         core.ordering.synchronized()
@@ -252,9 +257,9 @@ class Ring:
             heartbeats.renounce_all(core)
 
     def note_release(self, join: Join, now: float) -> None:
-        """Handle a join or leave from a node that may not join the ring.
+        """Handle a join or leave message from a node that is not allowed in the ring.
 
-        Its only effect is that this node may stop waiting for the sender's quorum lease to expire.
+        The message is used only to end the sender's quorum lease early, if it shows that the sender has given that up.
         """
         core = self._core
         core.now = now
@@ -262,7 +267,9 @@ class Ring:
             gather.note_release(core, join)
 
     def set_watchdog_nodes(self, nodes: Collection[NodeId]) -> None:
-        """Set the nodes that are fenced by a watchdog. Their crashes are detected no sooner than with corosync."""
+        """Set the nodes that are fenced by a watchdog. To keep fencing safe, fast crash detection is disabled for
+        them.
+        """
         self._core.detector.set_watchdog_nodes(nodes)
         if not self._core.membership.has_left:
             last_will.renew_will(self._core)
@@ -287,40 +294,49 @@ class Ring:
             self._core.broadcast(packet, to_self=False)
 
     def shown(self) -> bytes | None:
-        """Return the merge detect that announces the ring and its nodelist, or None if this node is not the
-        representative of an operational ring."""
+        """Return a merge detect packet that announces this ring and its nodelist to other rings.
+
+        Return None unless this node is the representative of an operational ring.
+        """
         core = self._core
         if core.membership.state is not State.OPERATIONAL or not core.membership.is_representative:
             return None
         return merging.merge_detect(core)
 
     def use_voting(self, voting: Voting) -> None:
-        """Connect the quorum service, before `start`."""
+        """Set the quorum service that the ring's failure detector works with. Call this before starting the ring."""
         self._core.detector.use_voting(voting)
 
     @property
     def notices_silence(self) -> bool:
-        """Whether the ring has a failure detector and a quorum lease."""
+        """Whether the current ring uses totemd's failure detector and quorum leases, rather than only Totem's
+        timeouts.
+        """
         return self._core.detector.guards
 
     def check_lease(self, now: float) -> None:
-        """Withdraw quorum if the lease has expired. Call this before other inputs: the node may have been stalled."""
+        """Stop counting the votes of members whose quorum leases have expired.
+
+        Call this before handling any other input, because the process may have been suspended past an expiry.
+        """
         core = self._core
         if now >= core.detector.lease_deadline:
             core.now = now
             grants.report(core)
 
     def assume_previous_grants(self, bound_s: float, now: float) -> None:
-        """After a restart, assume that all nodes still hold quorum leases that this node granted before it stopped.
+        """After a restart, assume that every node still holds a quorum lease granted by this daemon's previous run.
 
-        `bound_s` limits their duration: it is the longest failure timeout, plus any announced pause, used back then.
+        The expiry time is derived from `bound_s`: that run's longest failure timeout, including any planned pause.
         """
         self._core.now = now
         grants.assume_previous_grants(self._core, bound_s)
 
     def needed_bound_s(self, now: float) -> float:
-        """Return the duration to store on disk, so that after a restart this node can wait out the quorum leases
-        that it has granted. It is the failure timeout plus any announced pause.
+        """Return the maximum quorum lease duration to record on disk, so that a restarted daemon can wait for old
+        leases to expire.
+
+        The value is the failure timeout plus any planned pause.
         """
         self._core.now = now
         return grants.needed_bound_s(self._core)
@@ -344,18 +360,21 @@ class Ring:
         return nodeid in self._core.detector.quarantine.cases
 
     def readmit(self, nodeid: NodeId, now: float) -> None:
-        """End a node's quarantine wait."""
+        """Let a quarantined node try to rejoin the ring without waiting any longer. Its links must still pass a
+        test.
+        """
         self._core.detector.quarantine.readmit(nodeid, now)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """Record an ICMP reply from a node's host. `has_daemon` is False if the host reported the ring's port
-        closed, which only a probe with a UDP packet can reveal.
+        """Record an ICMP reply from a node's host. `has_daemon` is False if the daemon's UDP port is reported
+        closed.
         """
         self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 
     def effects_performed(self, now: float) -> None:
-        """Resume the protocol after the ring number has been written to disk and all effects queued after it are
-        done."""
+        """Resume the protocol once the caller has written the ring number to disk and sent the packets that waited
+        for that.
+        """
         core = self._core
         core.now = now
         stored_number.note_durable(core)

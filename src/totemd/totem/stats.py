@@ -5,7 +5,9 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True)
 class RingStats:
-    """Counters since startup. All are monotonic except `continuous_gather`, which is reset to zero."""
+    """The ring's counters since startup. They only increase, except `continuous_gather`, which restarts with each
+    new ring.
+    """
 
     orf_token_tx: int = 0
     orf_token_rx: int = 0
@@ -42,4 +44,4 @@ class RingStats:
     direct_mcast_tx: int = 0
     laps: int = 0
     gather_causes: dict[str, int] = field(default_factory=dict)
-    """The number of gathers for each kind of cause."""
+    """How many times this node has entered GATHER, by cause (such as token loss or a joining node)."""

@@ -15,8 +15,10 @@ from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 _SERVICE: Final = 1 << 16
 RELOAD_RESULT_SERVICE: Final = SERVICE_NODELISTS
-"""The service id of messages that report the result of a reload. They do not use cfg's id, because corosync logs
-unknown functions of its own services, but silently ignores unknown services."""
+"""The service id of messages that report the result of a configuration reload.
+
+It differs from the cfg service's id because corosync logs unknown cfg messages, but silently ignores unknown services.
+"""
 RELOAD_RESULT_FUNCTION: Final = 1
 RELOAD_ERROR_MAX: Final = 1000
 """Maximum length in bytes of the reason why a reload was rejected."""
@@ -45,7 +47,7 @@ class KillNode:
 
 @record
 class RingReenable:
-    """An obsolete message that nodes no longer send or act on."""
+    """corosync's obsolete request to re-enable a faulty redundant ring. Nodes no longer send it or act on it."""
 
     nodeid: NodeId
     cookie: int
@@ -53,7 +55,9 @@ class RingReenable:
 
 @record
 class ReloadConfig:
-    """A request that all nodes reload their configuration. `cookie` identifies the requesting client to the sender."""
+    """A request that all nodes reload their configuration. The sending node uses `cookie` to find the client that
+    asked.
+    """
 
     nodeid: NodeId
     cookie: int
@@ -72,13 +76,13 @@ class CryptoReconfig:
 
 @record
 class ReloadResult:
-    """The sender's result of a cluster-wide reload that node `asker` requested."""
+    """A node's report on whether it accepted a cluster-wide configuration reload, which node `asker` requested."""
 
     asker: NodeId
     cookie: int
-    """The cookie of the reload request."""
+    """The identifier copied from the reload request, which matches this result to that request."""
     error: str | None
-    """The reason for rejecting the file, or None if it was accepted."""
+    """The reason why the node rejected the reloaded configuration file, or None if it accepted the file."""
 
 
 _HEADER: Final = Struct("<i4xi4x")
@@ -138,7 +142,7 @@ def encode_ring_reenable(reenable: RingReenable) -> bytes:
 
 
 def decode_ring_reenable(data: bytes) -> RingReenable:
-    """Decode a ring re-enable. Raise BadPacket if it is malformed."""
+    """Decode corosync's obsolete request to re-enable a redundant ring. Raise BadPacket if it is malformed."""
     return RingReenable(*_decode_source(data))
 
 
@@ -174,5 +178,8 @@ def decode_reload_result(data: bytes) -> ReloadResult:
     asker, cookie, length, refused = _RESULT.unpack_from(data, SERVICE_HEADER_SIZE)
     text = data[SERVICE_HEADER_SIZE + _RESULT.size :]
     if length > RELOAD_ERROR_MAX or len(text) < length:
-        raise BadPacket("reload result truncated", f"{len(text)} of {length} bytes of text")
+        raise BadPacket(
+            "reload result truncated",
+            f"the error text is declared as {length} bytes (limit {RELOAD_ERROR_MAX}), and {len(text)} are present",
+        )
     return ReloadResult(asker, cookie, text[:length].decode("utf-8", "replace") if refused else None)

@@ -19,25 +19,26 @@ IDENT_SIZE: Final = 16
 NO_IDENT: Final = bytes(IDENT_SIZE)
 
 REASON_MAX: Final = 1024
-"""Maximum length of a reason, in bytes of UTF-8."""
+"""Maximum length, in UTF-8 bytes, of the text that explains why a configuration change was rejected or failed."""
 
 DATA_MAX: Final = MESSAGE_SIZE_MAX - 1024
-"""Maximum size in bytes of a change or a configuration text in a message."""
+"""Maximum size in bytes of the configuration change or configuration text that one message carries."""
 
 VERSION_LIMIT: Final = 1 << 62
-"""The upper limit of configuration versions. No legitimate version comes close, and accepting such a number would leave
-no room for later versions."""
+"""The upper limit of configuration version numbers. It keeps a bad message from using up all remaining numbers."""
 
 FLAG_CONFIRMED: Final = 1
 FLAG_REVERTED: Final = 2
 FLAG_FIRM: Final = 4
 FLAG_UNDERSTANDS_UNABLE: Final = 8
-"""State flag: the sender understands the UNABLE message ("cannot store this change"), which is sent only if all members
-do."""
+"""Flag by which a node announces that it understands the UNABLE message ("cannot store this configuration change").
+
+That message is used only if all members set this flag.
+"""
 
 
 class ChangesFunction(IntEnum):
-    """The function code of a changes message."""
+    """The message types of the "changes" service, which replicates the cluster configuration."""
 
     STATE = 0
     RECORD = 1
@@ -55,14 +56,13 @@ class ChangesFunction(IntEnum):
 
 @record
 class State:
-    """The sender's position in the replicated configuration, sent during synchronization.
+    """A node's report of its committed and pending configuration changes, sent during service synchronization.
 
-    `version` and `ident` identify the last change that the sender knows to be committed, and `digest` is a hash of the
-    resulting settings. `highest` is the highest version that it has accepted.
+    `version` and `ident` identify its last committed change, and `digest` is a hash of the resulting settings.
+    `highest` is the highest version that it has ever accepted.
 
-    The `accepted_` fields describe a later proposal that the sender has accepted: its ring, its number in that ring,
-    the change, and the ring's members. An all-zero `accepted_ident` means an empty proposal; an `accepted_seq` of 0
-    means that there is none.
+    The `accepted_` fields describe a proposed change that it has accepted but not committed, and the ring in which that
+    was proposed. `accepted_seq` is 0 if there is none. `accepted_ident` is all zeros for a no-op proposal.
     """
 
     ring: RingId
@@ -114,9 +114,9 @@ class Rejected:
 
 @record
 class Unable:
-    """The notice that the sender would accept the proposed configuration change `number`, but cannot store it on disk.
+    """A node's notice that it finds the proposed configuration change `number` valid, but cannot store it on disk.
 
-    `remembers` means that its disk may still hold a previously accepted change.
+    `remembers` is true if an earlier proposal may still be stored on that node's disk.
     """
 
     ring: RingId
@@ -127,7 +127,7 @@ class Unable:
 
 @record
 class Commit:
-    """The decision to commit the proposed configuration change `number`, which all members have prepared."""
+    """The decision to commit the proposed configuration change `number`, after all members have stored it on disk."""
 
     ring: RingId
     number: int
@@ -135,7 +135,7 @@ class Commit:
 
 @record
 class Withdraw:
-    """The notice that the proposed configuration change `number` has failed. It is followed by an empty proposal."""
+    """The notice that the proposed configuration change `number` has failed. A no-op proposal then supersedes it."""
 
     ring: RingId
     number: int
@@ -144,7 +144,7 @@ class Withdraw:
 
 @record
 class Confirm:
-    """The confirmation that a quorate ring works with configuration version `version`."""
+    """The notice that configuration version `version` is known to work, because a ring that uses it has quorum."""
 
     ring: RingId
     version: int
@@ -153,8 +153,10 @@ class Confirm:
 
 @record
 class Revert:
-    """The notice that quorum was not regained with configuration version `version`. The previous version is active
-    until quorum returns."""
+    """The notice of a rollback: the cluster did not regain quorum after switching to configuration version `version`.
+
+    The previous version is used until quorum returns.
+    """
 
     ring: RingId
     version: int
@@ -195,7 +197,9 @@ _CHECKED: Final = Struct("<IQ16sH")
 
 
 def encode_changes(message: ChangesMessage) -> bytes:
-    """Encode a whole message. Raise ValueError if its reason or data is too long."""
+    """Encode a configuration replication message, with its header. Raise ValueError if a text or data field is too
+    long.
+    """
     function, body = _encode(message)
     size = SERVICE_HEADER_SIZE + len(body)
     return encode_service_header(SERVICE_CHANGES, function, size) + body
@@ -237,12 +241,17 @@ def _encode(message: ChangesMessage) -> tuple[ChangesFunction, bytes]:
 
 def _sized(data: bytes, size_max: int) -> bytes:
     if len(data) > size_max:
-        raise ValueError(f"field of a configuration change message is too long: {len(data)} bytes, at most {size_max}")
+        raise ValueError(
+            f"field of a configuration change message is too long: {len(data)} bytes, expected at most {size_max}"
+        )
     return data
 
 
 def decode_changes(function: int, message: bytes) -> ChangesMessage:
-    """Decode a message whose header names `function`, ignoring trailing bytes. Raise BadPacket if it is malformed."""
+    """Decode a configuration replication message of type `function`. Raise BadPacket if it is malformed.
+
+    Trailing bytes are ignored.
+    """
     reader = _Reader(message)
     match function:
         case ChangesFunction.STATE:
@@ -271,18 +280,25 @@ def decode_changes(function: int, message: bytes) -> ChangesMessage:
             rep, seq, ident, size = reader.take(_CHECKED)
             return Checked(RingId(rep, seq), ident, reader.text(size))
         case _:
-            raise BadPacket("changes unknown function", str(function))
+            raise BadPacket(
+                "changes unknown function", f"a configuration replication message has the unknown type {function}"
+            )
 
 
 def _decode_state(reader: "_Reader") -> State:
     rep, seq, version, ident, digest, flags, highest, *accepted, count = reader.take(_STATE)
     if count > PROCESSOR_COUNT_MAX:
-        raise BadPacket("changes members", f"{count} members, expected at most {PROCESSOR_COUNT_MAX}")
+        raise BadPacket(
+            "changes members",
+            f"a configuration replication message lists {count} members, expected at most {PROCESSOR_COUNT_MAX}",
+        )
     members = reader.take(Struct(f"<{count}I"))
     accepted_seq, number, accepted_version, accepted_ident = accepted
     if max(version, highest, accepted_version) >= VERSION_LIMIT:
         raise BadPacket(
-            "changes absurd version", f"{max(version, highest, accepted_version)}, expected below {VERSION_LIMIT}"
+            "changes absurd version",
+            f"a peer reports configuration version {max(version, highest, accepted_version)}, "
+            f"expected below {VERSION_LIMIT}",
         )
     known = (version, ident, digest, flags, highest)
     return State(RingId(rep, seq), *known, accepted_seq, number, accepted_version, accepted_ident, members)
@@ -296,7 +312,9 @@ class _Reader:
     def take(self, struct: Struct) -> tuple[Any, ...]:
         if len(self._message) < self._at + struct.size:
             raise BadPacket(
-                "changes message truncated", f"{len(self._message)} bytes, expected at least {self._at + struct.size}"
+                "changes message truncated",
+                f"a configuration replication message has {len(self._message)} bytes, "
+                f"expected at least {self._at + struct.size}",
             )
         fields = struct.unpack_from(self._message, self._at)
         self._at += struct.size
@@ -305,7 +323,11 @@ class _Reader:
     def data(self, size: int, size_max: int) -> bytes:
         data = self._message[self._at : self._at + size]
         if size > size_max or len(data) < size:
-            raise BadPacket("changes message truncated", f"{len(data)} bytes of {size}")
+            raise BadPacket(
+                "changes message truncated",
+                f"a field of a configuration replication message is declared as {size} bytes "
+                f"(limit {size_max}), and {len(data)} are present",
+            )
         return bytes(data)
 
     def text(self, size: int) -> str:

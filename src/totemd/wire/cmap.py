@@ -40,7 +40,7 @@ class CmapItem:
 
 @record
 class CmapValues:
-    """A list of the sender's keys. `reason` is the value of a CmapReason."""
+    """A message with some of the sender's cmap keys and their values. `reason` says why it was sent (a CmapReason)."""
 
     reason: int
     items: tuple[CmapItem, ...]
@@ -82,7 +82,7 @@ def decode_cmap_values(data: bytes) -> CmapValues:
 def _decode_item(data: bytes, offset: int) -> tuple[CmapItem, int]:
     start = offset + _ITEM.size
     if start > len(data):
-        raise BadPacket("cmap item truncated", f"{len(data)} bytes")
+        raise BadPacket("cmap item truncated", f"the message has {len(data)} bytes, expected at least {start}")
     length, name, kind, size = _ITEM.unpack_from(data, offset)
     if length > CMAP_KEY_MAX:
         raise BadPacket("cmap key too long", f"{length} bytes, expected at most {CMAP_KEY_MAX}")
@@ -90,7 +90,9 @@ def _decode_item(data: bytes, offset: int) -> tuple[CmapItem, int]:
         raise BadPacket("cmap value too long", f"{size} bytes, expected at most {CMAP_VALUE_MAX}")
     end = start + size
     if end + _padding(size) > len(data):
-        raise BadPacket("cmap value truncated", f"{len(data)} bytes")
+        raise BadPacket(
+            "cmap value truncated", f"the message has {len(data)} bytes, expected at least {end + _padding(size)}"
+        )
     return CmapItem(name[:length], kind, data[start:end]), end + _padding(size)
 
 
@@ -113,6 +115,9 @@ def config_version_of(values: CmapValues) -> int | None:
             if item.type == _TYPE_NONE:
                 return 0
             if item.type != _TYPE_U64 or len(item.value) != 8:
-                raise BadPacket("cmap config version", f"type {item.type}, {len(item.value)} bytes, expected a u64")
+                raise BadPacket(
+                    "cmap config version",
+                    f"a peer's totem.config_version has type {item.type} and {len(item.value)} bytes, expected a u64",
+                )
             return int.from_bytes(item.value, "little")
     return None

@@ -41,7 +41,7 @@ class CpgReason(IntEnum):
 
 
 class CpgFragment(IntEnum):
-    """The position of a partial mcast within a message that the client fragmented."""
+    """Whether a fragment is the first, a middle or the last one of a large cpg message."""
 
     FIRST = 1
     CONTINUED = 2
@@ -67,14 +67,19 @@ class JoinListEntry:
 
 @record
 class JoinList:
-    """The sender's group memberships. All its join lists in one synchronization round are combined."""
+    """A list of the sending node's processes and their cpg groups, sent during synchronization.
+
+    A long list is split over several messages, which the receiver combines.
+    """
 
     entries: tuple[JoinListEntry, ...]
 
 
 @record
 class DownList:
-    """The nodes that the sender has lost since its last synchronization. Used only for logging."""
+    """The nodes that, in the sender's view, have left the ring since the last synchronization. Used only for
+    logging.
+    """
 
     old_members: int
     left: tuple[NodeId, ...]
@@ -82,7 +87,10 @@ class DownList:
 
 @record
 class Mcast:
-    """A client's message. `nodeid` and `cookie` are for the sender's own use; receivers use the ring's sender id."""
+    """A message that a client multicasts to a cpg group.
+
+    Only the sending node uses `nodeid` and `cookie`. Receivers take the sender's id from the Totem header.
+    """
 
     group: bytes
     pid: int
@@ -115,10 +123,10 @@ _DOWN_LIST_SIZE: Final = _DOWN_LIST_HEADER.size + 4 * PROCESSOR_COUNT_MAX
 _DOWN_LIST_OLD_SIZE: Final = 1560
 
 MCAST_OVERHEAD: Final = _MCAST.size
-"""Size in bytes of an mcast's headers."""
+"""Size in bytes of the headers before the payload of a cpg multicast message."""
 
 PARTIAL_MCAST_OVERHEAD: Final = _PARTIAL.size
-"""Size in bytes of a partial mcast's headers."""
+"""Size in bytes of the headers before the payload in one fragment of a large cpg message."""
 
 
 _MCAST_IDENT: Final = (_SERVICE | 3).to_bytes(4, "little")
@@ -149,7 +157,7 @@ def encode_proc_join(change: ProcChange) -> bytes:
 
 
 def decode_proc_join(data: bytes) -> ProcChange:
-    """Decode a process's join. Raise BadPacket if it is malformed."""
+    """Decode the notice that a process has joined a cpg group. Raise BadPacket if it is malformed."""
     return _decode_proc_change(data)
 
 
@@ -159,7 +167,7 @@ def encode_proc_leave(change: ProcChange) -> bytes:
 
 
 def decode_proc_leave(data: bytes) -> ProcChange:
-    """Decode a process's leave. Raise BadPacket if it is malformed."""
+    """Decode the notice that a process has left a cpg group. Raise BadPacket if it is malformed."""
     return _decode_proc_change(data)
 
 
@@ -172,12 +180,12 @@ def encode_join_list(joins: JoinList) -> bytes:
 
 
 def decode_join_list(data: bytes) -> JoinList:
-    """Decode a join list, whose entry count follows from the header's size. Raise BadPacket if it is malformed."""
+    """Decode a node's list of its processes and their cpg groups. Raise BadPacket if it is malformed."""
     if len(data) < _JOIN_LIST_HEADER.size:
         raise BadPacket("cpg join list truncated", f"{len(data)} bytes, expected at least {_JOIN_LIST_HEADER.size}")
     _, size = _JOIN_LIST_HEADER.unpack_from(data)
     if not _JOIN_LIST_HEADER.size <= size <= len(data):
-        raise BadPacket("cpg join list truncated", f"{len(data)} bytes of {size}")
+        raise BadPacket("cpg join list truncated", f"the message has {len(data)} bytes, but its header declares {size}")
     body = memoryview(data)[_JOIN_LIST_HEADER.size : size]
     if len(body) % _JOIN_LIST_ENTRY.size:
         raise BadPacket("cpg join list size", f"a join list of {size} bytes ends in the middle of an entry")
@@ -187,7 +195,7 @@ def decode_join_list(data: bytes) -> JoinList:
 
 
 def encode_down_list(down: DownList) -> bytes:
-    """Encode the list of nodes that this node has lost, at most PROCESSOR_COUNT_MAX."""
+    """Encode the cpg down list: the nodes that have left the ring. It holds at most PROCESSOR_COUNT_MAX nodes."""
     header = _DOWN_LIST_HEADER.pack(_SERVICE | CpgFunction.DOWN_LIST, _DOWN_LIST_SIZE, down.old_members, len(down.left))
     return (header + b"".join(nodeid.to_bytes(4, "little") for nodeid in down.left)).ljust(_DOWN_LIST_SIZE, b"\0")
 
@@ -198,7 +206,9 @@ def decode_down_list(data: bytes) -> DownList:
         raise BadPacket("cpg down list truncated", f"{len(data)} bytes, expected at least {_DOWN_LIST_SIZE}")
     _, _, old_members, count = _DOWN_LIST_HEADER.unpack_from(data)
     if count > PROCESSOR_COUNT_MAX:
-        raise BadPacket("cpg down list count", f"{count} nodes, expected at most {PROCESSOR_COUNT_MAX}")
+        raise BadPacket(
+            "cpg down list count", f"the message lists {count} nodes, expected at most {PROCESSOR_COUNT_MAX}"
+        )
     left = Struct(f"<{count}I").unpack_from(data, _DOWN_LIST_HEADER.size)
     return DownList(old_members, left)
 
@@ -235,7 +245,7 @@ def decode_mcast(data: bytes) -> Mcast:
     _, _, length, name, size, pid, nodeid, cookie = _MCAST.unpack_from(data)
     end = MCAST_OVERHEAD + size
     if end > len(data):
-        raise BadPacket("cpg mcast truncated", f"{len(data)} bytes of {end}")
+        raise BadPacket("cpg mcast truncated", f"the message has {len(data)} bytes, but its header declares {end}")
     if length > CPG_NAME_MAX:
         raise BadPacket("cpg group name too long", f"{length} bytes, expected at most {CPG_NAME_MAX}")
     return Mcast(name[:length], pid, nodeid, cookie, data[MCAST_OVERHEAD:end])
@@ -247,7 +257,7 @@ def is_mcast(data: bytes) -> bool:
 
 
 def encode_mcast_head(group: bytes, pid: int, nodeid: NodeId, size: int) -> bytes:
-    """Encode the mcast headers for a payload of `size` bytes, with a cookie of 0."""
+    """Encode the headers of a cpg multicast message with a payload of `size` bytes. The cookie field is set to 0."""
     return _MCAST.pack(_SERVICE | 3, MCAST_OVERHEAD + size, len(group), group, size, pid, nodeid, 0)
 
 
@@ -286,7 +296,9 @@ def decode_partial_mcast(data: bytes) -> PartialMcast:
     _, _, length, name, total, size, pid, kind, nodeid, cookie = _PARTIAL.unpack_from(data)
     end = PARTIAL_MCAST_OVERHEAD + size
     if end > len(data):
-        raise BadPacket("cpg partial mcast truncated", f"{len(data)} bytes of {end}")
+        raise BadPacket(
+            "cpg partial mcast truncated", f"the message has {len(data)} bytes, but its header declares {end}"
+        )
     if not CpgFragment.FIRST <= kind <= CpgFragment.LAST:
         raise BadPacket("cpg partial mcast kind", f"invalid fragment type {kind}, expected 1 to 3")
     return PartialMcast(_name(length, name), pid, kind, total, nodeid, cookie, data[PARTIAL_MCAST_OVERHEAD:end])

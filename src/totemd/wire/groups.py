@@ -16,16 +16,18 @@ from totemd.errors import BadPacket
 from totemd.record import record
 
 SERVICE_GROUP: Final = b"a"
-"""The group for service messages."""
+"""The name of the Totem group (as in corosync's totempg) that carries the messages of cpg, cfg and the other
+services.
+"""
 SYNC_GROUP: Final = b"sync"
-"""The group for synchronization messages."""
+"""The name of the Totem group (as in corosync's totempg) that carries service synchronization messages."""
 
 GROUP_NAMES_MAX: Final = 16
-"""Maximum groups that one message may name. corosync always names exactly one."""
+"""Maximum number of destination groups in one message's header. corosync always uses exactly one."""
 
 GROUP_PACKET_HEADER_SIZE: Final = 8
 PIECE_OVERHEAD: Final = 2
-"""Bytes that each message or fragment in a packet adds to the packet's table of lengths."""
+"""Size in bytes of the length field that a packet's header has for each message or fragment in the packet."""
 PART_OVERHEAD: Final = GROUP_PACKET_HEADER_SIZE + PIECE_OVERHEAD
 """Bytes of header before the data, in a packet that holds a single message or fragment."""
 
@@ -61,7 +63,9 @@ def decode_group_packet(payload: bytes) -> GroupPacket:
     _, _, fragmented, continuation, count = _HEADER.unpack_from(payload)
     start = GROUP_PACKET_HEADER_SIZE + PIECE_OVERHEAD * count
     if size < start:
-        raise BadPacket("group packet truncated", f"{size} bytes for {count} pieces")
+        raise BadPacket(
+            "group packet truncated", f"{size} bytes are too few for the {count} messages that its header declares"
+        )
     if count == 0:
         raise BadPacket("group packet empty")
     table = _LENGTHS[count] if count < len(_LENGTHS) else Struct(f"<{count}H")
@@ -76,9 +80,10 @@ def decode_group_packet(payload: bytes) -> GroupPacket:
 
 
 def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
-    """Return the message bodies of a packet that holds only whole messages, all with the group header `header`.
+    """Return the bodies of the messages packed into a packet, on the fast path.
 
-    Return None for any other packet, valid or not.
+    Return None unless the packet is valid, holds no fragments, and all its messages start with the group header
+    `header`.
     """
     size = len(payload)
     if size < GROUP_PACKET_HEADER_SIZE:
@@ -99,11 +104,9 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
 
 
 def continued_as(payload: bytes, continuation: int) -> int:
-    """Return the fragment number that the next packet must continue, if `payload` holds only a middle fragment of a
-    message.
+    """Return the fragment number of a packet that holds only the expected middle fragment of a message; otherwise 0.
 
-    The packet's continuation number must equal `continuation`. Return 0 for any other packet, valid or not. The
-    fragment begins at offset PART_OVERHEAD.
+    `continuation` is the fragment number of the sender's previous packet. The data starts at offset PART_OVERHEAD.
     """
     size = len(payload) - PART_OVERHEAD
     # Compiled code reads single bytes without allocating an object.
@@ -148,10 +151,14 @@ def decode_group_message(message: bytes) -> tuple[tuple[bytes, ...], bytes]:
         raise BadPacket("group header truncated", f"{size} bytes, expected at least {_U16.size}")
     (count,) = _U16.unpack_from(message)
     if not 1 <= count <= GROUP_NAMES_MAX:
-        raise BadPacket("group header count", f"{count} groups, expected 1 to {GROUP_NAMES_MAX}")
+        raise BadPacket(
+            "group header count", f"the message is addressed to {count} groups, expected 1 to {GROUP_NAMES_MAX}"
+        )
     start = _U16.size + PIECE_OVERHEAD * count
     if size < start:
-        raise BadPacket("group header truncated", f"{size} bytes for {count} groups")
+        raise BadPacket(
+            "group header truncated", f"{size} bytes are too few for the {count} group names that it declares"
+        )
     names = []
     for length in _LENGTHS[count].unpack_from(message, _U16.size):
         names.append(message[start : start + length])

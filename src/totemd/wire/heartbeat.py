@@ -1,4 +1,6 @@
-"""The failure detector's packets (protocol/, chapter "Failure detection"); `packets` adds their header."""
+"""Encoding of the failure detector's heartbeats and link test packets, without the common packet header (protocol/,
+chapter "Failure detection").
+"""
 
 from enum import IntEnum
 from functools import lru_cache
@@ -13,38 +15,41 @@ from totemd.record import record
 
 # Flags of a heartbeat
 ASKS: Final = 1
-"""The sender asks receivers to send heartbeats too."""
+"""Heartbeat flag: the sender asks the receivers to send heartbeats too."""
 URGENT: Final = 2
 """Heartbeat flag: the sender's quorum lease is about to expire, so receivers should reply immediately."""
 OPERATIONAL: Final = 4
 """Heartbeat flag: the sender is in an installed ring, and is not forming a new one."""
 STALLED: Final = 8
-"""The sender's ring makes no progress."""
+"""Heartbeat flag: the sender's ring has stopped making progress."""
 SHORTENS: Final = 16
 """Heartbeat flag: a planned pause has ended early, so the sender cuts its extended quorum leases back to the normal
 duration.
 """
 RENOUNCES: Final = 32
-"""Heartbeat flag: the sender no longer relies on any quorum lease from this ring, because it was removed from the
-nodelist."""
+"""Heartbeat flag: the sender has been removed from the nodelist, and no longer counts the other members' votes."""
 
 # Flags of a report about a peer
 PROBING: Final = 1
-"""The sender sends probes to the peer, and wants probes from it."""
+"""Flag in a heartbeat's report on a peer: the sender is testing their link, and asks the peer to send test packets
+too.
+"""
 PROBED: Final = 2
 """Flag in a report on a peer: the sender receives both small and full-size test packets from that peer."""
 OBJECTS: Final = 4
-"""Flag in a report on a peer: the sender itself wants that peer to stay out of the ring for now. The other members of
-the sender's ring read this flag."""
+"""Flag in a heartbeat's report on a quarantined peer: the sender tells its fellow members not to readmit that peer
+yet.
+"""
 WAITING: Final = 8
 """Flag in a report on a peer: that peer is quarantined, and must still wait before it may try to rejoin."""
 GONE: Final = 16
-"""Flag in a report on a peer: the sender has received that peer's leave, or the last will sent after its crash."""
+"""Flag in a heartbeat's report on a peer: the sender has been notified that the peer shut down or crashed."""
 HOST_ANSWERS: Final = 32
-"""The peer's daemon is silent while its host answers."""
+"""Flag in a heartbeat's report on a peer: the peer's daemon does not respond, but its host answers pings."""
 REFUSES: Final = 64
-"""Flag in a report on a peer: the sender or another member of its ring wants that peer to stay out. The peer reads this
-flag."""
+"""Flag in a heartbeat's report on a quarantined peer: it tells that peer that the sender's ring will not readmit it
+yet.
+"""
 
 
 class Condition(IntEnum):
@@ -56,7 +61,9 @@ class Condition(IntEnum):
     SILENT = 2
     """No packets from the peer arrive at the reporting node."""
     DEAF = 3
-    """Packets arrive, but the peer does not answer: the fault is in the other direction."""
+    """The peer's packets arrive at the reporting node, but the reporting node's packets do not seem to reach the
+    peer.
+    """
     NO_UNICAST = 4
     NO_LARGE = 5
     LOSSY = 6
@@ -64,21 +71,23 @@ class Condition(IntEnum):
 
 
 class PeerReport(NamedTuple):
-    """A heartbeat's report on the sender's link from one peer.
+    """The part of a heartbeat that describes the sender's link from one peer.
 
-    It is a tuple for speed: 32 nodes decode 30 000 reports per round of heartbeats.
+    It is a named tuple for speed: a 32-node cluster decodes 30 000 of these per heartbeat interval.
     """
 
     nodeid: NodeId
     echo: int
     """The number of the newest heartbeat received from the peer, or 0."""
     held_ms: int
-    """Milliseconds since the sender received the peer's newest heartbeat, whose number is in `echo`."""
+    """Milliseconds between receiving the peer's newest heartbeat and sending this report."""
     grant_ms: int
-    """The duration of the quorum lease granted to the peer, or 0 for none. It counts from when the peer sent the
-    heartbeat whose number is in `echo`."""
+    """The duration in ms of the quorum lease that the sender grants to the peer, or 0 for none.
+
+    The lease starts when the peer sent the heartbeat that this report acknowledges.
+    """
     probes: int
-    """The number of the last probe that was sent to the peer."""
+    """The sequence number of the last link test packet sent to the peer, from which the peer detects losses."""
     round_trip_ms: int
     loss_percent: int
     condition: int
@@ -101,7 +110,9 @@ class Heartbeat:
 
 @record
 class Probe:
-    """A unicast that tests a path. Those with even numbers are padded to the size of a full packet."""
+    """A unicast packet that tests the network path to a peer. Every second one is padded to full size, to test the
+    MTU.
+    """
 
     sender: NodeId
     number: int
@@ -130,7 +141,9 @@ def unpack_heartbeat(sender: NodeId, flags: int, body: bytes) -> Heartbeat:
     rep, seq, number, count = _HEAD.unpack_from(body)
     end = _HEAD.size + count * _REPORT.size
     if count > PROCESSOR_COUNT_MAX or len(body) < end:
-        raise BadPacket("heartbeat truncated", f"{count} reports in {len(body)} bytes")
+        raise BadPacket(
+            "heartbeat truncated", f"its body of {len(body)} bytes declares too many link reports ({count})"
+        )
     reports = map(tuple.__new__, repeat(PeerReport), _REPORT.iter_unpack(body[_HEAD.size : end]))
     return Heartbeat(sender, flags, RingId(rep, seq), number, tuple(reports))
 
@@ -143,13 +156,17 @@ def pack_probe(probe: Probe) -> bytes:
 def unpack_probe(sender: NodeId, body: bytes) -> Probe:
     """Decode the body of a probe. Raise BadPacket if it is truncated."""
     if len(body) < _PROBE.size:
-        raise BadPacket("probe truncated", f"body of {len(body)} bytes, expected at least {_PROBE.size}")
+        raise BadPacket(
+            "probe truncated", f"a link test packet has a body of {len(body)} bytes, expected at least {_PROBE.size}"
+        )
     return Probe(sender, _PROBE.unpack_from(body)[0], len(body) - _PROBE.size)
 
 
 @lru_cache(maxsize=4)
 def _incompressible(size: int) -> bytes:
-    """Return the output of a linear congruential generator. hashlib would load OpenSSL into every daemon."""
+    """Return `size` pseudo-random bytes, as padding that cannot be compressed. hashlib is avoided because it loads
+    OpenSSL.
+    """
     state, padding = 1, bytearray()
     for _ in range(size):
         state = (state * 1664525 + 1013904223) & 0xFFFFFFFF

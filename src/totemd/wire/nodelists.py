@@ -1,6 +1,6 @@
-"""The nodelist that a node appends to its joins and sends to its ring (protocol/, chapter "Nodelists").
+"""Encoding of the nodelist that a node advertises in joins and in a service message (protocol/, chapter "Nodelists").
 
-Peers without this feature ignore both the bytes after a join and the messages of an unknown service.
+Peers that do not support this extension ignore both.
 """
 
 from functools import lru_cache
@@ -26,7 +26,7 @@ FLAG_UNCONFIRMED: Final = 2
 RING_MASK: Final = 0xFFFF
 
 DECODE_CACHE_SIZE: Final = 64
-"""Size of the decoding cache. All members send the same few lists repeatedly."""
+"""Number of decoded nodelists that are cached. Members send the same few nodelists repeatedly."""
 
 _HEAD: Final = Struct(f"<BBBxHHQ{DIGEST_SIZE}s")
 _NODE: Final = Struct("<II")
@@ -44,44 +44,51 @@ class StatedNode:
 
 @lru_cache(4 * PROCESSOR_COUNT_MAX)
 def stated_node(nodeid: NodeId, votes: int, address: str) -> StatedNode:
-    """Return an interned StatedNode. Lists are compared often, and identical objects compare instantly."""
+    """Return a cached nodelist entry with these values. Sharing one object speeds up the frequent comparison of
+    nodelists.
+    """
     return StatedNode(nodeid, votes, address)
 
 
 @record
 class Nodelist:
-    """A nodelist as advertised by a node.
+    """A nodelist that a node advertises to its peers.
 
-    `digest` covers the nodelist and quorum options in the sender's own file, even if the sender follows another list.
+    `digest` is a hash of the nodelist and quorum options in the sender's configuration file. That holds even if the
+    sender advertises a list that it has adopted from other nodes.
     """
 
     transport: int
-    """The sender's transport, as a code from `TRANSPORTS`."""
+    """The numeric code of the sender's transport (udp, udpu or knet)."""
     version: int
-    """config_version of the sender's file."""
+    """The totem.config_version in the sender's configuration file."""
     digest: bytes
     nodes: tuple[StatedNode, ...]
     """The nodes, in ascending order of id."""
     quorate: bool = False
-    """Whether this is the list of a quorate ring to which the sender belongs."""
+    """Whether the sender belongs to a quorate ring that uses this nodelist."""
     ring: int = 0
-    """The low bits (`RING_MASK`) of the ring's sequence number, if this is the nodelist that a ring uses."""
+    """The low 16 bits of the sequence number of the ring that uses this nodelist, if any."""
     unconfirmed: bool = False
-    """Whether some node listed in the sender's configuration file has not yet advertised the same nodelist and
-    quorum options as that file.
+    """Whether the sender still waits for some configured node to confirm that it has the same nodelist and quorum
+    options.
     """
 
     def stated(self, *, unconfirmed: bool) -> "Nodelist":
-        """Return a copy with `unconfirmed` set as given."""
+        """Return a copy of this nodelist with a new `unconfirmed` flag, which says that not all nodes have confirmed
+        the list.
+        """
         return Nodelist(self.transport, self.version, self.digest, self.nodes, self.quorate, self.ring, unconfirmed)
 
     def lists(self, nodeid: NodeId) -> bool:
-        """Return whether the list contains the node."""
+        """Return whether this nodelist contains node `nodeid`."""
         return any(node.nodeid == nodeid for node in self.nodes)
 
 
 def fnv1a(data: bytes) -> bytes:
-    """Return the 64-bit FNV-1a hash, low byte first. Nothing here is secret, and it avoids loading OpenSSL."""
+    """Return the 64-bit FNV-1a hash of `data`, little-endian. A cryptographic hash is not needed, and would load
+    OpenSSL.
+    """
     value = 0xCBF29CE484222325
     for byte in data:
         value = (value ^ byte) * 0x100000001B3 & 0xFFFFFFFFFFFFFFFF
@@ -110,7 +117,8 @@ def decode_nodelist(data: bytes) -> Nodelist:
     """Decode the nodelist at the start of `data`. Raise BadPacket if it is missing or malformed."""
     if len(data) < _HEAD.size or data[0] != FORMAT:
         raise BadPacket(
-            "nodelist of an unknown form", f"{len(data)} bytes, expected format {FORMAT} and at least {_HEAD.size}"
+            "nodelist of an unknown form",
+            f"a peer's nodelist ({len(data)} bytes) must have format version {FORMAT} and at least {_HEAD.size} bytes",
         )
     _, flags, transport, count, ring, version, digest = _HEAD.unpack_from(data)
     if not 1 <= count <= PROCESSOR_COUNT_MAX:
@@ -119,14 +127,17 @@ def decode_nodelist(data: bytes) -> Nodelist:
     at = _HEAD.size
     for _ in range(count):
         if len(data) <= at + _NODE.size:
-            raise BadPacket("nodelist truncated", f"{len(data)} bytes, {count} nodes")
+            raise BadPacket("nodelist truncated", f"{len(data)} bytes do not hold the {count} declared node entries")
         nodeid, votes = _NODE.unpack_from(data, at)
         at += _NODE.size + 1
         end = at + _SIZES.get(data[at - 1], 0)
         if end == at or len(data) < end:
-            raise BadPacket("nodelist truncated", f"{len(data)} bytes, {count} nodes")
+            raise BadPacket("nodelist truncated", f"{len(data)} bytes do not hold the {count} declared node entries")
         if nodeid <= (nodes[-1].nodeid if nodes else 0):
-            raise BadPacket("nodelist not ascending", f"node {nodeid}")
+            raise BadPacket(
+                "nodelist not ascending",
+                f"node {nodeid} is out of order in a peer's nodelist, which must be sorted by id",
+            )
         nodes.append(stated_node(nodeid, votes, str(ip_address(data[at:end]))))
         at = end
     quorate, unconfirmed = bool(flags & FLAG_QUORATE), bool(flags & FLAG_UNCONFIRMED)
@@ -134,7 +145,7 @@ def decode_nodelist(data: bytes) -> Nodelist:
 
 
 def encode_statement(nodelist: Nodelist) -> bytes:
-    """Encode the service message that tells the ring about the nodelist in this node's file."""
+    """Encode the service message that advertises the nodelist of this node's configuration file to the ring."""
     body = encode_nodelist(nodelist)
     return encode_service_header(SERVICE_NODELISTS, STATEMENT_FUNCTION, SERVICE_HEADER_SIZE + len(body)) + body
 

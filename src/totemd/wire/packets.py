@@ -23,7 +23,7 @@ MAGIC: Final = 0xC070
 MAGIC_SWAPPED: Final = 0x70C0
 VERSION: Final = 3
 LEAVE_SENDER: Final = 0
-"""Header node id that turns a join into a leave."""
+"""The special sender id that marks a join message as a leave message."""
 
 
 class PacketType(IntEnum):
@@ -74,52 +74,61 @@ _BEAT_ENTRY: Final = Struct("<IIB")
 _WHISPER: Final = Struct("<HbbbIIIQIB")
 
 FEATURES_MAGIC: Final = 0x3A746F74
-"""The magic number of the feature announcement after a join: "tot:"."""
+"""The magic number ("tot:") that starts the list of supported features that totemd appends to a join message."""
 FEATURES_VERSION: Final = 1
 FEATURE_DIRECT_TOKEN: Final = 1
 FEATURE_NODELIST: Final = 2
-"""A nodelist (`wire.nodelists`) follows the announcement. Decoding removes this bit from the packet's features."""
+"""Feature bit that marks a join or merge detect packet as having the sender's nodelist appended.
+
+The decoder consumes this bit, so decoded packets do not show it.
+"""
 FEATURE_HEARING: Final = 4
-"""Feature bit: reachability data (`wire.hearing`) follows the feature announcement, before the nodelist. Decoding
-removes this bit from the packet's features."""
+"""Feature bit that marks a join or merge detect packet as carrying data on which nodes can reach each other.
+
+The data precedes any appended nodelist. The decoder consumes this bit, so decoded packets do not show it.
+"""
 FEATURE_LAST_WILL: Final = 8
-"""In a leave: this is a last will, sent because the daemon exited without leaving."""
+"""Feature bit in a leave message: the daemon has crashed, and a helper process sent the message on its behalf."""
 FEATURE_HISTORY: Final = 16
-"""The sender takes part in the cluster's history (`services.history`)."""
+"""Feature bit: the sender takes part in replicating the log of cluster events."""
 FEATURE_BEATS: Final = 32
-"""Feature bit: the sender understands periodic link statistics (`Beat`) and unordered unicasts (`UnorderedUnicast`)."""
+"""Feature bit: the sender understands totemd's periodic link statistics packets and unordered unicast messages."""
 FEATURE_AT_ONCE: Final = 64
 """Feature bit: after a membership change, the sender can synchronize all services together instead of one after
 another."""
 FEATURE_GAPS: Final = 128
-"""The sender serves direct retransmit requests (`Gap`)."""
+"""Feature bit: the sender answers retransmit requests that are sent to it by unicast, rather than in the token."""
 
 # Header byte 4 of a join, which corosync and older versions leave 0 and ignore.
 JOIN_LEASE: Final = 1
-"""The sender takes part in failure detection and the quorum lease."""
+"""Join flag: the sender runs totemd's failure detector and uses quorum leases."""
 JOIN_WAITS: Final = 2
-"""Join flag: the sender does not agree to the new ring yet, because a quorum lease that it granted to a node outside
-that ring has not expired."""
+"""Join flag: the sender asks to delay the new ring until the quorum lease that it granted to a departed node
+expires.
+"""
 JOIN_UNILATERAL: Final = 4
-"""Join flag: the sender declared the nodes in its failed list failed on its own, without the backing of a majority."""
+"""Join flag: the sender's failed list is its own decision, which no majority of nodes supports."""
 JOIN_QUORATE: Final = 8
 JOIN_FRESH: Final = 16
-"""The sender has not been in a ring with others since it started."""
+"""Join flag: the sender has not shared a ring with any other node since it started."""
 JOIN_FLAGS: Final = 31
 
 LEASES_MAGIC: Final = b"tot;"
-"""The magic number of the list of failure timeouts after a commit token."""
+"""The magic bytes that start the list of the members' failure timeouts, which totemd appends to a commit token."""
 LEASE_WITHHELD: Final = 1 << 31
-"""Bit in a member's lease entry in the commit token: its vote does not count yet, because it is still promised to a
-node outside the new ring."""
+"""Flag on a member in the commit token: its vote does not count yet, being still promised to a node outside the new
+ring.
+"""
 
 DIRECT_LAP: Final = 0x0D12EC70
-"""The target_nodeid value of a token that the representative will park at the end of this rotation."""
+"""A magic value for the token's target_nodeid field: the representative will hold the token after this rotation."""
 
 
 @record
 class OrfToken:
-    """The regular (ORF) token. `sender` is the node that sent this hop; `target` is forwarded unchanged."""
+    """Totem's regular (ORF) token. `sender` is the node that last forwarded it; `target` is the header's
+    target_nodeid, which members pass on unchanged.
+    """
 
     sender: NodeId
     target: int
@@ -136,7 +145,9 @@ class OrfToken:
 
 @record
 class Mcast:
-    """A sequenced message. `raw` is the whole datagram, kept for retransmission."""
+    """A multicast message with its sequence number in the ring. `raw` is the whole datagram, kept for
+    retransmission.
+    """
 
     sender: NodeId
     encapsulated: int
@@ -149,7 +160,9 @@ class Mcast:
 
     @property
     def payload(self) -> bytes:
-        """The payload: a group packet or, in a recovery message, a whole mcast of the old ring."""
+        """The bytes after the header: packed application messages or, during recovery, an encapsulated message of
+        the old ring.
+        """
         return self.raw[MCAST_HEADER_SIZE:]
 
 
@@ -161,14 +174,14 @@ class MergeDetect:
     system_from: NodeId
     ring: RingId
     nodelist: bytes = b""
-    """The sender's encoded nodelist, as in a join."""
+    """The encoded nodelist that the sender advertises; empty if it is not included."""
     heard: bytes = b""
-    """The encoded list of nodes that the sender hears (`wire.hearing`); empty if it is not included."""
+    """The encoded list of nodes from which the sender receives packets; empty if it is not included."""
 
 
 @record
 class HoldCancel:
-    """A request that the representative release the parked token, because a member wants to send."""
+    """A request that the representative stop holding the token of an idle ring, because a member wants to send."""
 
     sender: NodeId
     ring: RingId
@@ -184,15 +197,17 @@ class Join:
     proc_list: tuple[NodeId, ...]
     failed_list: tuple[NodeId, ...]
     features: int = 0
-    """The FEATURE_ bits that the sender supports. corosync announces none."""
+    """The bit mask of totemd protocol extensions that the sender supports; 0 for a corosync node."""
     nodelist: bytes = b""
     """The sender's encoded nodelist; empty if it is not included."""
     hearing: bytes = b""
     """The reachability table that older versions append (`wire.hearing`); it is not used."""
     clipped: bool = False
-    """Whether the receiver removed barred nodes from the lists, so that the join does not count towards consensus."""
+    """Whether this node removed disallowed nodes from the received join's lists. Such a join does not count for
+    consensus.
+    """
     flags: int = 0
-    """The JOIN_ bits. They are valid only in a join with a feature announcement."""
+    """The bit mask of totemd's join flags (the JOIN_* constants); 0 if the sender announces no totemd extensions."""
 
     @property
     def is_leave(self) -> bool:
@@ -207,7 +222,9 @@ class Join:
 
 @record
 class CommitEntry:
-    """One member's position in its old ring; all zero until the member has filled it in."""
+    """One member's entry in the commit token: its old ring id, aru and delivery state. All zero until it is filled
+    in.
+    """
 
     ring: RingId
     aru: int
@@ -217,7 +234,9 @@ class CommitEntry:
 
 @record
 class CommitToken:
-    """The proposal of a new ring, with `members` in ascending order and one entry for each."""
+    """Totem's commit token, which proposes a new ring. It lists the members in ascending order, each with its
+    recovery state.
+    """
 
     sender: NodeId
     token_seq: int
@@ -226,16 +245,18 @@ class CommitToken:
     members: tuple[NodeId, ...]
     entries: tuple[CommitEntry, ...]
     leases: tuple[int, ...] = ()
-    """Each member's failure timeout in ms, possibly with the LEASE_WITHHELD bit; 0 until the member has filled it in.
-    Empty if any member does not take part in the quorum lease."""
+    """Each member's failure timeout in ms; 0 until filled in. Empty if any member does not use quorum leases.
+
+    The top bit marks a member whose vote is still promised to a node outside the new ring.
+    """
 
 
 @record
 class TokenAsk:
-    """A request by node `asker` to borrow the idle token, so that it can send without waiting for a rotation.
+    """A request by node `asker` to borrow the token of an idle ring, so that it can send without waiting for a
+    rotation.
 
-    `token_seq` is that of the last token that `asker` saw. `hops` counts how often nodes without the token have
-    forwarded the request.
+    `token_seq` is that of the last token that `asker` saw. `hops` counts how often the request has been forwarded.
     """
 
     sender: NodeId
@@ -246,21 +267,23 @@ class TokenAsk:
 
 
 class Lap(IntEnum):
-    """Whether, and for how long, the representative should let the token rotate when a member returns it after
-    borrowing it."""
+    """A member's request, when it returns a borrowed token, for what follows: no rotation, one, or continuous
+    rotation.
+    """
 
     NONE = 0
     ONE = 1
     """Send the token around the ring once."""
     BUSY = 2
-    """Keep rotating, because several nodes want to send."""
+    """Keep the token rotating around the ring, because several nodes want to send."""
 
 
 @record
 class TokenLoan:
-    """The packet that passes the idle token directly to a member that wants to send, or back to the representative.
+    """The packet that passes an idle ring's token directly to a member that wants to send, or back to the
+    representative.
 
-    A rotation has confirmed that all members have the messages up to `base`. `age_us` is the time since the token last
+    `base` is the sequence number up to which all members have every message. `age_us` is the time since the token last
     rotated.
     """
 
@@ -275,8 +298,9 @@ class TokenLoan:
 
 @record
 class TokenTaken:
-    """The acknowledgement that a directly passed token (`TokenLoan`) has arrived, sent in reply to a duplicate of
-    it."""
+    """The acknowledgement of a token that was passed directly, out of ring order. It is sent only if that token is
+    repeated.
+    """
 
     sender: NodeId
     ring: RingId
@@ -285,7 +309,7 @@ class TokenTaken:
 
 @record
 class Gap:
-    """A direct retransmit request for `count` messages, starting at sequence number `first`."""
+    """A unicast request that a member retransmit `count` messages, starting at sequence number `first`."""
 
     sender: NodeId
     ring: RingId
@@ -295,7 +319,9 @@ class Gap:
 
 @record
 class Alive:
-    """The heartbeat of older versions. It is decoded so that it does not count as an error, and otherwise ignored."""
+    """The heartbeat packet of older totemd versions. It is decoded so that it does not count as an error, and then
+    ignored.
+    """
 
     sender: NodeId
     ring: RingId
@@ -304,8 +330,10 @@ class Alive:
     asks: bool
     """Whether the receivers should send their own Alive packets."""
     seen: tuple[tuple[int, int], ...]
-    """For each member in ascending order: the ms since any node heard it (NOT_HEARD if none has since the token became
-    late), and the status of its host."""
+    """One pair for each member, in order of node id: milliseconds since any node heard from it, and its host's status.
+
+    The time is 0xFFFF for a member that no node has heard since the token became overdue.
+    """
 
 
 NOT_HEARD: Final = 0xFFFF
@@ -318,14 +346,14 @@ class Beat:
     sender: NodeId
     ring: RingId
     number: int
-    """A counter that increases by one with each beat."""
+    """The sequence number of this link statistics packet, counted per sender."""
     asked_again: int
     """The number of packets whose retransmission the sender has requested since it started."""
     heard: tuple[tuple[int, int, int], ...]
-    """The sender's statistics on the periodic `Beat` packets of each member, in ascending order of node id.
+    """The sender's reception statistics for each member, in order of node id; empty if they do not fit into the packet.
 
-    Each entry holds the number of the last packet received, its age in µs, and the loss rate in 200ths (or NOT_KNOWN).
-    Empty if the list does not fit.
+    An entry holds the number of the last statistics packet received from that member, that packet's age in µs, and the
+    loss rate in units of 0.5 % (255 if unknown).
     """
 
 
@@ -334,7 +362,9 @@ NOT_KNOWN: Final = 0xFF
 
 @record
 class UnorderedUnicast:
-    """An unordered unicast from a process to the members of its group on one other node."""
+    """A client's message to the members of its cpg group on one other node. It bypasses the total order, and may be
+    lost.
+    """
 
     sender: NodeId
     ring: RingId
@@ -375,7 +405,7 @@ def _decode_token(data: bytes) -> OrfToken:
                 "token retransmit list too long", f"{count} entries, expected 0 to {RETRANSMIT_ENTRIES_MAX}"
             )
         if len(data) < _TOKEN.size + count * _RTR_ITEM.size:
-            raise BadPacket("token truncated", f"{len(data)} bytes, {count} retransmit entries")
+            raise BadPacket("token truncated", f"{len(data)} bytes are too few for its {count} retransmit entries")
         end = _TOKEN.size + count * _RTR_ITEM.size
         rtr = tuple((RingId(r, s), q) for r, s, q in _RTR_ITEM.iter_unpack(data[_TOKEN.size : end]))
     return OrfToken(sender, target, seq, token_seq, aru, aru_addr, RingId(rep, ring_seq), backlog, fcc, retrans, rtr)
@@ -402,31 +432,34 @@ _TOKEN_FIELDS: Final = Struct("<5xIIIIIIIQIIii")
 
 
 def unpack_plain_token(data: bytes) -> tuple[int, int, int, int, int, NodeId, NodeId, int, int, int, int, int]:
-    """Return the fields of a token that has PLAIN_TOKEN_SIZE bytes and starts with PLAIN_TOKEN_HEAD.
+    """Decode a token without retransmit requests into a tuple of its fields. The caller must have checked its type and
+    size.
 
-    The order is that of OrfToken, with the ring id as two fields (rep, seq) and the number of retransmit requests last.
+    The fields are in wire order. The ring id takes two (rep, seq), and the last is the number of retransmit requests.
     """
     return _TOKEN_FIELDS.unpack(data)
 
 
 def token_target(data: bytes) -> int:
-    """Return the target field of an encoded regular token."""
+    """Return the target_nodeid header field of an encoded regular token."""
     return int.from_bytes(data[9:13], "little")
 
 
 def pack_plain_token(*fields: int) -> bytes:
-    """Encode a token without retransmit requests from the fields of `unpack_plain_token`, minus the last."""
+    """Encode a token without retransmit requests from its fields, given in wire order from sender to retrans_flg."""
     return _TOKEN.pack(MAGIC, VERSION, 0, 0, *fields, 0)
 
 
 PLAIN_MCAST_HEAD: Final = bytes((0x70, 0xC0, VERSION, PacketType.MCAST, ORDINARY))
-"""The first bytes of every message except recovery messages."""
+"""The fixed first bytes of every multicast message, except those that encapsulate an old message during recovery."""
 
 _MCAST_FIELDS: Final = Struct("<5xI4xIIiIQ4xi")
 _MCAST_NUMBERS: Final = Struct("<Ii")
+# One sender's messages with equal content differ only between these two offsets.
 MCAST_NUMBERS_BEGIN: Final = 17
+"""The byte offset at which the sequence numbers (seq and this_seqno) begin in a multicast message's header."""
 MCAST_NUMBERS_END: Final = MCAST_NUMBERS_BEGIN + _MCAST_NUMBERS.size
-"""The offsets of a message's sequence numbers. One sender's messages with equal content differ only there."""
+"""The byte offset at which the sequence numbers (seq and this_seqno) end in a multicast message's header."""
 
 
 def unpack_plain_mcast(data: bytes) -> tuple[NodeId, NodeId, int, int, NodeId, int, int]:
@@ -453,7 +486,7 @@ def _decode_mcast(data: bytes) -> Mcast:
 def encode_mcast(
     sender: NodeId, encapsulated: int, seq: int, this_seqno: int, ring: RingId, guarantee: int, payload: bytes
 ) -> bytes:
-    """Encode a message. Both node id fields hold the originator."""
+    """Encode a multicast message. `sender` is written to both the header's nodeid and system_from."""
     return (
         _MCAST.pack(
             MAGIC, VERSION, 1, encapsulated, sender, 0, sender, seq, this_seqno, ring.rep, ring.seq, 0, guarantee
@@ -497,7 +530,9 @@ def _decode_join(data: bytes) -> Join:
         raise BadPacket("join lists too long", f"{procs} known and {failed} failed nodes, limit {PROCESSOR_COUNT_MAX}")
     end = _JOIN.size + 4 * (procs + failed)
     if len(data) < end:
-        raise BadPacket("join truncated", f"{len(data)} bytes, {procs} and {failed} entries")
+        raise BadPacket(
+            "join truncated", f"{len(data)} bytes are too few for its {procs} known and {failed} failed nodes"
+        )
     nodes = Struct(f"<{procs + failed}I").unpack_from(data, _JOIN.size)
     features, nodelist, hearing = _decode_tail(data, end, procs)
     flags = flags & JOIN_FLAGS if features else 0
@@ -505,10 +540,9 @@ def _decode_join(data: bytes) -> Join:
 
 
 def _decode_tail(data: bytes, offset: int, nodes: int | None) -> tuple[int, bytes, bytes]:
-    """Decode the features, nodelist and reachability data that follow a packet.
+    """Decode the features, nodelist and reachability data that totemd appends to a join or merge detect packet.
 
-    For a join, `nodes` is the number of nodes in the reachability table. Trailing bytes that are not a feature
-    announcement are ignored.
+    `nodes` is the length of a join's proc list, or None for a merge detect. Unrecognized trailing bytes are ignored.
     """
     if len(data) < offset + _FEATURES.size:
         return 0, b"", b""
@@ -530,12 +564,15 @@ def _encode_tail(features: int, nodelist: bytes, hearing: bytes) -> bytes:
 
 
 def decode_announcement(data: bytes) -> int:
-    """Return the features announced in `data`, which follows a join, or 0 if it is not an announcement.
+    """Decode the feature bits that totemd appends to a join message.
 
-    Raise BadPacket if it is too short.
+    Return 0 if `data` does not start with a feature announcement. Raise BadPacket if it is too short.
     """
     if len(data) < _FEATURES.size:
-        raise BadPacket("announcement truncated", f"{len(data)} bytes, expected at least {_FEATURES.size}")
+        raise BadPacket(
+            "announcement truncated",
+            f"the feature list after a join has {len(data)} bytes, expected at least {_FEATURES.size}",
+        )
     magic, version, features = _FEATURES.unpack_from(data)
     return features if magic == FEATURES_MAGIC and version == FEATURES_VERSION else 0
 
@@ -560,15 +597,21 @@ def _decode_commit_token(data: bytes) -> CommitToken:
         raise BadPacket("commit token truncated", f"{len(data)} bytes, expected at least {_COMMIT.size}")
     (_, _, _, _, sender, _, token_seq, rep, seq, _, memb_index, count) = _COMMIT.unpack_from(data)
     if not 1 <= count <= PROCESSOR_COUNT_MAX or not 0 <= memb_index <= count:
-        raise BadPacket("commit token counts", f"invalid member index {memb_index} or member count {count}")
+        raise BadPacket(
+            "commit token counts",
+            f"invalid member index {memb_index} or member count {count}: "
+            f"expected 1 to {PROCESSOR_COUNT_MAX} members and an index from 0 to the count",
+        )
     addresses_end = _COMMIT.size + 4 * count
     end = addresses_end + _COMMIT_ENTRY.size * count
     if len(data) < end:
-        raise BadPacket("commit token truncated", f"{len(data)} bytes, {count} members")
+        raise BadPacket("commit token truncated", f"{len(data)} bytes are too few for its {count} members")
     members = Struct(f"<{count}I").unpack_from(data, _COMMIT.size)
     if any(a >= b for a, b in pairwise(members)):
         # The order of this list defines the ring, and nodes must never disagree about it.
-        raise BadPacket("commit token members not ascending")
+        raise BadPacket(
+            "commit token members not ascending", "the member list must be sorted by node id, without duplicates"
+        )
     entries = tuple(
         CommitEntry(RingId(r, s), aru, high, flag)
         for r, s, aru, high, flag in _COMMIT_ENTRY.iter_unpack(data[addresses_end:end])
@@ -595,13 +638,15 @@ def encode_commit_token(token: CommitToken) -> bytes:
 
 def _decode_ask(data: bytes) -> TokenAsk:
     if len(data) < _ASK.size:
-        raise BadPacket("ask truncated", f"{len(data)} bytes, expected at least {_ASK.size}")
+        raise BadPacket(
+            "ask truncated", f"a request to borrow the token has {len(data)} bytes, expected at least {_ASK.size}"
+        )
     (_, _, _, _, sender, _, rep, seq, asker, token_seq, hops) = _ASK.unpack_from(data)
     return TokenAsk(sender, RingId(rep, seq), asker, token_seq, hops)
 
 
 def encode_token_ask(ask: TokenAsk) -> bytes:
-    """Encode a request to borrow the idle token."""
+    """Encode a member's request to borrow the token of an idle ring in order to send."""
     ring = ask.ring
     return _ASK.pack(
         MAGIC, VERSION, PacketType.TOKEN_ASK, 0, ask.sender, 0, ring.rep, ring.seq, ask.asker, ask.token_seq, ask.hops
@@ -610,15 +655,20 @@ def encode_token_ask(ask: TokenAsk) -> bytes:
 
 def _decode_loan(data: bytes) -> TokenLoan:
     if len(data) < _LOAN.size:
-        raise BadPacket("loan truncated", f"{len(data)} bytes, expected at least {_LOAN.size}")
+        raise BadPacket(
+            "loan truncated", f"a packet that lends the token has {len(data)} bytes, expected at least {_LOAN.size}"
+        )
     (_, _, _, _, sender, _, rep, ring_seq, token_seq, seq, base, age_us, lap) = _LOAN.unpack_from(data)
     if lap > Lap.BUSY:
-        raise BadPacket("loan with an unknown wish", f"invalid rotation request {lap} in a token loan, expected 0 to 2")
+        raise BadPacket(
+            "loan with an unknown wish",
+            f"a packet that lends the token has the invalid rotation mode {lap}, expected 0 to 2",
+        )
     return TokenLoan(sender, RingId(rep, ring_seq), token_seq, seq, base, age_us, Lap(lap))
 
 
 def encode_token_loan(loan: TokenLoan) -> bytes:
-    """Encode the packet that passes the idle token directly to another member."""
+    """Encode the packet that passes the token of an idle ring directly to another member, out of ring order."""
     ring = loan.ring
     return _LOAN.pack(
         MAGIC, VERSION, PacketType.TOKEN_LOAN, 0, loan.sender, 0, ring.rep, ring.seq, loan.token_seq, loan.seq,
@@ -628,7 +678,9 @@ def encode_token_loan(loan: TokenLoan) -> bytes:
 
 def _decode_taken(data: bytes) -> TokenTaken:
     if len(data) < _TAKEN.size:
-        raise BadPacket("taken truncated", f"{len(data)} bytes, expected at least {_TAKEN.size}")
+        raise BadPacket(
+            "taken truncated", f"a token acknowledgement has {len(data)} bytes, expected at least {_TAKEN.size}"
+        )
     (_, _, _, _, sender, _, rep, seq, token_seq) = _TAKEN.unpack_from(data)
     return TokenTaken(sender, RingId(rep, seq), token_seq)
 
@@ -641,29 +693,33 @@ def encode_token_taken(taken: TokenTaken) -> bytes:
 
 def _decode_gap(data: bytes) -> Gap:
     if len(data) < _GAP.size:
-        raise BadPacket("gap truncated", f"{len(data)} bytes, expected at least {_GAP.size}")
+        raise BadPacket("gap truncated", f"a retransmit request has {len(data)} bytes, expected at least {_GAP.size}")
     (_, _, _, _, sender, _, rep, seq, first, count) = _GAP.unpack_from(data)
     return Gap(sender, RingId(rep, seq), first, count)
 
 
 def encode_gap(gap: Gap) -> bytes:
-    """Encode a direct retransmit request."""
+    """Encode a unicast request that a member retransmit missing messages."""
     return _GAP.pack(MAGIC, VERSION, PacketType.GAP, 0, gap.sender, 0, gap.ring.rep, gap.ring.seq, gap.first, gap.count)
 
 
 def _decode_alive(data: bytes) -> Alive:
     if len(data) < _ALIVE.size:
-        raise BadPacket("alive truncated", f"{len(data)} bytes, expected at least {_ALIVE.size}")
+        raise BadPacket(
+            "alive truncated", f"an old-format heartbeat has {len(data)} bytes, expected at least {_ALIVE.size}"
+        )
     (_, _, _, _, sender, _, rep, seq, token_age_ms, asks, count) = _ALIVE.unpack_from(data)
     end = _ALIVE.size + count * _ALIVE_ENTRY.size
     if not 1 <= count <= PROCESSOR_COUNT_MAX or len(data) < end:
-        raise BadPacket("alive truncated", f"{count} members in {len(data)} bytes")
+        raise BadPacket(
+            "alive truncated", f"an old-format heartbeat of {len(data)} bytes has the invalid member count {count}"
+        )
     seen = tuple(_ALIVE_ENTRY.iter_unpack(data[_ALIVE.size : end]))
     return Alive(sender, RingId(rep, seq), token_age_ms, bool(asks), seen)
 
 
 def encode_alive(alive: Alive) -> bytes:
-    """Encode the heartbeat of older versions."""
+    """Encode the heartbeat packet that older totemd versions use."""
     ring = alive.ring
     head = _ALIVE.pack(
         MAGIC, VERSION, PacketType.ALIVE, 0, alive.sender, 0, ring.rep, ring.seq,
@@ -674,11 +730,15 @@ def encode_alive(alive: Alive) -> bytes:
 
 def _decode_beat(data: bytes) -> Beat:
     if len(data) < _BEAT.size:
-        raise BadPacket("beat truncated", f"{len(data)} bytes, expected at least {_BEAT.size}")
+        raise BadPacket(
+            "beat truncated", f"a link statistics packet has {len(data)} bytes, expected at least {_BEAT.size}"
+        )
     (_, _, _, _, sender, _, rep, seq, number, asked_again, count) = _BEAT.unpack_from(data)
     end = _BEAT.size + count * _BEAT_ENTRY.size
     if count > PROCESSOR_COUNT_MAX or len(data) < end:
-        raise BadPacket("beat truncated", f"{count} members in {len(data)} bytes")
+        raise BadPacket(
+            "beat truncated", f"a link statistics packet of {len(data)} bytes declares too many members ({count})"
+        )
     return Beat(sender, RingId(rep, seq), number, asked_again, tuple(_BEAT_ENTRY.iter_unpack(data[_BEAT.size : end])))
 
 
@@ -694,16 +754,21 @@ def encode_beat(beat: Beat) -> bytes:
 
 def _decode_whisper(data: bytes) -> UnorderedUnicast:
     if len(data) < _WHISPER.size:
-        raise BadPacket("whisper truncated", f"{len(data)} bytes, expected at least {_WHISPER.size}")
+        raise BadPacket(
+            "whisper truncated", f"an unordered unicast packet has {len(data)} bytes, expected at least {_WHISPER.size}"
+        )
     (_, _, _, _, sender, _, rep, seq, pid, length) = _WHISPER.unpack_from(data)
     begin = _WHISPER.size + length
     if len(data) < begin:
-        raise BadPacket("whisper truncated", f"a packet of {len(data)} bytes cannot hold its {length}-byte group name")
+        raise BadPacket(
+            "whisper truncated",
+            f"an unordered unicast packet of {len(data)} bytes cannot hold its {length}-byte group name",
+        )
     return UnorderedUnicast(sender, RingId(rep, seq), pid, data[_WHISPER.size : begin], data[begin:])
 
 
 def encode_unordered_unicast(whisper: UnorderedUnicast) -> bytes:
-    """Encode an unordered unicast."""
+    """Encode a client's message to a single node, which bypasses the total order."""
     ring = whisper.ring
     head = _WHISPER.pack(
         MAGIC, VERSION, PacketType.WHISPER, 0, whisper.sender, 0, ring.rep, ring.seq, whisper.pid, len(whisper.group)
@@ -754,14 +819,16 @@ _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
 def decode_packet(data: bytes) -> Packet:
     """Decode one datagram. Raise BadPacket, with a stable reason label for counters, if it is malformed."""
     if len(data) < _HEADER.size:
-        raise BadPacket("shorter than a header", f"{len(data)} bytes, expected at least {_HEADER.size}")
+        raise BadPacket(
+            "shorter than a header", f"the Totem packet has {len(data)} bytes, expected at least {_HEADER.size}"
+        )
     if data[0] != 0x70 or data[1] != 0xC0:
         raise BadPacket(*_explain_magic(data))
     if data[2] != VERSION:
-        raise BadPacket("wrong version", f"{data[2]}, expected {VERSION}")
+        raise BadPacket("wrong version", f"the packet has Totem protocol version {data[2]}, expected {VERSION}")
     decode = _DECODERS.get(data[3])
     if decode is None:
-        raise BadPacket("unknown packet type", str(data[3]))
+        raise BadPacket("unknown packet type", f"the Totem header has the unsupported type code {data[3]}")
     return decode(data)
 
 

@@ -1,6 +1,6 @@
-"""The two synchronization messages, which are sent in the group "sync" (protocol/, chapter "Synchronization").
+"""The two service synchronization messages, BARRIER and SERVICE_BUILD (protocol/, chapter "Synchronization").
 
-Both begin like a service message, with the plain ids 0 and 1 in place of service and function.
+They are sent in the Totem group "sync". They have the usual service message header, with the ids 0 and 1.
 """
 
 from struct import Struct
@@ -19,7 +19,9 @@ _IDENT: Final = Struct("<i")
 _HEAD: Final = Struct("<i4xi4xIQ4x")
 _SERVICES: Final = Struct(f"<i4x{SYNC_SERVICES_MAX}i")
 _FLAGS: Final = Struct("<I")
-"""Flags appended to a SERVICE_BUILD. Nodes that do not know them ignore them."""
+"""The layout of the flags field that totemd appends to a SERVICE_BUILD message. Nodes that do not support it ignore
+it.
+"""
 _AT_ONCE: Final = 1
 
 BARRIER_SIZE: Final = _HEAD.size
@@ -33,13 +35,15 @@ class ServiceBuild:
     ring: RingId
     services: tuple[int, ...]
     at_once: bool = False
-    """Whether the sender synchronizes all services together instead of one after another, so that its service states
-    and a barrier follow immediately."""
+    """Whether the sender synchronizes all services in one step, instead of one after another.
+
+    If so, it sends the state of every service and one barrier right after this message.
+    """
 
 
 @record
 class Barrier:
-    """The notice that the sender has multicast all its state for the services currently synchronizing in `ring`."""
+    """The notice that the sender has finished sending its state for the current step of service synchronization."""
 
     ring: RingId
 
@@ -48,7 +52,9 @@ def encode_service_build(message: ServiceBuild) -> bytes:
     """Encode a SERVICE_BUILD. Raise ValueError if there are more services than the message can list."""
     count = len(message.services)
     if count > SYNC_SERVICES_MAX:
-        raise ValueError(f"too many services for a SERVICE_BUILD message: {count}, at most {SYNC_SERVICES_MAX}")
+        raise ValueError(
+            f"too many services for a SERVICE_BUILD message: {count}, expected at most {SYNC_SERVICES_MAX}"
+        )
     ring = message.ring
     unused = (0,) * (SYNC_SERVICES_MAX - count)
     head = _HEAD.pack(_SERVICE_BUILD_ID, SERVICE_BUILD_SIZE, ring.rep, ring.seq)
@@ -61,14 +67,17 @@ def decode_service_build(body: bytes) -> ServiceBuild:
     ring = _decode_head(body, _SERVICE_BUILD_ID, SERVICE_BUILD_SIZE)
     count, *services = _SERVICES.unpack_from(body, _HEAD.size)
     if not 0 <= count <= SYNC_SERVICES_MAX:
-        raise BadPacket("service build count", f"{count} services, expected 0 to {SYNC_SERVICES_MAX}")
+        raise BadPacket(
+            "service build count",
+            f"a synchronization message lists {count} services, expected 0 to {SYNC_SERVICES_MAX}",
+        )
     has_flags = len(body) >= SERVICE_BUILD_SIZE + _FLAGS.size
     flags = _FLAGS.unpack_from(body, SERVICE_BUILD_SIZE)[0] if has_flags else 0
     return ServiceBuild(ring, tuple(services[:count]), bool(flags & _AT_ONCE))
 
 
 def encode_barrier(message: Barrier) -> bytes:
-    """Encode a BARRIER."""
+    """Encode the BARRIER message, with which a node ends a step of service synchronization."""
     return _HEAD.pack(_BARRIER_ID, BARRIER_SIZE, message.ring.rep, message.ring.seq)
 
 
@@ -85,8 +94,8 @@ def decode_sync(body: bytes) -> ServiceBuild | Barrier:
 
 def _decode_head(body: bytes, ident: int, size: int) -> RingId:
     if len(body) < size:
-        raise BadPacket("sync message truncated", f"{len(body)} bytes of {size}")
+        raise BadPacket("sync message truncated", f"{len(body)} bytes, expected at least {size}")
     found, _, rep, seq = _HEAD.unpack_from(body)
     if found != ident:
-        raise BadPacket("sync message id", f"{found}, expected {ident}")
+        raise BadPacket("sync message id", f"a synchronization message has type {found}, expected {ident}")
     return RingId(rep, seq)

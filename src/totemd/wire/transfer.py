@@ -14,7 +14,10 @@ _HEAD_SIZE: Final = SERVICE_HEADER_SIZE + _PIECE.size
 
 @record
 class Piece:
-    """The chunk at `offset` of a transfer with a total of `size` bytes and the SHA-256 hash `digest`."""
+    """One chunk of data that is too large for a single message.
+
+    `offset` is the chunk's position. `size` and `digest` are the length and the SHA-256 hash of the complete data.
+    """
 
     digest: bytes
     offset: int
@@ -23,19 +26,24 @@ class Piece:
 
 
 def encode_piece(service: int, function: int, piece: Piece) -> bytes:
-    """Encode a chunk as a whole message of the given service and function."""
+    """Encode one chunk of a large data transfer as a message with the given service and function ids."""
     header = encode_service_header(service, function, _HEAD_SIZE + len(piece.data))
     return header + _PIECE.pack(piece.digest, piece.offset, piece.size) + piece.data
 
 
 def decode_piece(message: bytes) -> Piece:
-    """Decode a message with a chunk. Raise BadPacket if it is malformed."""
+    """Decode a message that carries one chunk of a large data transfer. Raise BadPacket if it is malformed."""
     if len(message) < _HEAD_SIZE:
-        raise BadPacket("transfer: piece truncated", f"{len(message)} bytes, expected at least {_HEAD_SIZE}")
+        raise BadPacket(
+            "transfer: piece truncated",
+            f"a message with a data chunk has {len(message)} bytes, expected at least {_HEAD_SIZE}",
+        )
     digest, offset, size = _PIECE.unpack_from(message, SERVICE_HEADER_SIZE)
     data = message[_HEAD_SIZE:]
     if size > TRANSFER_BYTES_MAX or offset + len(data) > size or not data:
         raise BadPacket(
-            "transfer: piece beyond the contents", f"invalid chunk of {len(data)} bytes at offset {offset} of {size}"
+            "transfer: piece beyond the contents",
+            f"invalid chunk of {len(data)} bytes at offset {offset} of a {size}-byte transfer: "
+            f"expected a non-empty chunk inside a transfer of at most {TRANSFER_BYTES_MAX} bytes",
         )
     return Piece(digest, offset, size, data)

@@ -37,18 +37,24 @@ RECONFIGURE_EXPECTED_VOTES: Final = 1
 RECONFIGURE_NODE_VOTES: Final = 2
 RECONFIGURE_CANCEL_WAIT_FOR_ALL: Final = 3
 RECONFIGURE_FORCED: Final = 4
-"""A totemd extension that corosync ignores: force the expected votes to `nodeid` (0 means the sender's votes) for
-`value` seconds."""
+"""The type of RECONFIGURE message that temporarily overrides the expected votes; a totemd extension that corosync
+ignores.
+
+The message's `value` field is the duration in seconds. Its `nodeid` field is reused for the new expected votes, where 0
+stands for the sender's own votes.
+"""
 RECONFIGURE_WINDOW_OVER: Final = 5
-"""A totemd extension: the sender's last_man_standing_window has ended. `value` holds the low 32 bits of the number of
-the ring in which it ended."""
+"""The type of RECONFIGURE message that says that the sender's last_man_standing_window has ended; a totemd extension.
+
+The message's `value` field holds the low 32 bits of the sender's ring number at that time.
+"""
 
 # Operations of QDEVICE_REG.
 QDEVICE_UNREGISTER: Final = 0
 QDEVICE_REGISTER: Final = 1
 
 DEVICE_NAME_SIZE: Final = 255
-"""Size in bytes of a name field, including the terminating NUL."""
+"""Size in bytes of the quorum device's name field, including the terminating NUL."""
 
 U32_MAX: Final = 0xFFFF_FFFF
 
@@ -68,12 +74,17 @@ class NodeInfo:
     expected_votes: int
     flags: int
     ring_seq: int = 0
-    """The ring that the information refers to, or 0 if unspecified. A totemd extension after corosync's fields."""
+    """The number of the ring for which these votes and flags are reported, or 0 if unspecified. corosync lacks this
+    field.
+    """
 
 
 @record
 class Reconfigure:
-    """A cluster-wide change by the operator. `param` selects the setting, and the meaning of `nodeid` and `value`."""
+    """A message that changes a votequorum setting, such as the expected votes, on all nodes.
+
+    `param` selects the setting. The meaning of `nodeid` and `value` depends on it.
+    """
 
     nodeid: NodeId
     value: int
@@ -112,7 +123,7 @@ def decode_nodeinfo(message: bytes) -> NodeInfo:
 
 
 def encode_reconfigure(change: Reconfigure) -> bytes:
-    """Encode RECONFIGURE. All values must fit their fields."""
+    """Encode a votequorum RECONFIGURE message. The caller must ensure that the values fit their fixed-width fields."""
     return _header(FUNCTION_RECONFIGURE, _RECONFIGURE) + _RECONFIGURE.pack(change.nodeid, change.value, change.param)
 
 
@@ -149,7 +160,7 @@ def decode_qdevice_reconfigure(message: bytes) -> QdeviceReconfigure:
 
 
 def check_device_name(name: bytes) -> bytes:
-    """Return `name` if it fits a name field; otherwise raise ValueError."""
+    """Return `name` if it is a valid quorum device name (at most 254 bytes, no NUL); otherwise raise ValueError."""
     if len(name) >= DEVICE_NAME_SIZE or b"\0" in name:
         raise ValueError(f"invalid quorum device name: expected at most {DEVICE_NAME_SIZE - 1} bytes and no NUL")
     return name

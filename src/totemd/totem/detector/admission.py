@@ -17,16 +17,18 @@ from totemd.wire.heartbeat import OBJECTS, PROBED, REFUSES, WAITING, Condition
 from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
 
 IDLE_S: Final = 1.0
-"""Interval of the heartbeats that tell an excluded node to keep waiting."""
+"""Interval between the heartbeats that tell a quarantined node that it may not rejoin the ring yet."""
 
 _BROKEN: Final = (Condition.SILENT, Condition.DEAF, Condition.NO_UNICAST)
-"""Link conditions under which no ring can work, even if the node's vote is needed."""
+"""The link faults that are so severe that a node must stay out of the ring even if quorum needs its vote."""
 _NOTHING_ARRIVES: Final = (Reason.SILENT, Reason.CUT)
 
 
 def is_strict(core: Core) -> bool:
-    """Return whether this ring has quorum without the excluded nodes. If not, their votes are needed and quarantine
-    waits do not apply."""
+    """Return whether quarantine is fully enforced, which requires that this ring has a majority and quorum.
+
+    A ring that needs the quarantined nodes' votes lets them rejoin without a waiting period.
+    """
     return core.detector.is_majority(core.membership.memb) and core.detector.voting.claims_quorum()
 
 
@@ -46,7 +48,7 @@ def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
 
 
 def is_refused_by(core: Core, nodeid: NodeId, now: float, flag: int = REFUSES) -> bool:
-    """Return whether a node of another ring has recently reported that it refuses this node."""
+    """Return whether node `nodeid`, which is in another ring, has recently refused to let this node join that ring."""
     return _has_reported(core, nodeid, core.me, now, flag)
 
 
@@ -93,7 +95,7 @@ def refuses(core: Core, nodeid: NodeId) -> bool:
 
 
 def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
-    """Return whether a packet from outside the ring must be ignored instead of starting or changing a gather."""
+    """Return whether to ignore a packet because its sender is quarantined and may not rejoin the ring yet."""
     detector = core.detector
     case = detector.quarantine.cases.get(sender)
     if case is None or case.admitted:
@@ -131,9 +133,9 @@ def note_present(core: Core, nodeid: NodeId) -> None:
 
 
 def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
-    """Update the probation (the link test that precedes a return to the ring) of every reachable excluded node.
+    """Evaluate the link tests that quarantined nodes must pass before they rejoin the ring.
 
-    Nodes not in `probed` are judged by heartbeats alone, because other members probe them.
+    This node sends test packets only to the nodes in `probed`. It evaluates the others by their heartbeats alone.
     """
     detector, now, timing = core.detector, core.now, core.detector.timing
     strict = is_strict(core)
@@ -193,9 +195,10 @@ def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Meas
 
 
 def ready_to_return(core: Core) -> list[NodeId]:
-    """Return the quarantined nodes that have passed their link test and that no node opposes, and mark them admitted.
+    """Return the quarantined nodes that may rejoin the ring now, and mark them as admitted.
 
-    Wait for nodes that are about to pass the test, so that a whole partition rejoins in one membership change.
+    A node qualifies when it has passed its link test and no node objects. If other nodes are about to pass too, return
+    nothing yet, so that they all rejoin in one membership change.
     """
     now, timing, cases = core.now, core.detector.timing, core.detector.quarantine.cases
     ready = [nodeid for nodeid, case in cases.items() if now < case.passed_until and _both_sides_accept(core, nodeid)]

@@ -11,23 +11,26 @@ from totemd.record import record
 from totemd.wire.heartbeat import Condition
 
 Cut: TypeAlias = tuple[NodeId, NodeId]
-"""A directed path, as (sender, receiver)."""
+"""One direction of the network path between two nodes, as (sender id, receiver id)."""
 
 CLEARLY_WORSE: Final = 0.1
-"""Minimum difference in average `strain` (a link's loss or delay, from 0 to 1) for one node's links to count as worse
-than another's, when choosing which node to exclude."""
+"""The margin by which one node's links must be worse than another's to decide which of the two is excluded.
+
+Links are scored by packet loss or delay, from 0 (perfect) to 1 (unusable).
+"""
 
 
 @record
 class Measurement:
-    """The quality of one path, as reported by one of its ends."""
+    """The measured quality (loss, delay, condition) of the network path from one node to another."""
 
     condition: Condition
     loss: float
     round_trip_s: float
     strain: float
-    """How bad the path is, from 0 to 1: the loss rate or, if greater, the round-trip time divided by the limit above
-    which a link counts as slow.
+    """A score for the network path, from 0 (perfect) to 1 (unusable).
+
+    It is the greater of the packet loss rate and the round-trip time as a fraction of the highest acceptable one.
     """
 
     @property
@@ -53,7 +56,10 @@ def blocking_cut(nodes: Collection[NodeId], cuts: Collection[Cut]) -> Cut | None
 
 
 def culprits(votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> list[NodeId]:
-    """Return the nodes to exclude so that the rest can form a working ring. `votes` lists all candidates."""
+    """Return the nodes to exclude so that the rest can form a ring despite faulty links.
+
+    `votes` maps every node under consideration to its number of quorum votes.
+    """
     ring, found = set(votes), []
     cuts = {cut for cut, path in paths.items() if path.is_faulty}
     while (cut := blocking_cut(ring, cuts)) is not None:

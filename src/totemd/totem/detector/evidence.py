@@ -21,7 +21,7 @@ _REASONS: Final = {
 
 
 def peers(core: Core) -> list[NodeId]:
-    """Return the other members (or candidates, while a ring forms), except those known to have no failure detector."""
+    """Return the other nodes of the current or forming ring, except those known to run no failure detector."""
     membership = core.membership
     return [
         nodeid
@@ -39,7 +39,9 @@ def responsive(core: Core, nodes: Collection[NodeId]) -> list[NodeId]:
 
 
 def report_of(core: Core, reporter: NodeId, about: NodeId) -> PeerReport | None:
-    """Return what node `reporter` said about its link from node `about` in a recent heartbeat, or None."""
+    """Return node `reporter`'s latest measurements of the packets that it receives from node `about`; None if it has
+    sent none recently.
+    """
     link = core.detector.links.get(reporter)
     return None if link is None else link.report_on(about, core.now, core.detector.timing)
 
@@ -57,9 +59,10 @@ def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) 
 
 
 def gets_long_timeout(core: Core, nodeid: NodeId) -> bool:
-    """Return whether a silent node gets corosync's longer timeout.
+    """Return whether an unresponsive node is evicted only after corosync's token and consensus timeouts.
 
-    This applies if its daemon is stalled, or has crashed on a host that keeps running until its watchdog expires.
+    This longer wait applies if its host is up and its daemon seems to be merely stalled. For a node that a watchdog
+    fences, it applies whenever the host is up.
     """
     detector = core.detector
     hosts = detector.hosts
@@ -67,9 +70,9 @@ def gets_long_timeout(core: Core, nodeid: NodeId) -> bool:
 
 
 def paths(core: Core, nodes: Collection[NodeId], ends: Collection[NodeId] = ()) -> dict[Cut, Measurement]:
-    """Return the known measurements of the paths among this node and `nodes`.
+    """Return the measured quality of the network paths among this node and `nodes`, keyed by (sender, receiver).
 
-    If `ends` is given, read the peers' reports only for paths from and to those nodes.
+    A non-empty `ends` limits the measurements taken from peers to paths that start or end at one of those nodes.
     """
     detector, now = core.detector, core.now
     found: dict[Cut, Measurement] = {}
@@ -102,7 +105,7 @@ def faults_of(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> dict[Cut, 
 
 
 def reason_for(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
-    """Classify the link faults of a node as a reason for exclusion."""
+    """Return the kind of link fault (such as loss, delay or MTU) to report as the reason for quarantining a node."""
     faults = faults_of(nodeid, measured).values()
     reasons = Counter([_REASONS[path.condition] for path in faults if path.condition in _REASONS])
     if reasons:

@@ -12,16 +12,20 @@ from totemd.totem.core import Core, State
 from totemd.totem.detector.timing import Timing
 
 PAUSE_EXCHANGE_S: Final = 1.0
-"""Time for which heartbeats are sent after a node announces a pause, so that the members can extend their quorum leases
-to cover it."""
+"""Duration of the heartbeat exchange that extends the members' quorum leases when a node announces a planned pause
+(`totemctl pause`).
+"""
 SHORTEN_HEARTBEATS: Final = 3
-"""Number of heartbeats that tell peers to shorten the extended quorum leases when an announced pause ends early."""
+"""Number of heartbeats that announce the early end of a planned pause (`totemctl pause`).
+
+They tell peers to cut the quorum leases, which were extended for the pause, back to their normal duration.
+"""
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
-    """After a restart, assume that all nodes still hold quorum leases that this node granted before it stopped.
+    """After a restart, assume that every node still holds a quorum lease granted by this daemon's previous run.
 
-    `bound_s` limits their duration: it is the longest failure timeout, plus any announced pause, used back then.
+    The expiry time is derived from `bound_s`: that run's longest failure timeout, including any planned pause.
     """
     listed = core.detector.voting.votes()
     until = core.now + Timing(bound_s, len(listed)).lease_s
@@ -67,10 +71,10 @@ def may_grant(core: Core, holder: NodeId) -> bool:
 
 
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
-    """Return the duration of the quorum lease that this node grants to member `holder`.
+    """Return the duration of a new quorum lease for member `holder`: how long it may count this node's vote.
 
-    The lease is extended if the holder has announced a pause (`totemctl pause`), or if this node has and the others
-    need its vote. The extension is capped by the limit on disk, so that a restarted daemon can still honour the lease.
+    The lease is extended to cover a planned pause (`totemctl pause`) of `holder`. It also covers a pause of this node
+    if quorum needs this node's vote. It never exceeds the maximum recorded on disk, which a restarted daemon relies on.
     """
     detector = core.detector
     if not detector.pauses:
@@ -83,8 +87,11 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
-    """End the quorum lease granted to `holder`, which has left or stopped counting this node's vote in ring `ring_seq`
-    or later."""
+    """Cancel the quorum lease that this node granted to node `holder`, because `holder` no longer counts this node's
+    vote.
+
+    The lease stays if it was renewed in a ring newer than ring number `ring_seq`.
+    """
     detector = core.detector
     released = detector.lease.release(holder, ring_seq)
     # The departure is reported to other nodes, so it must not come from an earlier incarnation's leave.
@@ -93,11 +100,11 @@ def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) ->
 
 
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
-    """Return the time until which this node delays a ring of `candidates`, to let excluded nodes' quorum leases expire.
+    """Return the earliest time at which this node agrees to a new ring of `candidates`.
 
-    Safety does not depend on the delay, because this node's vote would not count in the new ring before then. But by
-    waiting, a quorate node stays quorate, and the excluded side learns of the partition before the new ring is
-    installed.
+    A quorate node first waits until the quorum leases that it granted to the nodes left out have expired. The wait is
+    not needed for safety. It avoids a brief loss of quorum in the new ring, and lets the other side notice the
+    partition first.
     """
     detector = core.detector
     until = detector.lease.owes(candidates)
@@ -108,10 +115,10 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether this node could honour quorum leases of `bound_s` seconds even across a restart.
+    """Return whether a restarted daemon would know that this node's quorum leases can last `bound_s` seconds.
 
-    `bound_s` is a failure timeout plus any announced pause. If it exceeds both the configured timeout and the limit on
-    disk, first request that it be stored.
+    It would if the configured failure timeout or the duration stored on disk is at least that long. Otherwise, also
+    request that `bound_s` be stored.
     """
     if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
         core.detector.voting.store_bound(bound_s)
@@ -119,9 +126,10 @@ def is_covered(core: Core, bound_s: float) -> bool:
 
 
 def needed_bound_s(core: Core) -> float:
-    """Return the duration to store on disk, so that after a restart this node can wait out its quorum leases.
+    """Return the maximum quorum lease duration to record on disk, so that a restarted daemon can wait for old leases to
+    expire.
 
-    It covers the leases already granted and those that can be granted now, as a failure timeout plus announced pause.
+    The value is a failure timeout plus any planned pause. It covers both existing leases and new ones.
     """
     detector = core.detector
     timing = detector.timing
@@ -160,7 +168,7 @@ def _exchange_longer_grants(core: Core) -> None:
 def pause_is_granted(core: Core) -> bool:
     """Return whether this node can begin its planned pause (`totemctl pause`) without loss of quorum.
 
-    Its quorum leases must last until the pause ends, and all members must have received extended leases from it.
+    It can once it has exchanged quorum leases with all members that last until the end of the pause.
     """
     detector = core.detector
     until = detector.pauses.get(core.me, -inf)

@@ -14,16 +14,22 @@ from totemd.wire.heartbeat import Heartbeat, PeerReport, Probe
 from totemd.wire.packets import HEADER_SIZE, encode_heartbeat, encode_probe
 
 SENT_MAX: Final = 256
-"""Number of heartbeat send times kept. An echo of an older heartbeat is ignored."""
+"""Number of recent heartbeats whose send time is remembered. Acknowledgements of older ones are ignored."""
 FULL_SIZE_MAX: Final = 9000
-"""Maximum probe size. knet packets can far exceed any link's MTU; this size makes knet send a full datagram."""
+"""Maximum size in bytes of the packets that test whether a link carries full-size datagrams.
+
+knet allows far larger packets, but fragments them, so this size is enough to fill a datagram.
+"""
 U16_MAX: Final = 0xFFFF
 HEARD_MS: Final = 1000
-"""A node counts as running if a peer has received a heartbeat from it within this time."""
+"""A quarantined node counts as running if a peer reports a heartbeat from it within this many milliseconds."""
 
 
 def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[NodeId]) -> None:
-    """Multicast a heartbeat with reports on the nodes in `about`. Probe the nodes in `probed` and any that ask."""
+    """Multicast a heartbeat with this node's link measurements for the nodes in `about`.
+
+    Also unicast a link test packet to each of them that is in `probed` or has requested one.
+    """
     detector, now = core.detector, core.now
     # Start at a random number, so that echoes meant for the previous incarnation do not match.
     detector.number = (detector.number or int(core.random() * HEARTBEAT_NUMBERS)) % (HEARTBEAT_NUMBERS - 1) + 1
@@ -146,7 +152,7 @@ def _take_own_report(core: Core, heartbeat: Heartbeat, link: Link, report: PeerR
 
 
 def receive_probe(core: Core, probe: Probe) -> None:
-    """Record that a probe has arrived."""
+    """Record the arrival of a peer's link test packet, for measuring packet loss."""
     core.detector.link(probe.sender, core.now).probes.note(probe.number, arrived=True)
 
 

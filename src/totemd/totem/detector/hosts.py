@@ -17,11 +17,12 @@ ASK_TIMES: Final = 4
 host, and then one request a second."""
 
 SURVEY_AFTER_S: Final = 0.1
+"""Delay between installing a ring and the first routine ping of the members' hosts."""
 SURVEY_AGAIN_S: Final = 0.35
+"""Delay before an unanswered routine ping of a member's host is repeated. It doubles with each attempt."""
 SURVEY_TIMES: Final = 5
 SURVEY_EVERY_S: Final = 60.0
-"""The survey schedule. In a healthy ring, hosts are probed to learn whether they answer at all: soon after a new ring
-forms, again with exponential backoff if they do not, and then once a minute."""
+"""Interval between routine pings of the members' hosts, which show which hosts normally answer ICMP."""
 
 
 class Hosts:
@@ -35,13 +36,14 @@ class Hosts:
         self._survey_times = 0
         self._next_survey_at = -inf
         self._answers: dict[NodeId, bool] = {}
-        """Whether the ring's port is open, for each host that has answered since its daemon was last heard."""
+        """For each host that answers pings while its daemon is silent: whether the daemon's UDP port is still open."""
         self._asked: dict[NodeId, tuple[float, int]] = {}
-        """Time of the last probe and number of probes, for each host since its daemon was last heard."""
+        """For each node whose daemon is silent: when its host was last pinged, and how many pings have been sent."""
 
     def begin_ring(self, stayed: Collection[NodeId], now: float, *, survey: bool) -> None:
-        """Discard the hosts' ICMP replies when a new ring is installed. If `survey` is set, schedule routine probes of
-        them."""
+        """Discard the ping results of other hosts when a new ring is installed. With `survey`, also schedule routine
+        pings.
+        """
         self._answers, self._asked = {}, {}
         self._surveyed.intersection_update(stayed)
         self._survey_times = 0
@@ -62,7 +64,7 @@ class Hosts:
         return ()
 
     def to_ask(self, silent: Collection[NodeId], now: float) -> tuple[NodeId, ...]:
-        """Return the silent nodes whose hosts are due for a probe."""
+        """Return the unresponsive nodes whose hosts should be pinged now."""
         due = []
         for nodeid in silent:
             asked_at, times = self._asked.get(nodeid, (-inf, 0))
@@ -72,7 +74,9 @@ class Hosts:
         return tuple(due)
 
     def answered(self, nodeid: NodeId, *, has_daemon: bool) -> None:
-        """Record a host's reply: either the host is up, or it rejects the ring's packets."""
+        """Record an ICMP reply from a node's host. `has_daemon` is False if the daemon's UDP port is reported
+        closed.
+        """
         if has_daemon:
             self._usually_answer.add(nodeid)
             self._surveyed.add(nodeid)
@@ -80,7 +84,7 @@ class Hosts:
             self._answers[nodeid] = has_daemon and self._answers.get(nodeid, True)
 
     def daemon_heard(self, nodeid: NodeId) -> None:
-        """Discard a host's replies, because its daemon has been heard."""
+        """Discard the ping results for a node's host, because the daemon on that host is responding again."""
         if nodeid in self._asked:
             del self._asked[nodeid]
             self._answers.pop(nodeid, None)
@@ -91,11 +95,11 @@ class Hosts:
         self._answers, self._asked = {}, {}
 
     def is_up(self, nodeid: NodeId) -> bool:
-        """Return whether the host answers, while its daemon is silent or has ended."""
+        """Return whether a node's host has answered an ICMP probe since its daemon stopped responding."""
         return nodeid in self._answers
 
     def has_stalled_daemon(self, nodeid: NodeId) -> bool:
-        """Return whether the host answers and has the ring's port open, while its daemon is silent."""
+        """Return whether a node's daemon seems hung: it is silent, but its host answers and its UDP port is open."""
         return self._answers.get(nodeid, False)
 
     def departure(self, nodeid: NodeId) -> Departure:

@@ -35,19 +35,21 @@ class Lease:
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self.members: tuple[NodeId, ...] = ()
-        """The members of the installed ring; empty if that ring has no lease."""
+        """The members of the installed ring; empty if that ring does not use quorum leases."""
         self.withheld: set[NodeId] = set()
-        """Members whose votes do not count towards quorum yet, because a node outside the ring could still count
-        them when the ring formed. A member is removed once it grants a lease in this ring.
+        """Members whose votes do not count towards quorum yet, because they may still be promised to a node outside the
+        ring.
+
+        A member's vote starts to count when it grants this node a quorum lease in the current ring.
         """
         self.forfeited = False
         """Whether this node has given up its claim to quorum, so that no member's vote counts until the next ring."""
         self._ring_seq = 0
         self._held: dict[NodeId, float] = {}
         self._together_since: dict[NodeId, int] = {}
-        """For each member not declared failed, the number of the ring since which it has stayed with this node.
+        """For each live member, the number of the ring since which it has continuously shared a ring with this node.
 
-        Leases that it granted in older rings are ignored, because they may have been cancelled.
+        Quorum leases that the member granted before that ring are ignored, because they may have been cancelled.
         """
         self._truncated_at = self._truncated_to = -inf
         self._given: dict[NodeId, tuple[float, int]] = {}
@@ -65,7 +67,7 @@ class Lease:
         """The start of the last complete token rotation. Every member has handled the token since then."""
 
     def check(self) -> None:
-        """Assert the invariants."""
+        """Assert that the quorum lease state is consistent."""
         assert self.withheld.issubset(self.members), "a node outside the ring withholds its vote"
         assert self._held.keys() <= self._together_since.keys() <= set(self.members), "an outsider's grant is held"
         assert self.lap_begun_at <= self._passed_at, "the token proves more than this node has sent"
@@ -73,15 +75,18 @@ class Lease:
     # The token
 
     def token_begins(self, members: tuple[NodeId, ...], ring_seq: int, length_s: float) -> None:
-        """Let the rotations of a new ring's token renew the quorum leases among `members`. If `members` is empty, they
-        renew none."""
+        """Start treating each token rotation of a new ring as a renewal of the quorum leases among `members`.
+
+        Pass no members for a ring that does not use quorum leases.
+        """
         self._record_token()
         self._token_members, self._token_ring_seq, self._token_length_s = members, ring_seq, length_s
         self._passed_at = self.lap_begun_at = -inf
 
     def token_arrived(self, now: float, rested_s: float) -> None:
-        """Record a token visit, which renews the quorum leases. Before this rotation, the representative held the
-        idle token for at least `rested_s`.
+        """Record the token's arrival at this node, which renews the quorum leases.
+
+        `rested_s` is how long, at least, the representative held the token before it started this rotation.
         """
         self.lap_begun_at = self._passed_at
         self._passed_at = self._visited_at = now
@@ -92,8 +97,9 @@ class Lease:
         self._passed_at = now
 
     def _record_token(self) -> None:
-        """Record the leases given and received through the last token visit. This is deferred to keep the visit
-        cheap."""
+        """Update the quorum leases' expiry times for the last token visit. This is done lazily, to keep token
+        handling fast.
+        """
         self._record_promises()
         if self._token_ring_seq == self._ring_seq:
             for nodeid in self._together_since:
@@ -110,14 +116,18 @@ class Lease:
     # The grantor
 
     def restarted(self, nodes: Collection[NodeId], until: float, ring_seq: int) -> None:
-        """Assume that before its restart, this node granted all `nodes` a lease lasting to `until`, in rings below
-        `ring_seq`."""
+        """After a restart, assume that all `nodes` may still count this node's vote up to time `until`.
+
+        `ring_seq` is a ring number above any that this node used before the restart.
+        """
         for nodeid in nodes:
             self._promise(nodeid, until, ring_seq)
 
     def grant(self, holder: NodeId, until: float, now: float) -> bool:
-        """Promise this node's vote to member `holder` up to time `until`, if allowed. Return whether the promise was
-        made."""
+        """Grant member `holder` a quorum lease: the right to count this node's vote up to time `until`.
+
+        Return False instead if `holder` is not a member, or if the vote is still promised to a node outside the ring.
+        """
         if holder not in self.members or self._withholds(now):
             return False
         self._promise(holder, until, self._ring_seq)
@@ -144,9 +154,9 @@ class Lease:
         return max([until for holder, (until, _) in self._given.items() if holder not in ring], default=-inf)
 
     def release(self, holder: NodeId, ring_seq: int) -> bool:
-        """Cancel the quorum lease of node `holder`, which reported in ring `ring_seq` that it no longer relies on it.
+        """Cancel the quorum lease granted to node `holder`, which has said that it no longer counts this node's vote.
 
-        Return False, and keep the lease, if it has been renewed in a later ring.
+        `ring_seq` is the ring in which it said so. If the lease was renewed in a newer ring, keep it and return False.
         """
         self._record_promises()
         if holder in self._given and ring_seq < self._given[holder][1]:
@@ -157,8 +167,10 @@ class Lease:
         return True
 
     def shorten(self, holder: NodeId, ring_seq: int, until: float) -> None:
-        """Make the lease granted to `holder` expire by `until`, because that node has shortened its own record of the
-        lease (with `truncate`) in ring `ring_seq`."""
+        """Shorten the quorum lease granted to node `holder` so that it expires by time `until`, at that node's request.
+
+        Ignore the request if the lease was renewed in a ring newer than ring number `ring_seq`.
+        """
         self._record_token()
         if holder in self._given and ring_seq >= self._given[holder][1]:
             self._given[holder] = min(until, self._given[holder][0]), ring_seq
@@ -166,7 +178,8 @@ class Lease:
     def release_outsiders(self) -> None:
         """Cancel the quorum leases that this node has granted to nodes outside the ring.
 
-        This is safe once the other members' leases alone form a majority, because then no outside node can have quorum.
+        Call this only when other members with a majority of the votes have granted this node leases. No outside node
+        can have quorum then.
         """
         self._record_token()
         self._given = {holder: promise for holder, promise in self._given.items() if holder in self.members}
@@ -176,9 +189,9 @@ class Lease:
     def install(
         self, members: tuple[NodeId, ...], ring_seq: int, stayed: Collection[NodeId], withheld: Collection[NodeId]
     ) -> None:
-        """Switch the quorum lease to a newly installed ring.
+        """Update the quorum lease state for a newly installed ring.
 
-        Leases received earlier stay valid only if they come from members that `stayed` in the same ring as this node.
+        Keep only the leases received from `stayed`, the members that come from the same previous ring as this node.
         """
         self._record_token()
         self.members, self._ring_seq, self.withheld = members, ring_seq, set(withheld)
@@ -188,8 +201,10 @@ class Lease:
         self.forfeited = False
 
     def receive_grant(self, grantor: NodeId, ring_seq: int, asked_at: float, length_s: float) -> None:
-        """Record a quorum lease that `grantor` sent in ring `ring_seq`, in reply to our heartbeat of time
-        `asked_at`.
+        """Record a quorum lease from node `grantor`, which lets this node count that node's vote for `length_s`
+        seconds.
+
+        The lease starts at `asked_at`, when this node sent the heartbeat that requested it.
         """
         if grantor in self._together_since and ring_seq >= self._together_since[grantor]:
             self._hold(grantor, asked_at, length_s)
@@ -203,17 +218,21 @@ class Lease:
         self._held[grantor] = max(until, self._held.get(grantor, -inf))
 
     def truncate(self, now: float, length_s: float) -> None:
-        """Make every quorum lease that this node requested before `now` expire at most `length_s` from now."""
+        """Shorten the quorum leases that this node holds or has requested, so that they expire within `length_s`
+        seconds.
+        """
         self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
 
     def renounce(self, grantor: NodeId) -> None:
-        """Stop counting a member's vote until the next ring. Call this before notifying the member."""
+        """Stop counting a member's vote towards quorum until the next ring. Only afterwards may the member be told
+        so.
+        """
         self._together_since.pop(grantor, None)
         self._held.pop(grantor, None)
 
     def held_until(self) -> dict[NodeId, float]:
-        """Return the expiry time of the quorum lease from each other member, whether or not its vote counts yet."""
+        """Return the expiry time of the quorum lease that each other member has granted to this node."""
         self._record_token()
         return {nodeid: self._held.get(nodeid, -inf) for nodeid in self.members if nodeid != self._me}
 
@@ -226,8 +245,9 @@ class Lease:
         return (valid | {self._me}) - self.withheld
 
     def forfeit(self) -> None:
-        """Give up the claim to quorum in this ring.
+        """Give up quorum until the next ring is installed.
 
-        The lease has expired while the next ring forms, and other nodes may have had quorum in the meantime.
+        Called when this node's quorum leases expire during a membership change, because another partition may then gain
+        quorum.
         """
         self.forfeited = True

@@ -8,16 +8,17 @@ from totemd.totem.detector.timing import Timing
 from totemd.wire.heartbeat import Condition, PeerReport
 
 SAMPLES: Final = 32
-"""Number of heartbeats, and of probes, over which loss is measured."""
+"""Number of a peer's most recent heartbeats (or link test packets) over which packet loss is measured."""
 LOSSY_SHARE: Final = 0.15
+"""Minimum fraction of its packets that a link must lose to count as lossy."""
 LOSSY_BURSTS: Final = 3
-"""Minimum number of separate loss bursts for a link to count as lossy; it must also lose the fraction LOSSY_SHARE of
-its packets. A single outage does not count."""
+"""Minimum number of separate bursts of packet loss for a link to count as lossy. A single outage is not enough."""
 PROBES_JUDGED: Final = 4
-"""Number of consecutive lost probes of one size (small or full) after which the link counts as blocking that size."""
+"""Number of consecutive test packets of one size that must be lost before a link counts as dropping that size."""
 REORDERED_MAX: Final = 1024
-"""Maximum distance of a reordered packet's number from the newest. A larger distance means that the peer has
-restarted."""
+"""The largest jump in a peer's packet numbers that counts as reordering or loss. A larger one means that it
+restarted.
+"""
 
 HEARTBEAT_NUMBERS: Final = 1 << 32
 PROBE_NUMBERS: Final = 1 << 16
@@ -27,14 +28,16 @@ class Arrivals:
     """A sliding window that records which of the most recent numbered packets have arrived."""
 
     def __init__(self, numbers: int) -> None:
-        """Create an empty arrival window for packet numbers that wrap around at `numbers`."""
+        """Start with no packets recorded. `numbers` is the modulus at which packet numbers wrap around."""
         self._numbers = numbers
         self.newest = 0
         self._arrived: list[bool] = []
-        """One flag per packet number, ending with the newest."""
+        """For each recent packet number, oldest first, whether that packet has arrived."""
 
     def note(self, number: int, *, arrived: bool) -> bool:
-        """Record that a packet has arrived, or only that it was sent. Return whether it is the newest so far."""
+        """Record packet `number` as received or, if `arrived` is False, as missing. Return whether it is the newest
+        so far.
+        """
         ahead = (number - self.newest) % self._numbers
         behind = (self.newest - number) % self._numbers
         if not self._arrived or min(ahead, behind) > REORDERED_MAX:
@@ -49,7 +52,7 @@ class Arrivals:
         return True
 
     def expect(self, number: int) -> None:
-        """Record that packets up to `number` were sent."""
+        """Record that the peer has sent the packets up to `number`, so that those not received count as lost."""
         if self._arrived:
             self.note(number, arrived=False)
         elif number != self.newest:
@@ -60,7 +63,9 @@ class Arrivals:
         self._arrived = []
 
     def samples(self, parity: int = -1) -> list[bool]:
-        """Return whether each packet has arrived, oldest first; only even (0) or odd (1) numbers if asked."""
+        """Return whether each recent packet has arrived, oldest first. `parity` 0 or 1 selects even or odd packet
+        numbers.
+        """
         first = self.newest - len(self._arrived) + 1
         return self._arrived if parity < 0 else self._arrived[(first + parity) % 2 :: 2]
 
@@ -74,22 +79,22 @@ def _all_lost(samples: list[bool]) -> bool:
 
 
 class Link:
-    """The link from one peer, as measured by its heartbeats, probes and joins."""
+    """The measured loss, delay and liveness of the network path from one peer to this node."""
 
     def __init__(self, now: float) -> None:
         self.heard_at = now
-        """Arrival time of the peer's last heartbeat or join; initially the time at which it became known."""
+        """When the peer's last heartbeat or join message arrived; before the first, when this record was created."""
         self.heartbeat_at = -inf
         """Arrival time of the peer's newest heartbeat."""
         self.answered_at = -inf
-        """When this node sent the newest heartbeat that the peer has echoed."""
+        """When this node sent the newest heartbeat that the peer has acknowledged."""
         self.asked_since = inf
-        """The time since which the peer has been asked for heartbeats; inf while it is not being asked."""
+        """When this node began to expect heartbeats from the peer; inf while it expects none."""
         self.wants_grant = True
         self.operational = False
         """Whether the peer sent its newest heartbeat from an installed ring, rather than while forming one."""
         self.fresh = False
-        """Whether the peer's last join said that it has not been in a ring with others since it started."""
+        """Whether the peer is newly started and has not yet shared a ring with any node, according to its last join."""
         self.slack_s = 0.0
         """Extra time that the peer gets to answer, because it is in another ring and may send heartbeats less often."""
         self.round_trip_s = 0.0
@@ -97,60 +102,65 @@ class Link:
         self.probes = Arrivals(PROBE_NUMBERS)
         self.probes_sent = 0
         self._announced = -1
-        """The number of the peer's last probe, according to its previous heartbeat."""
+        """The sequence number of the last link test packet that the peer says it has sent to this node; -1 if
+        unknown.
+        """
         self.reports: dict[NodeId, PeerReport] = {}
-        """The reports in the peer's newest heartbeat, by node."""
+        """The peer's measurements of its own links, from its newest heartbeat, keyed by the node at the other end."""
 
     def ask(self, now: float) -> None:
-        """Record that the peer is being asked for heartbeats from `now` on, and reset the loss measurements. Do nothing
-        if it is being asked already."""
+        """Start expecting heartbeats from the peer, and reset the loss statistics. Do nothing if they are expected
+        already.
+        """
         if self.asked_since == inf:
             self.asked_since = now
             self.forget()
 
     def forget(self) -> None:
-        """Drop measurements that no longer describe the link."""
+        """Reset the link's packet loss statistics."""
         self.heartbeats.forget()
         self.probes.forget()
         self._announced = -1
 
     def probes_announced(self, number: int) -> None:
-        """Record the number of the last probe that the peer has sent.
+        """Record that the peer, according to its heartbeat, has sent link test packets up to `number`.
 
-        The probe counts as lost only from the next heartbeat on, because probes use another socket and may be read
-        later.
+        A missing test packet counts as lost only at the next heartbeat, because it may still be waiting in another
+        socket.
         """
         if self._announced not in (-1, number):
             self.probes.expect(self._announced)
         self._announced = number
 
     def answered(self, sent_at: float, round_trip_s: float) -> None:
-        """Record the first echo of the heartbeat that was sent at `sent_at`."""
+        """Record that the peer has acknowledged the heartbeat sent at `sent_at`, and update the average round-trip
+        time.
+        """
         self.answered_at = sent_at
         self.round_trip_s += (max(round_trip_s, 0.0) - self.round_trip_s) / 2
 
     def is_silent(self, now: float, timing: Timing) -> bool:
-        """Return whether the peer has sent no heartbeat or join for `timing.silent_s`, although it is asked for
-        heartbeats."""
+        """Return whether heartbeats are expected from the peer, but no heartbeat or join has arrived for too long."""
         return now - max(self.heard_at, self.asked_since) > timing.silent_s + self.slack_s
 
     def report_on(self, nodeid: NodeId, now: float, timing: Timing) -> PeerReport | None:
-        """Return the peer's report on a node, or None if there is no recent one."""
+        """Return the peer's measurements of its link from node `nodeid`, or None if it has sent none recently."""
         return self.reports.get(nodeid) if now - self.heartbeat_at <= timing.silent_s + self.slack_s else None
 
     @property
     def loss(self) -> float:
-        """The share of heartbeats and small probes that is lost."""
+        """The link's packet loss rate, from 0 to 1, measured on heartbeats and small test packets."""
         samples = self.heartbeats.samples() + self.probes.samples(1)
         return samples.count(False) / len(samples) if samples else 0.0
 
     def carries(self, *, full_size: bool) -> bool:
-        """Return whether the link has delivered any of the peer's last few full-size probes (or small ones, without
-        `full_size`)."""
+        """Return whether any of the peer's last few link test packets arrived. `full_size` selects large or small
+        ones.
+        """
         return any(self.probes.samples(0 if full_size else 1)[-PROBES_JUDGED:])
 
     def condition(self, now: float, timing: Timing) -> Condition:
-        """Classify the link from its measurements."""
+        """Return the link's condition (good, silent, lossy, slow and so on), based on its measurements."""
         if self.asked_since == inf:
             return Condition.UNKNOWN
         if self.is_silent(now, timing):

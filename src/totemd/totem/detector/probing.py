@@ -10,7 +10,10 @@ from typing import Final
 from totemd.ids import NodeId
 
 FAN_OUT: Final = 4
-"""How many members and how many excluded nodes one node probes, and how many members probe an excluded node."""
+"""Maximum number of ring members to which one node sends link test packets.
+
+The same limit applies to the quarantined nodes that one member tests, and to the testers of one quarantined node.
+"""
 
 
 def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
@@ -20,9 +23,9 @@ def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
 
 
 def share(me: NodeId, members: Collection[NodeId], tested: Collection[NodeId]) -> list[NodeId]:
-    """Return the excluded nodes, out of `tested`, whose links member `me` must probe before they may return.
+    """Return the quarantined nodes in `tested` whose links member `me` is responsible for testing.
 
-    The work is divided so that a majority of members together covers all of them.
+    The members divide this work so that a majority of them covers all quarantined nodes.
     """
     place = sum([nodeid < me for nodeid in members])
     mine = [nodeid for at, nodeid in enumerate(sorted(tested)) if (place - at) % max(1, len(members)) < FAN_OUT]

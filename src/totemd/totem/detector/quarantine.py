@@ -10,26 +10,27 @@ from totemd.totem.detector.timing import Timing
 from totemd.wire.heartbeat import Condition
 
 FIRST_WAIT_S: Final = 5.0
+"""Initial time that a quarantined node waits before it may try to rejoin; less if the failure timeout is below 1 s."""
 WAIT_MAX_S: Final = 300.0
-"""Maximum time that an excluded node must wait before it may try to rejoin.
-
-The wait doubles with each strike (an eviction blamed on the node). It is scaled down if the failure timeout is below
-one second.
-"""
+"""Maximum time that a quarantined node must wait before it may try to rejoin. The wait doubles with each eviction."""
 FORGIVEN_AFTER_S: Final = 300.0
-"""Time that a node must be back in the ring for one strike (an eviction blamed on it) to be forgiven."""
+"""Time that a node must stay in the ring for one of its past evictions to stop lengthening future quarantines."""
 PROBATION_HEARTBEATS: Final = 10
-"""Time for which an excluded node's links must be free of faults before its first return, in heartbeat intervals."""
+"""Number of heartbeat intervals for which a node's links must be healthy before it rejoins after its first eviction."""
 LONG_PROBATION_S: Final = 12.0
-"""Time for which a node's links must be free of faults before it returns after flapping or a repeated eviction. It
-exceeds the uptime of a link that flaps enough to matter."""
+"""Time for which a flapping or repeatedly evicted node's links must stay healthy before it may rejoin.
+
+It is long enough that a link that flaps often will fail again during the test.
+"""
 PRESENT_S: Final = 5.0
-"""Time for which an excluded node counts as running after it was last heard. Even an idle ring sends a merge detect
-every 2 s."""
+"""Time for which a quarantined node counts as running after its last packet.
+
+It exceeds the 2 s between the merge detect packets that even an idle ring sends.
+"""
 
 
 class Reason(Enum):
-    """The reason why a node is excluded. Clients see the values."""
+    """The kind of network fault for which a node is quarantined. The enum values are part of the client API."""
 
     SILENT = "silent"
     FLAPPING = "flapping"
@@ -46,27 +47,29 @@ class Case:
     def __init__(self, reason: Reason, now: float) -> None:
         self.reason = reason
         self.evidence: dict[Cut, Measurement] = {}
-        """The measurements of the node's faulty links: first from its eviction, later from failed link tests."""
+        """The latest measurements of the quarantined node's faulty links, which justify keeping it out of the ring."""
         self.since = now
         self.strikes = 0
         self.not_before = now
         self.heard_at = -inf
-        """When this node or another member last heard the node."""
+        """When any member of this ring last received a packet from the quarantined node."""
         self.clean_since = inf
-        """The time since which the excluded node's links have been tested without a fault; inf if they have not."""
+        """Since when the quarantined node's links have tested as healthy; inf if they are faulty or not under test."""
         self.passed_until = -inf
-        """The time until which the excluded node counts as having passed the link test (probation) for its return."""
+        """The time until which the quarantined node's successful link test remains valid for rejoining the ring."""
         self.admitted = False
-        """Whether the node is a candidate for the ring that is being formed."""
+        """Whether the quarantined node has been allowed to take part in forming the next ring."""
 
     @property
     def cuts(self) -> set[Cut]:
-        """The completely broken links, if they are the reason for the exclusion."""
+        """The dead network paths that caused the node's quarantine, as (sender, receiver); empty if it had another
+        cause.
+        """
         broken = {cut for cut, path in self.evidence.items() if path.condition is Condition.SILENT}
         return broken if self.reason is Reason.CUT else set()
 
     def is_present(self, now: float) -> bool:
-        """Return whether the node is running and can be heard."""
+        """Return whether any member has recently received a packet from the quarantined node."""
         return now - self.heard_at <= PRESENT_S
 
     def repeat_probation(self) -> None:
@@ -82,7 +85,7 @@ class Case:
 
 
 class Quarantine:
-    """The nodes excluded from the ring, and the strikes (evictions blamed on a node) of those that have returned."""
+    """The nodes that are kept out of the ring for faulty links, and the eviction counts of those that have rejoined."""
 
     def __init__(self) -> None:
         self.cases: dict[NodeId, Case] = {}
@@ -102,9 +105,10 @@ class Quarantine:
         return case
 
     def strike(self, nodeid: NodeId, now: float, timing: Timing) -> None:
-        """Count an eviction against an excluded node, and set how long it must wait before it may try to rejoin.
+        """Count an eviction against a quarantined node, and set how long it must wait before it may try to rejoin.
 
-        A first eviction for silence costs no wait, because the cause may be a reboot or an unplugged cable.
+        A node that simply stopped responding need not wait the first time: the cause may be a reboot or an unplugged
+        cable.
         """
         case = self.cases[nodeid]
         case.strikes += 1

@@ -15,7 +15,9 @@ from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
 
 
 def node_starts(core: Core) -> None:
-    """Use this node's own failure timeout until its first ring is installed."""
+    """Initialize the failure detector's timing from the local configuration, for use until the first ring is
+    installed.
+    """
     detector = core.detector
     detector.timing = Timing(detector.timing.timeout_s, 1, len(detector.voting.votes()))
 
@@ -30,7 +32,7 @@ def gather_begins(core: Core) -> None:
 
 
 def join_received(core: Core, join: Join) -> None:
-    """Record what a candidate's join says about its failure detector."""
+    """Record from a join message whether its sender is newly started, and whether it runs a failure detector."""
     detector = core.detector
     if join.system_from != core.me:
         detector.link(join.system_from, core.now).fresh = bool(join.flags & JOIN_FRESH)
@@ -40,7 +42,9 @@ def join_received(core: Core, join: Join) -> None:
 
 
 def recovery_begins(core: Core) -> None:
-    """Let the new ring's token renew the quorum leases, if all members of that ring take part in the lease."""
+    """On entering RECOVERY, start renewing the quorum leases with the new ring's token, if all members support
+    leases.
+    """
     membership = core.membership
     members = membership.new_memb if membership.recovery.timeouts else ()
     timing = Timing(max(membership.recovery.timeouts, default=0.0), len(members))
@@ -48,7 +52,10 @@ def recovery_begins(core: Core) -> None:
 
 
 def exclude_failed(core: Core) -> dict[NodeId, Departure]:
-    """Quarantine the failed nodes that stalled the ring or that a member refuses. Return how each member departed."""
+    """Quarantine the failed nodes that stalled the old ring, and those that another member keeps in quarantine.
+
+    Return a map from node id to kind of departure (silent, quarantined and so on), for the membership change report.
+    """
     membership, detector, now = core.membership, core.detector, core.now
     quarantine = detector.quarantine
     departures = {nodeid: detector.hosts.departure(nodeid) for nodeid in membership.memb}
@@ -83,9 +90,10 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
 
 
 def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
-    """Quarantine a node and return the reason.
+    """Quarantine a node, and return the kind of fault that it is quarantined for.
 
-    The eviction counts against the node (a strike) if there is evidence against it and a majority continues without it.
+    Also raise its eviction count, which lengthens quarantines, if there is evidence of the fault and the remaining
+    nodes are a majority.
     """
     detector, ring = core.detector, core.membership.new_memb
     # A fault between two excluded nodes is no evidence against either.
@@ -102,7 +110,7 @@ def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) 
 
 
 def ring_installed(core: Core) -> None:
-    """Adopt the members and the failure timeout of a new ring."""
+    """Update the failure detector with the members and the failure timeout of a newly installed ring."""
     membership, detector, now = core.membership, core.detector, core.now
     members = membership.memb if membership.recovery.timeouts else ()
     detector.ring = membership.ring

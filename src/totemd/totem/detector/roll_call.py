@@ -11,11 +11,15 @@ from totemd.ids import NodeId
 from totemd.totem.detector.blame import Cut
 
 INTERVAL_PER_MEMBER_S: Final = 10.0
-"""Interval between reachability reports in the ring. Members take turns, so the rate is independent of its size."""
+"""Time between two members' turns to multicast the list of members from which they receive packets.
+
+Because they take turns, the total packet rate does not grow with the ring.
+"""
 
 UNHEARD_AFTER: Final = 3.5
-"""Number of its reporting intervals after which a member that was not heard counts as unreachable. Three reports in
-a row are not lost by chance.
+"""Number of consecutive reachability reports that must be missed before their sender counts as unreachable.
+
+The value means three reports plus a margin; that many are not lost by chance.
 """
 
 
@@ -33,30 +37,33 @@ class RollCall:
         self._interval_s = INTERVAL_PER_MEMBER_S * len(members)
         self._heard_at: dict[NodeId, float] = {}
         self._reports: dict[NodeId, frozenset[NodeId]] = {}
-        """The members that each member hears, according to its last report."""
+        """For each member, the nodes from which it receives packets, according to its last report."""
         first_s = INTERVAL_PER_MEMBER_S * (members.index(self._me) + 1) if len(members) > 1 else inf
         self.deadline = now + first_s
 
     def speak(self, now: float) -> tuple[NodeId, ...] | None:
-        """Return the members that this node hears, for its periodic reachability report, and schedule the next report.
+        """Return the members from which this node receives packets, for its periodic report, and schedule the next
+        report.
 
-        Return None if the ring is too young to tell.
+        Return None if the ring was formed too recently to know.
         """
         self.deadline = now + self._interval_s
         return self._heard(now) if self._knows(now) else None
 
     def note(self, member: NodeId, now: float) -> None:
-        """Record a merge detect received from a member."""
+        """Record that packets from `member` reach this node, because one of its merge detect packets has arrived."""
         if member in self._members:
             self._heard_at[member] = now
 
     def told(self, member: NodeId, heard: tuple[NodeId, ...]) -> None:
-        """Record a member's report of the members that it hears."""
+        """Record the list of nodes from which `member` says that it receives packets."""
         if member in self._members:
             self._reports[member] = frozenset(heard).intersection(self._members)
 
     def cuts(self, now: float) -> list[Cut]:
-        """Return the broken paths, as pairs of a member known to be sending and a member that does not hear it."""
+        """Return the broken network paths in the ring, as (sender, receiver) pairs in which the sender's packets do
+        not arrive.
+        """
         heard = dict(self._reports)
         if self._knows(now):
             heard[self._me] = frozenset(self._heard(now))

@@ -16,10 +16,10 @@ SLOW_LAPS: Final = 3
 
 
 class Voting(Protocol):
-    """The quorum service, as the detector sees it."""
+    """The interface through which the failure detector calls the quorum service."""
 
     def votes(self) -> Mapping[NodeId, int]:
-        """Return the configured votes of all listed nodes."""
+        """Return the configured votes of each node in the nodelist."""
 
     def suffice(self, members: Collection[NodeId]) -> bool:
         """Return whether these members of the installed ring would be quorate by themselves."""
@@ -28,13 +28,16 @@ class Voting(Protocol):
         """Return whether this node claims quorum now."""
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Count only the votes of the `granted` members (those with a valid quorum lease), or all votes if it is
-        None."""
+        """Count only the votes of the `granted` members towards quorum. None means all members.
+
+        A member is in `granted` while this node holds a valid quorum lease from it.
+        """
 
     def store_bound(self, seconds: float) -> None:
-        """Store a limit on the duration of this node's quorum leases, so that a restarted daemon can wait them out.
+        """Write the maximum duration of this node's quorum leases to disk, so that a restarted daemon can wait for them
+        to expire.
 
-        `seconds` is a failure timeout plus any announced pause. Call `Ring.bound_stored` when the write is durable.
+        `seconds` is the failure timeout plus any planned pause. The implementation calls `Ring.bound_stored` when done.
         """
 
 
@@ -51,14 +54,14 @@ class NoVoting:
         return False
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Do nothing: no votes are counted."""
+        """Do nothing: without a quorum service, there is no vote count to restrict."""
 
     def store_bound(self, seconds: float) -> None:
         """Do nothing: without a quorum service, no lease duration needs to be stored."""
 
 
 class Detector:
-    """The failure detector's state. A deadline is inf while its timer is off."""
+    """The failure detector's state. Deadline attributes are infinite while their timer is not running."""
 
     def __init__(self, me: NodeId, timeout_s: float) -> None:
         self.voting: Voting = NoVoting()
@@ -68,59 +71,69 @@ class Detector:
         self.roll_call = RollCall(me)
         self.links: dict[NodeId, Link] = {}
         self.watchdog_nodes: frozenset[NodeId] = frozenset()
-        """Nodes that are fenced by a watchdog. Their peers time the fencing from the membership change."""
+        """The nodes that fence themselves by watchdog.
+
+        They must not be evicted early, because peers assume that fencing is complete a fixed time after the eviction.
+        """
         # The installed ring
         self.ring = NO_RING
         self.timeouts: dict[NodeId, float] = {}
-        """The failure timeout that each member requests; empty in a ring without a lease."""
+        """Each member's configured failure timeout, in seconds; empty if the ring does not use quorum leases."""
         self.timing = Timing(timeout_s, 1)
         self.enabled = timeout_s > 0
-        """Whether nodes may be declared failed: in a ring with a quorum lease, and before this node's first ring."""
+        """Whether the failure detector may declare nodes failed. It may during startup, and in rings that use quorum
+        leases.
+        """
         self.guards = False
         """Whether the ring is guarded by the failure detector: it uses the quorum lease and has more than one
         member."""
         self.pauses: dict[NodeId, float] = {}
         """For each member that has announced a pause (`totemctl pause`), the time at which the pause ends."""
         self.pause_granted_at = inf
-        """The time since which the quorum leases that this node grants are long enough to cover the announced
-        pauses."""
+        """When this node began to grant quorum leases long enough to cover the members' planned pauses (`totemctl
+        pause`).
+        """
         self.shorten_until = -inf
-        """The time until which heartbeats tell peers to shorten the leases that were extended for a pause that ended
-        early."""
+        """The time until which this node's heartbeats announce that a planned pause (`totemctl pause`) has ended early.
+
+        Peers then cut the quorum leases back to their normal duration.
+        """
         self.renounced = False
         """Whether this node has stopped counting the other members' votes for the rest of this ring, and told them
         so."""
         self.gone: set[NodeId] = set()
-        """Members that have left or crashed, so that the quorum lease that this node granted to them has ended
-        early."""
+        """The members known to have shut down or crashed. This node need not wait for their quorum leases to expire."""
         # The lease
         self.counted: frozenset[NodeId] | None = None
-        """The set of counted votes that was last reported to the quorum service."""
+        """The members whose votes the quorum service was last told to count; None means all members."""
         self.lease_deadline = inf
-        """A lower bound on the time at which the first quorum lease that this node relies on expires."""
+        """The earliest time at which a quorum lease held by this node may expire, so that quorum must be rechecked."""
         self.stored_bound_s = 0.0
-        """The limit on disk for the duration of this node's quorum leases (failure timeout plus announced pause).
+        """The maximum duration of this node's quorum leases, as recorded on disk: the failure timeout plus any planned
+        pause.
 
         It tells a restarted daemon how long earlier leases may remain valid.
         """
         # Progress
         self.progress_at = 0.0
-        """When the token last showed that the ring works."""
+        """The time of the last token visit at which the ring was making progress."""
         self.visited_at = -inf
-        """When the token last visited this node, in a ring that all members are known to have installed."""
+        """When the token last arrived at this node. Arrivals count only once all members have installed the ring."""
         self.token_aru = 0
         self.token_seq = 0
         """The highest message number that the installed ring's token has carried."""
         self.slow_laps = 0
-        """The number of consecutive slow rotations."""
+        """The number of consecutive token rotations that took too long."""
         self.assessed_at = -inf
-        """When the cause of a stall was last assessed."""
+        """When the failure detector last looked for the nodes that are stalling the ring."""
         self.judge_evidence_at = -inf
-        """When the recorded link faults of quarantined nodes are next refreshed from the measurements."""
+        """The next time at which the records of quarantined nodes are updated with current link measurements."""
         self.marks: dict[NodeId, list[tuple[float, bool]]] = {}
-        """For each node, the times at which it was blamed for a stall, and whether it was silent then."""
+        """For each node, the ring stalls that it was blamed for, as (time, whether the node was completely
+        unresponsive).
+        """
         self.suspects: list[NodeId] = []
-        """The nodes suspected of causing the current stall."""
+        """The nodes suspected of currently keeping the ring from making progress."""
         # Heartbeats
         self.deadline = inf
         self.active = False
@@ -129,8 +142,10 @@ class Detector:
         self.measure_until = -inf
         """The time until which heartbeats and probes continue after a stall, to collect evidence about faulty links."""
         self.judge_after = -inf
-        """The earliest time at which a node may be declared failed. Peers need time to reply, also after this node has
-        stalled."""
+        """The earliest time at which a peer may be declared failed.
+
+        It gives peers time to reply after this node starts sending heartbeats, or resumes from a stall of its own.
+        """
         self.send_at = -inf
         self.sent_at = -inf
         self.number = 0
@@ -138,7 +153,7 @@ class Detector:
         """Send times of the most recent heartbeats, by number."""
 
     def check(self, members: tuple[NodeId, ...], *, operational: bool) -> None:
-        """Assert the invariants; they hold between any two inputs."""
+        """Assert that the failure detector's state is consistent. It must be after every packet or timer."""
         self.lease.check()
         assert self.lease.members in ((), members), "the lease is of another ring"
         assert not self.guards or self.deadline != inf, "nothing would notice a failure"
@@ -147,11 +162,11 @@ class Detector:
         assert self.quarantine.cases.keys().isdisjoint(members), "a member is in quarantine"
 
     def use_voting(self, voting: Voting) -> None:
-        """Connect the quorum service."""
+        """Set the quorum service that the failure detector reads votes from and reports to."""
         self.voting = voting
 
     def link(self, nodeid: NodeId, now: float) -> Link:
-        """Return the link from a node."""
+        """Return the measurements of the network path from node `nodeid`, creating an empty record if there is none."""
         if nodeid not in self.links:
             self.links[nodeid] = Link(now)
         return self.links[nodeid]
@@ -161,14 +176,15 @@ class Detector:
         return [mark for mark in self.marks.get(nodeid, ()) if now - mark[0] <= self.timing.memory_s]
 
     def is_majority(self, nodes: Collection[NodeId]) -> bool:
-        """Return whether the nodes have more than half of the configured votes, so that no other vote is needed."""
+        """Return whether `nodes` together have more than half of all configured votes."""
         votes = self.voting.votes()
         return 2 * sum([votes.get(nodeid, 0) for nodeid in nodes]) > sum(votes.values())
 
     def note_progress(self, now: float, aru: int, seq: int, rested_s: float) -> None:
-        """Record a token visit, and whether it shows that the installed ring is making progress.
+        """Record a token visit, and whether the ring is making progress.
 
-        The ring is making progress if messages become stable and the token is not persistently slow.
+        Progress means that the token's aru has advanced or equals its seq, and that rotations are not persistently
+        slow.
         """
         self.visited_at = now
         self.token_seq = seq
@@ -191,5 +207,5 @@ class Detector:
             self.deadline = now
 
     def stop(self) -> None:
-        """Stop all timers: the node has left."""
+        """Stop the failure detector's timers, because this node has left the ring."""
         self.deadline = self.lease_deadline = self.hosts.survey_deadline = self.roll_call.deadline = inf

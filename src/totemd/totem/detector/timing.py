@@ -9,21 +9,17 @@ REST_MAX_S: Final = 0.25
 leases."""
 INTERVAL_MAX_S: Final = 0.1
 NODES_PER_INTERVAL_STEP: Final = 16
-"""Number of nodes for which the heartbeat interval grows by its base value. Every heartbeat reaches all nodes, even
-those in other rings, so large clusters must send less often.
+"""The number of nodes per step by which the heartbeat interval grows with the cluster's size.
+
+Every heartbeat reaches all nodes, even those in other rings, so large clusters must send less often.
 """
 RENEWAL_S: Final = 0.06
+"""Time added to a quorum lease so that it can still be renewed after an outage as long as the failure timeout."""
 RENEWAL_PER_MEMBER_S: Final = 0.002
-"""Time added to a quorum lease for each member, on top of RENEWAL_S, so that a node can still renew the lease after
-an outage as long as the failure timeout.
-"""
+"""Time added to the duration of a quorum lease for each ring member, because renewal takes longer in a larger ring."""
 SAFE_LAPS_MARGIN_S: Final = 0.75
 SLOW_PER_MEMBER_S: Final = 0.005
-"""Time added per member to the threshold above which a token rotation counts as slow.
-
-With a failure timeout of one second, the three rotations of a SAFE message must fit into the timeout. With a long one,
-the ring tolerates nearly as much delay as corosync does.
-"""
+"""Extra time that a token rotation may take for each ring member before the rotation counts as slow."""
 
 
 class Timing:
@@ -32,35 +28,42 @@ class Timing:
     def __init__(self, timeout_s: float, members: int, listed: int = 0) -> None:
         """Derive all values from the failure timeout. `listed` is the size of the nodelist."""
         self.timeout_s = timeout_s
-        """The failure timeout: a shorter outage costs neither membership nor quorum."""
+        """The failure timeout: how long a node may be unreachable without losing its membership or quorum."""
         self.rest_s = min(REST_MAX_S, timeout_s / 4)
+        # A lease carried by the token is one `rest_s` old on arrival, and is renewed one `rest_s` later.
         self.lease_s = timeout_s + 2 * self.rest_s + RENEWAL_S + RENEWAL_PER_MEMBER_S * members
-        """The duration of a quorum lease. It includes two idle periods of the token (`rest_s`), because a lease carried
-        by the token is one such period old on arrival and is renewed one period later."""
+        """The duration of a quorum lease: how long a node may count a peer's vote without a renewal."""
         step_s = min(INTERVAL_MAX_S, timeout_s / 8)
         crowding = 1 + max(members, listed) // NODES_PER_INTERVAL_STEP
         self.interval_s = step_s * crowding
         """The interval between heartbeats."""
         self.urgent_s = min(3 * self.interval_s, timeout_s / 2)
-        """The remaining quorum lease time below which a node asks its peers for renewal four times as often."""
+        """A node whose quorum would lapse within this time asks its peers for lease renewals at four times the
+        normal rate.
+        """
         self.late_s = self.rest_s + step_s + RENEWAL_PER_MEMBER_S * members / 2
-        """Heartbeats start when the ring has made no progress for this long."""
+        """Time without ring progress after which the failure detector starts sending heartbeats."""
         self.silent_s = max(2.5 * self.interval_s, timeout_s / 3)
-        """A peer that is asked for heartbeats and sends none for this long is silent."""
+        """Time without an expected heartbeat after which the link from a peer is classified as silent."""
         self.outsider_slack_s = 2.5 * (INTERVAL_MAX_S - step_s) * crowding
-        """Extra time to answer for a node of another ring, whose failure timeout and so its heartbeat interval may be
-        longer. It is 0 with a failure timeout of 0.8 s or more."""
+        """Extra time allowed for a heartbeat from a node in another ring, because that ring may send heartbeats less
+        often.
+
+        It is 0 if this ring's failure timeout is 0.8 s or more.
+        """
         self.responsive_s = (self.silent_s + self.lease_s) / 2
-        """A peer is responsive if it has answered a packet sent within this time."""
+        """A peer counts as responsive if it has acknowledged a packet that this node sent at most this long ago."""
         self.stall_s = timeout_s - self.rest_s
         """A ring that makes no progress for this long is stalled, and the detector looks for the cause."""
+        # With a failure timeout of one second, the three rotations of a SAFE message must fit into the timeout. With a
+        # long one, the ring tolerates nearly as much delay as corosync does.
         self.slow_lap_s = max(timeout_s - SAFE_LAPS_MARGIN_S, timeout_s / 4) + SLOW_PER_MEMBER_S * members
         """The token rotation time above which a rotation is slow. A ring with repeated slow rotations counts as
         stalled."""
         self.slow_link_s = 0.75 * self.slow_lap_s
         """A link with a longer round trip than this is slow."""
         self.memory_s = 15 * timeout_s
-        """How long a stall is held against the node that caused it."""
+        """Time for which a ring stall counts towards the eviction of the node that caused it."""
 
 
 def failover_s(parameters: TotemParameters, timeout_s: float, members: int) -> float:

@@ -1,11 +1,11 @@
-"""The failure detector's decisions to give up nodes (protocol/, chapters "Failure detection" and "Quarantine").
+"""The failure detector's decisions to evict nodes (protocol/, chapters "Failure detection" and "Quarantine").
 
 There are four verdicts, in any state of the ring:
 
-    isolated  this node's lease has expired, so it continues with the nodes that still respond
-    down      no member has heard a node for the length of a lease
-    sick      link measurements show that a node has caused several stalls
-    disputed  a candidate from another ring has declared other candidates failed, so the gather cannot reach consensus
+    isolated  this node's quorum lease has expired, so it continues with the nodes that still respond
+    down      no member has heard a node for the duration of a quorum lease
+    sick      link measurements show that a node has stalled the ring several times
+    disputed  a node from another ring has declared other participants failed, so the gather cannot reach consensus
 """
 
 from collections.abc import Collection
@@ -23,23 +23,23 @@ from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Condition
 
 STALLS_BEFORE_EVICTION: Final = 3
-"""Number of times a running node must be blamed for a ring stall before it is evicted.
+"""Number of times a running node must be blamed for stalling the ring before it is evicted.
 
-During one stall, a node is blamed at most every half failure timeout, so a single outage shorter than the failure
-timeout is never enough.
+Blame is assigned at most twice per failure timeout, so one outage shorter than that timeout never evicts a node.
 """
 MEASURE_TIMEOUTS: Final = 5
-"""Links are measured for this many failure timeouts after a stall."""
+"""Duration of the link measurements that follow a ring stall, as a multiple of the failure timeout."""
 POSTPONE_LEASES: Final = 3
-"""Extra time, in quorum lease durations, that the failure detector gets to resolve a stall before Totem's token and
-consensus timeouts take over. It is added to the longest wait for a silent node.
+"""Extra time that the failure detector gets to resolve a ring stall before Totem's own timeouts take over.
+
+The value is a multiple of the quorum lease duration.
 """
 
 
 def _contacts(core: Core) -> dict[NodeId, float]:
     """Return, for each member not declared failed, the time until which it counts as reachable.
 
-    A reply counts for the duration of a quorum lease, even if it did not grant one.
+    Any heartbeat reply keeps a member reachable for the duration of one quorum lease.
     """
     detector = core.detector
     length_s = detector.timing.lease_s * (1 - DRIFT)
@@ -51,8 +51,10 @@ def _contacts(core: Core) -> dict[NodeId, float]:
 
 
 def loses_quorum_by(core: Core, time: float) -> bool:
-    """Return whether the ring has enough votes for quorum, but this node will have lost contact with too many of them
-    by `time`."""
+    """Return whether this node will lose quorum by `time`, unless it hears from more members before then.
+
+    Return False if the ring has too few votes for quorum anyway.
+    """
     contacts = _contacts(core)
     left = [nodeid for nodeid, until in contacts.items() if until > time]
     voting = core.detector.voting
@@ -60,12 +62,12 @@ def loses_quorum_by(core: Core, time: float) -> bool:
 
 
 def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
-    """Start a new ring without the peers that are down, unreachable or keep stalling it. Return when to check again."""
+    """Evict any peers that are down, are unreachable or keep stalling the ring. Return the time of the next check."""
     detector, now = core.detector, core.now
     answering = evidence.responsive(core, peers)
     lost = [nodeid for nodeid in peers if nodeid not in answering]
     if lost and loses_quorum_by(core, now):
-        core.log("warning", f"isolated: the quorum lease has lapsed, no answer from node {_listed(lost)}")
+        core.log("warning", f"this node is isolated: the quorum lease has lapsed, no answer from node {_listed(lost)}")
         gather.give_up(core, Cause(CauseKind.ISOLATED, tuple(lost)), unilateral=True)
         return inf
     again = min([until for until in _contacts(core).values() if until > now], default=inf)
@@ -94,16 +96,20 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
 
 
 def give_up(core: Core, cause: Cause) -> None:
-    """Start forming a ring without the nodes in `cause`. Peers follow only if this node reaches a majority without
-    them."""
+    """Declare the nodes in `cause` failed, and start forming a ring without them.
+
+    If this node cannot reach a majority without them, its joins mark the decision as one that peers may overrule.
+    """
     rest = [nodeid for nodeid in evidence.peers(core) if nodeid not in cause.nodes]
     backed = core.detector.is_majority([core.me, *evidence.responsive(core, rest)])
     gather.give_up(core, cause, unilateral=core.detector.enabled and not backed)
 
 
 def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float:
-    """Return the time at which a silent node is declared down, or inf unless all `witnesses` also report it as
-    silent."""
+    """Return the time at which unresponsive node `nodeid` will be declared down.
+
+    Return inf unless all peers in `witnesses` confirm that they do not hear it either.
+    """
     detector, timing = core.detector, core.detector.timing
     reports = [evidence.report_of(core, witness, nodeid) for witness in witnesses if witness != nodeid]
     if any(report is None or report.condition != Condition.SILENT for report in reports):
@@ -120,10 +126,10 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
 
 
 def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) -> bool:
-    """Resolve a gather in which a node from another ring lists other candidates as failed, by dropping it or them.
+    """Unblock a gather in which a node from another ring claims that other participants have failed.
 
-    Return whether any node was dropped; members of this node's ring never are. Totem ignores a non-member's failed
-    list, and that list never shrinks during a gather, so otherwise only the consensus timeout would end the gather.
+    Drop either that node or the nodes that it accuses, but never a member of this node's ring. Return whether any node
+    was dropped. Plain Totem ignores such claims by non-members, and would wait for the consensus timeout.
     """
     membership = core.membership
     for accuser, join in membership.latest_joins.items():
@@ -145,7 +151,10 @@ def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) ->
 
 
 def _prefers(core: Core, accused: NodeId, accuser: NodeId, peers: list[NodeId]) -> bool:
-    """Return whether to keep `accused` rather than `accuser`, because it is a member or has the better links."""
+    """Return whether to keep node `accused` in the next ring and drop node `accuser`, which has declared it failed.
+
+    `accused` is kept if it is a member of the current ring, or has better links than `accuser`.
+    """
     if accused in core.membership.memb:
         return True
     votes = _votes(core, peers)
@@ -189,9 +198,9 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
 
 
 def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
-    """Stop lending the token over broken links that the ring otherwise tolerates.
+    """Stop sending the token directly (out of ring order) to members that do not answer this node.
 
-    If the token was lost on such a link, form a new ring with the same members and return True.
+    If the token has already been lost that way, form a new ring with the same members and return True.
     """
     answering, lending = evidence.responsive(core, peers), core.lending
     cut_off = [nodeid for nodeid in peers if nodeid not in answering]
@@ -207,7 +216,7 @@ def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
 def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
     """Blame a node for a ring stall, and return how many times it has been blamed recently.
 
-    A continuous silence counts only once, and an announced pause never counts.
+    One uninterrupted outage counts only once. A planned pause (`totemctl pause`) does not count.
     """
     detector, now = core.detector, core.now
     marks = detector.marks[nodeid] = detector.recent_marks(nodeid, now)
@@ -220,7 +229,9 @@ def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
 
 
 def postpones(core: Core) -> bool:
-    """Return whether to postpone the token and consensus timers, because the detector is handling the stall."""
+    """Return whether to postpone Totem's token and consensus timeouts while the failure detector handles a ring
+    stall.
+    """
     detector = core.detector
     if not detector.enabled:
         return False

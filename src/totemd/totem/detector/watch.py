@@ -1,6 +1,6 @@
-"""The failure detector's timer, which sends heartbeats and reaches verdicts (protocol/, chapter "Failure detection").
+"""The failure detector's timer, which sends heartbeats and evicts failed nodes (protocol/, "Failure detection").
 
-None of this runs while the token makes progress and no excluded node is reachable.
+The timer is idle while the ring is healthy and no quarantined node is trying to rejoin.
 """
 
 from math import inf
@@ -18,7 +18,9 @@ from totemd.wire.heartbeat import Heartbeat, Probe
 from totemd.wire.packets import encode_probe
 
 ANSWER_INTERVALS: Final = 3
-"""Peers get this many heartbeat intervals, plus two round trips, to reply before their silence counts."""
+"""Number of heartbeat intervals that peers get to reply before any can be declared failed. Two round trips are
+added.
+"""
 
 
 def run(core: Core) -> None:
@@ -67,7 +69,7 @@ def run(core: Core) -> None:
 
 
 def _is_late(core: Core) -> bool:
-    """Return whether the ring should have made progress by now. A single-node ring can be late only while merging."""
+    """Return whether the ring has made no progress for too long. Always False for an operational single-node ring."""
     detector = core.detector
     if not detector.guards and core.membership.state is State.OPERATIONAL:
         return False
@@ -75,8 +77,9 @@ def _is_late(core: Core) -> bool:
 
 
 def _lease_is_old(core: Core) -> bool:
-    """Return whether a quorum lease may expire before a late token would be noticed, so that heartbeats must renew
-    it."""
+    """Return whether a quorum lease is so close to expiry that heartbeats must renew it, without waiting for the
+    token.
+    """
     detector = core.detector
     return detector.guards and detector.lease_deadline < core.now + 2 * detector.timing.late_s
 

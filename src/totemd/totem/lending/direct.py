@@ -1,9 +1,8 @@
-"""Lending the resting token to the node that asks for it (protocol/, chapter "The direct token").
+"""Token lending: passing an idle ring's token directly to a node that wants to send (protocol/, "The direct token").
 
-If all members support the direct token, it rests at the representative after one rotation without new messages. The
-node that holds the resting token multicasts immediately, as part of the representative's unfinished visit; any other
-node asks for a loan. The token rotates again whenever a rotation is needed: to learn what all members have received, to
-retransmit, to make SAFE messages safe, and when several nodes want to send.
+If all members support this, the representative keeps the token after one rotation without new messages. Another node
+can then borrow it and multicast immediately; its messages count as part of the representative's token visit. The token
+rotates again to confirm receipt, to retransmit, to deliver SAFE messages, or if several nodes want to send.
 """
 
 from math import inf
@@ -32,22 +31,24 @@ from totemd.wire.packets import (
 )
 
 PACKETS_MAX: Final = 512
-"""Maximum number of packets multicast while the token is held or lent, before it must make a full rotation."""
-
-BYTES_MAX: Final = 1 << 20
-"""Maximum bytes multicast while the token is held or lent, before it must make a full rotation. Every receiver's
-buffer holds this much.
+"""Maximum number of packets that may be multicast between two token rotations, by nodes that hold or borrow the
+token.
 """
 
+BYTES_MAX: Final = 1 << 20
+"""Maximum number of bytes that may be multicast between two token rotations, so that no receive buffer overflows."""
+
 ASKS_MAX: Final = 3
-"""Number of unanswered requests to borrow the idle token after which a node forces a full token rotation."""
+"""Number of unanswered requests to borrow the token of an idle ring, after which a node forces a full token
+rotation.
+"""
 
 HOPS_MAX: Final = 2
-"""Maximum number of times a request to borrow the idle token is forwarded towards the node that holds it."""
+"""Maximum number of times that a request to borrow the token is forwarded towards the node that holds the token."""
 
 
 def packets_max(core: Core) -> int:
-    """Return the maximum number of multicasts between two rotations."""
+    """Return the maximum number of packets that may be multicast before the token must rotate around the ring again."""
     return min(PACKETS_MAX, BYTES_MAX // core.payload_size)
 
 
@@ -72,7 +73,7 @@ def cancel_hold(core: Core) -> None:
 
 
 def handle_hold_cancel(core: Core, packet: HoldCancel) -> None:
-    """Let the token rotate for a member that wants to send."""
+    """Handle a token hold cancel message: restart the token's rotation, because a member wants to send."""
     core.stats.token_hold_cancel_rx += 1
     if packet.ring == core.membership.ring:
         core.ordering.expect_traffic()
@@ -80,7 +81,7 @@ def handle_hold_cancel(core: Core, packet: HoldCancel) -> None:
 
 
 def use_token(core: Core) -> None:
-    """Send queued packets if this node holds the idle token; otherwise request the token if it is needed."""
+    """Send queued packets if this node holds the token of an idle ring; otherwise request the token if it is needed."""
     ordering, lending = core.ordering, core.lending
     lending.wanted = False
     if core.membership.state is not State.OPERATIONAL or ordering.token_deadline <= core.now:
@@ -97,7 +98,9 @@ def use_token(core: Core) -> None:
 
 
 def _use(core: Core) -> None:
-    """Send and deliver the queued packets, then decide where the token goes next."""
+    """Send and deliver queued packets while this node holds an idle ring's token; then keep, lend or forward the
+    token.
+    """
     lending = core.lending
     upper = core.upper
     awaited = upper.waits_for_token()
@@ -177,7 +180,7 @@ def _account(core: Core, seq: int) -> None:
 
 
 def rest_ends(core: Core) -> None:
-    """Start a token rotation, because the idle token has stayed at this node for the maximum time."""
+    """Start a token rotation, because this node has held the token of an idle ring for the maximum time."""
     lending = core.lending
     lending.hold_deadline = inf
     if lending.parked:
@@ -188,7 +191,7 @@ def rest_ends(core: Core) -> None:
 
 
 def request_lap(core: Core) -> None:
-    """Request one more token rotation: after the current one or, if the token is being held, as soon as possible."""
+    """Request another full token rotation, to start as soon as any rotation in progress has ended."""
     lending = core.lending
     lending.cancelled = True
     if lending.parked:
@@ -199,7 +202,10 @@ def request_lap(core: Core) -> None:
 
 
 def note_gap(core: Core) -> None:
-    """Request a rotation to recover a missing message, unless a direct retransmit request is still pending."""
+    """Request a token rotation to get a missing message retransmitted.
+
+    Do nothing while a unicast retransmit request to another member may still be answered.
+    """
     if core.now < core.ordering.gap_awaited_until:
         return
     if core.lending.holding or core.lending.parked:
@@ -216,7 +222,9 @@ def _rotate(core: Core) -> None:
 
 
 def _give(core: Core, nodeid: NodeId) -> None:
-    """Send the idle token directly to `nodeid`: a member that wants to send, or the representative that lent it."""
+    """Send the token directly to node `nodeid`, either to lend it to that node or to return it to the
+    representative.
+    """
     lending = core.lending
     token_seq = (core.ordering.my_token_seq + 1) & MASK
     rested_s = core.now + core.rest_s - lending.rest_end
@@ -237,7 +245,7 @@ def _give(core: Core, nodeid: NodeId) -> None:
 
 
 def handle_loan(core: Core, loan: TokenLoan) -> None:
-    """Handle the arrival of a lent or returned token."""
+    """Handle a token sent out of ring order: one lent to this node for sending, or one that a borrower returns."""
     membership, ordering, lending = core.membership, core.ordering, core.lending
     core.stats.token_loan_rx += 1
     if ordering.discard_tokens or loan.ring != membership.ring or membership.state is not State.OPERATIONAL:
@@ -283,7 +291,9 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
 
 
 def handle_taken(core: Core, taken: TokenTaken) -> None:
-    """Stop retransmitting a lent token whose arrival has been acknowledged."""
+    """Handle a node's acknowledgement of the token that this node sent it directly, and stop retransmitting that
+    token.
+    """
     lending = core.lending
     if (
         taken.ring == core.membership.ring
@@ -295,7 +305,7 @@ def handle_taken(core: Core, taken: TokenTaken) -> None:
 
 
 def note_message(core: Core, sender: NodeId, seq: int) -> None:
-    """Record a new message with the highest number so far. Its sender held the token at the time."""
+    """Record the sender of the newest multicast message as the node that currently holds the token."""
     lending = core.lending
     if sender not in core.membership.memb:
         return
@@ -344,7 +354,9 @@ def _send_ask(core: Core, nodeid: NodeId) -> None:
 
 
 def ask_again(core: Core) -> None:
-    """Retry an unanswered request to borrow the idle token, or fall back to forcing a full rotation."""
+    """Repeat an unanswered request to borrow the token. After too many attempts, force a full token rotation
+    instead.
+    """
     lending = core.lending
     lending.ask_deadline = inf
     if not core.ordering.current_queue() and not core.upper.waits_for_token():
@@ -357,7 +369,7 @@ def ask_again(core: Core) -> None:
 
 
 def handle_ask(core: Core, ask: TokenAsk) -> None:
-    """Handle a member's request to borrow the idle token."""
+    """Handle a member's request to borrow the token, which has stopped rotating because the ring is idle."""
     membership, lending = core.membership, core.lending
     core.stats.token_ask_rx += 1
     if ask.ring != membership.ring or membership.state is not State.OPERATIONAL or ask.asker == core.me:
@@ -380,8 +392,10 @@ def handle_ask(core: Core, ask: TokenAsk) -> None:
 
 
 def _forward(core: Core, ask: TokenAsk) -> None:
-    """Forward a request to borrow the token to the node that holds it. Force a rotation if the request cannot catch
-    up."""
+    """Forward a request to borrow the token to the node believed to hold it.
+
+    If the holder is unknown or the request has made too many hops, force a full token rotation instead.
+    """
     membership = core.membership
     rep = membership.ring.rep
     target = core.lending.holder

@@ -1,7 +1,7 @@
 """Holding and releasing the token of an idle ring at the representative (protocol/, chapter "The direct token").
 
-The representative holds the token (it "rests") after one rotation without new messages, and lends it to senders. On
-release, the token accounts for everything sent in the meantime as if the representative had sent it.
+After one rotation without new messages, the representative keeps the token and lends it to nodes that want to send.
+When rotation resumes, their messages are entered in the token as if the representative had sent them.
 """
 
 from math import inf
@@ -24,43 +24,50 @@ from totemd.wire.packets import DIRECT_LAP, PLAIN_TOKEN_SIZE, Lap, pack_plain_to
 US_PER_S: Final = 1_000_000
 
 QUIET_S: Final = 0.005
-"""Time that a node holds the token after sending, in case more follows, before a rotation confirms the messages."""
+"""Time that a node keeps the token after sending, in case it has more to send. The token then rotates to confirm
+receipt.
+"""
 
 RARE_QUIET_S: Final = 0.001
-"""Time that a node holds the token after sending the first messages after an idle period.
+"""Time that a node keeps the token after sending on a previously idle ring.
 
-It replaces the longer QUIET_S if the ring was idle for at least QUIET_S - RARE_QUIET_S. Such infrequent messages each
-get their own token rotation anyway, and the rotation is what recovers a lost one.
+It is short because more messages are unlikely to follow, and the next token rotation is what recovers a lost one.
 """
 
 QUIET_MEMBERS: Final = 16
+"""The ring size above which a node keeps the token longer after sending, because rotations are expensive."""
 QUIET_PER_MEMBER_S: Final = 0.003
-"""Time that a node of a large ring holds the token after sending, for each member beyond QUIET_MEMBERS.
+"""Time per additional member for which a node of a large ring keeps the token after sending.
 
-In a ring that large, a rotation takes as long as QUIET_S, and a rotation after every message would leave no CPU time
-for the messages.
+Rotations are expensive in a large ring: one after every message would leave no CPU time for the messages.
 """
 
 RESTING_SEQ_MAX: Final = 0x70000000 - 2 * SEQUENCE_WINDOW
-"""The message number above which the token is no longer held for lending. It keeps rotating, so that normal token
-handling forms a new ring before the numbers run out.
+"""The message sequence number above which the token always rotates, instead of being lent directly to senders.
+
+Only a rotating token triggers the new ring that is needed before the sequence numbers run out.
 """
 
 BUSY_LAPS: Final = 4
-"""Number of consecutive rotations with little traffic after which the representative may hold the token again."""
+"""Number of consecutive low-traffic token rotations after which a busy ring counts as idle, so that the token may
+stop.
+"""
 
 HURRIED_LAPS: Final = 2
-"""Number of back-to-back token rotations after a slow one. Renewing the quorum leases takes two."""
+"""Number of token rotations that follow a slow rotation without a pause, in order to renew the quorum leases."""
 
 VISITS_PER_LOAN: Final = 4
-"""Approximate cost of passing the idle token directly to a sender, measured in ordinary token hops.
+"""The estimated cost of lending the token directly to a sender, as a number of ordinary token hops.
 
-If several nodes send and a rotation costs less per packet than that, the token keeps rotating instead.
+It is used to decide whether lending or continuous rotation is cheaper when several nodes send.
 """
 
 
 def in_force(core: Core) -> bool:
-    """Return whether the idle token may be lent to senders: all members support that, and synchronization is done."""
+    """Return whether the token of an idle ring may be passed directly to a node that wants to send.
+
+    This requires that all members support it, and that service synchronization has finished.
+    """
     return (
         core.lending.in_ring
         and core.parameters.direct_token
@@ -71,14 +78,16 @@ def in_force(core: Core) -> bool:
 
 
 def is_busy(core: Core) -> bool:
-    """Return whether token lending is enabled but suspended, because several members are sending."""
+    """Return whether the token rotates continuously, instead of being lent on request, because several members are
+    sending.
+    """
     return not core.lending.called and in_force(core)
 
 
 def note_visit(core: Core, target: int) -> int:
-    """Update the lending state after a token visit, and return the token's `target` field to forward.
+    """Update the token lending state for a token visit, and return the value for the outgoing token's `target` field.
 
-    The representative uses that field to announce that it will hold the token after this rotation.
+    In that field, the representative announces whether it will hold the token after this rotation.
     """
     membership, lending = core.membership, core.lending
     if membership.state is not State.OPERATIONAL:
@@ -129,10 +138,10 @@ def _must_renew_leases(core: Core) -> bool:
 
 
 def _stays(core: Core, seq: int, aru: int) -> bool:
-    """Return whether the representative can hold the token instead of starting another rotation.
+    """Return whether the representative may hold the token instead of starting another rotation.
 
-    All members must have the messages sent before the last rotation began, all SAFE messages must be safe everywhere,
-    and at most one node may have more to send.
+    Three conditions must be met. Every member has all messages from before the last rotation. No member is waiting to
+    deliver a SAFE message. At most one node wants to send.
     """
     ordering, lending = core.ordering, core.lending
     lending.safe_laps = lending.safe_laps + 1 if ordering.window.released >= lending.safe_high else 0
@@ -203,7 +212,9 @@ def release(core: Core) -> None:
 
 
 def update_token_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[int, NodeId]:
-    """Return the token's aru and aru_addr after this node's visit, given its highest number `seq` [ORD-13]."""
+    """Return the aru and aru_addr for the outgoing token, whose highest message number is `seq` (protocol rule
+    [ORD-13]).
+    """
     if precedes(core.ordering.aru, aru) or aru_addr in (core.me, 0) or aru_addr not in core.membership.new_memb:
         aru = core.ordering.aru
         aru_addr = 0 if aru == seq else core.me
@@ -211,7 +222,9 @@ def update_token_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[
 
 
 def _rebuild_token(core: Core) -> bytes:
-    """Rebuild the parked token to account for all messages sent since it was parked, as if this node had sent them."""
+    """Re-encode the token that the representative has been holding, so that it includes the messages sent in the
+    meantime.
+    """
     lending = core.lending
     target = lending.target
     if in_force(core):
@@ -231,8 +244,9 @@ def _rebuild_token(core: Core) -> bytes:
 
 
 def has_rested(core: Core) -> bool:
-    """Return whether the token has been idle for at least QUIET_S - RARE_QUIET_S, with no message sent since its last
-    rotation."""
+    """Return whether the ring is idle: the token stopped rotating a few milliseconds ago or more, and nothing was
+    sent since.
+    """
     lending = core.lending
     return lending.seq == lending.base and core.now + core.rest_s - lending.rest_end >= QUIET_S - RARE_QUIET_S
 

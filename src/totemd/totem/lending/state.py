@@ -8,24 +8,29 @@ from totemd.wire.packets import Lap
 
 
 class Lending:
-    """The token of an idle ring, its holder and the requests to borrow it. Only `unreached` outlives a ring."""
+    """The state of token lending, in which an idle ring's token is passed directly to a node that wants to send.
+
+    It is reset for each new ring, except for the set of nodes that cannot be reached directly.
+    """
 
     def __init__(self) -> None:
         self.unreached: set[NodeId] = set()
-        """Nodes to which the idle token is not lent directly; it makes a full rotation for them instead. They lost a
-        lent token or stopped responding, and have not responded since."""
+        """The nodes to which the token must not be sent directly, because the direct network path to them seems broken.
+
+        Until they respond again, they get the token through a normal rotation.
+        """
         self.hurried_laps = 0
         self.held = False
         """Whether the token has stopped rotating because the ring is idle, as far as this node knows."""
         self.parked = False
         """Whether this node, as the representative, is holding the token of an idle ring."""
         self.wanted = False
-        """Whether this node has needed the token since it last used it."""
+        """Whether this node has pending work that needs the token, such as queued packets."""
         self.hold_deadline = inf
         self.reset()
 
     def check(self, *, operational: bool, representative: bool) -> None:
-        """Assert the invariants; they hold between any two inputs."""
+        """Assert that the token lending state is consistent. It must be after every packet or timer."""
         assert not (self.parked and (self.holding or self.lent)), "the token is in two places"
         assert representative or not (self.parked or self.lent), "the token rests away from the representative"
         assert not (representative and self.holding), "the representative has borrowed its own token"
@@ -34,29 +39,34 @@ class Lending:
     def reset(self, *, in_ring: bool = False) -> None:
         """Reset the token state when a ring ends or begins."""
         self.in_ring = in_ring
-        """Whether all members support passing the idle token directly to a node that wants to send."""
+        """Whether all members support passing the token of an idle ring directly to a node that wants to send."""
         self.called = False
-        """Whether the representative has announced that it holds the token after the latest rotation, so that
-        senders must request it.
+        """Whether the representative has announced that the token stops rotating, so that a node must ask for it to
+        send.
         """
         self.cancelled = False
-        """Whether a node has requested one more token rotation since the current or most recent one began."""
+        """Whether a node has cancelled the token hold since the last rotation began, so that the token must rotate
+        again.
+        """
         # The token that rests here or, at the representative, the token that it has lent out
         self.holding = False
-        """Whether this node holds the token on loan."""
+        """Whether this node currently has the token, borrowed from the representative in order to send."""
         self.lent = False
-        """Whether this node, as the representative, has lent the idle token to another member."""
+        """Whether this node, as the representative of an idle ring, has lent the token to a member that wants to
+        send.
+        """
         self.restable = False
-        """Whether the parked token has no retransmit requests, so that it can be rebuilt from its saved header
-        fields."""
+        """Whether the token held by the representative has no retransmit requests. Only such a token can be lent to
+        a sender.
+        """
         self.seq = 0
-        """The highest message number (seq) of the token while it is held or lent."""
+        """The token's seq (highest message number), tracked here while the token is not rotating."""
         self.base = 0
-        """The highest sequence number up to which a rotation has confirmed that all members have every message."""
+        """The sequence number up to which all members are known to have received every message."""
         self.kept_at = inf
-        """When the representative parked the token."""
+        """When the representative began to hold the token because the ring was idle."""
         self.rest_end = inf
-        """When the token has to rotate again."""
+        """The time by which the token, held while the ring is idle, must start rotating again."""
         self.lap_due = Lap.NONE
         """Whether the token must rotate as soon as possible."""
         self.target = 0
@@ -67,36 +77,44 @@ class Lending:
         self.retrans_flg = 0
         # Loan requests
         self.asks: dict[NodeId, int] = {}
-        """The nodes that have asked this node to lend them the token, each with the token_seq of the last visit that it
-        saw."""
+        """The pending requests to borrow the token: for each requesting node, the token_seq of the last token that
+        it saw.
+        """
         self.holder = 0
-        """The node that holds the idle token, as far as this node knows."""
+        """The node believed to hold the token while the token is not rotating."""
         self.ask_deadline = inf
         self.asks_sent = 0
         # The most recent loan sent by this node
         self.loan_out = False
-        """Whether this node has sent the idle token directly to another node, and has no confirmation of its arrival
-        yet."""
+        """Whether this node has sent the token directly to a node, out of ring order, and still awaits proof of its
+        arrival.
+        """
         self.given_to = 0
         self.given_seq = 0
         self.given_token_seq = 0
         # The representative's view of the last rotation
         self.favourite = 0
-        """The only node that has sent since the previous rotation. It is lent the idle token without asking."""
+        """The node expected to send next, because it was the only recent sender; 0 if none. It gets the token
+        without asking.
+        """
         self.lap_base = 0
-        """The token's seq at the start of the rotation."""
+        """The token's seq (highest message number) at the start of the latest token rotation."""
         self.lap_token_seq = 0
         self.senders: set[NodeId] = set()
-        """The nodes that have multicast since the start of the rotation."""
+        """The nodes that have multicast a message since the latest token rotation began."""
         self.busy_laps = 0
-        """Rotations left before the representative may hold the token again, after several nodes wanted to send."""
+        """Number of low-traffic token rotations still needed before the ring counts as idle and the token may stop
+        rotating.
+        """
         self.safe_high = 0
-        """The highest number of a SAFE message."""
+        """The highest sequence number of any message in this ring that requires SAFE delivery."""
         self.safe_laps = 0
-        """Rotations since all SAFE messages were confirmed to have reached every member."""
+        """Number of token rotations since all messages that require SAFE delivery were confirmed as received by
+        every member.
+        """
 
     def suspend(self) -> None:
-        """Discard the resting or borrowed token, because this node is forming a new ring or has left."""
+        """Discard any token that this node holds or has borrowed, because it is forming a new ring or has left."""
         self.held = self.parked = self.wanted = False
         self.hold_deadline = inf
         self.reset()
@@ -106,16 +124,17 @@ class Lending:
         self.held = held
 
     def note_traffic(self) -> None:
-        """Cancel the timer that ends the token's idle period, because the token's seq shows that a new message was
-        sent."""
+        """Cancel the token hold timer, because a new message shows that the ring is no longer idle."""
         self.hold_deadline = inf
 
     def note_safe(self, seq: int) -> None:
-        """Record a SAFE message: the token has to rotate until it is safe everywhere."""
+        """Record that message `seq` requires SAFE delivery, so that the token keeps rotating until all members can
+        deliver it.
+        """
         self.safe_high = max(self.safe_high, seq)
 
     def note_sender(self, nodeid: NodeId) -> None:
-        """Record that a node has multicast in this rotation."""
+        """Record that node `nodeid` has multicast a message during the current token rotation."""
         self.senders.add(nodeid)
 
     def note_holder(self, nodeid: NodeId) -> None:
@@ -123,14 +142,19 @@ class Lending:
         self.holder = nodeid
 
     def reconsider(self) -> None:
-        """Schedule a new decision on whether to use, lend or rotate a token that rests here, after a configuration
-        change."""
+        """If this node is holding the token, schedule a check of whether to keep it. Called after a configuration
+        reload.
+        """
         self.wanted = self.wanted or self.parked or self.holding
 
     def avoid(self, nodes: Collection[NodeId]) -> None:
-        """Stop lending the idle token directly to these nodes, because it may be lost on the way."""
+        """Stop sending the token directly (out of ring order) to `nodes`, because the network path to them seems
+        broken.
+        """
         self.unreached.update(nodes)
 
     def note_reachable(self, nodeid: NodeId) -> None:
-        """Allow the idle token to be lent directly to node `nodeid`, which has been found reachable."""
+        """Allow sending the token directly (out of ring order) to node `nodeid` again, because that node has
+        responded.
+        """
         self.unreached.discard(nodeid)

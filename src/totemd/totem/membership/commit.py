@@ -1,4 +1,6 @@
-"""COMMIT: the commit token collects each member's position in its old ring (protocol/, chapter "Membership")."""
+"""Totem's COMMIT state, in which the commit token collects each member's old ring id and aru (protocol/,
+"Membership").
+"""
 
 from math import inf
 from typing import Final
@@ -17,14 +19,15 @@ RING_SEQ_STEP = 4
 """How far a new ring's sequence number lies above the highest one that any of its members has seen."""
 
 COPY_S: Final = 0.025
+"""The fixed part of the commit token's initial retransmit timeout, which also grows with the number of members."""
 COPY_PER_MEMBER_S: Final = 0.001
-"""Initial retransmit timeout of the commit token: a base time plus a time per member."""
+"""Time added to the commit token's initial retransmit timeout for each member of the proposed ring."""
 
 _EMPTY = CommitEntry(NO_RING, 0, 0, 0)
 
 
 def propose(core: Core) -> None:
-    """Create the commit token for a new ring of all candidates. Only the new representative may call this."""
+    """Create the commit token for the membership agreed in GATHER. Only the new ring's representative may call this."""
     membership = core.membership
     members = tuple(sorted(nodeid for nodeid in membership.proc if nodeid not in membership.failed))
     ring = RingId(core.me, membership.token_ring_seq + RING_SEQ_STEP)
@@ -52,10 +55,9 @@ def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
 
 
 def _refuse(core: Core, token: CommitToken) -> None:
-    """Reject a proposed ring that omits one of this node's candidates or includes a node known to have failed.
+    """Reject a commit token that omits a live node or includes a failed one, by sending a new join message.
 
-    The sets of known and failed nodes only grow during a gather. Nodes that wait in COMMIT for the proposal ignore
-    joins older than it, so our join must carry its ring number.
+    The join carries the token's ring number, because nodes that are already in COMMIT ignore joins with a lower one.
     """
     membership = core.membership
     membership.refused_ring_seq = token.ring.seq
@@ -95,7 +97,9 @@ def enter_commit(core: Core, token: CommitToken) -> None:
 
 
 def pass_on(core: Core, token: CommitToken) -> None:
-    """Send the commit token to the next member. Retransmit it early if all members tolerate duplicates."""
+    """Send the commit token to the next member. Use a short retransmit timeout if all members tolerate duplicate
+    tokens.
+    """
     membership = core.membership
     core.stats.memb_commit_token_tx += 1
     send_token(core, membership.successor(token.members), encode_commit_token(token))
@@ -107,7 +111,10 @@ def pass_on(core: Core, token: CommitToken) -> None:
 
 
 def is_complete(core: Core, token: CommitToken) -> bool:
-    """Return whether `token` is our current proposal, filled in by all members, with our own entry unchanged."""
+    """Return whether commit token `token` is for the ring being formed, and all members have filled in their entries.
+
+    This node's own entry must also be unchanged.
+    """
     membership = core.membership
     if token.ring != membership.ring or token.memb_index != len(token.members) or token.members != membership.new_memb:
         return False
@@ -120,10 +127,10 @@ def is_complete(core: Core, token: CommitToken) -> bool:
 
 
 def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
-    """Return the commit token's quorum lease entries with this node's entry filled in.
+    """Return the commit token's list of failure timeouts, with this node's timeout added.
 
-    An entry holds the failure timeout, and a flag if a node outside the new ring may still count this node's vote.
-    Return no entries, which disables the lease for the ring, if this or an earlier node has no failure timeout.
+    The added entry is flagged if this node's vote is still promised to a node outside the new ring. The list is empty
+    if any node so far has no failure timeout; the new ring then runs without quorum leases.
     """
     if not token.leases or not core.parameters.silence_s:
         return ()
@@ -140,9 +147,9 @@ def timeouts_of(token: CommitToken) -> tuple[float, ...]:
 
 
 def _fill_in(core: Core, entries: tuple[CommitEntry, ...], index: int) -> tuple[CommitEntry, ...]:
-    """Return the commit token's entries with this node's position in its old ring inserted at `index`.
+    """Return the commit token's member entries, with this node's old ring id, aru and delivery state set at `index`.
 
-    Clear received_flg for the members of that old ring whose aru is below the highest.
+    Also clear received_flg for nodes from the same old ring that are missing messages.
     """
     membership, ordering = core.membership, core.ordering
     membership.received_flg = ordering.old_aru == ordering.old_high

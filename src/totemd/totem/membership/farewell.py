@@ -1,6 +1,6 @@
-"""Leaving the ring: the node repeats its leave until it is acknowledged (protocol/, chapter "Membership").
+"""Leaving the ring: a node repeats its leave message until it is acknowledged (protocol/, chapter "Membership").
 
-A node that receives a leave gathers without the sender, and its first join serves as the acknowledgement.
+A peer acknowledges implicitly, with the join message that starts a new ring without the leaving node.
 """
 
 from collections.abc import Callable
@@ -14,17 +14,19 @@ from totemd.totem.membership.last_will import counts, encode_leave, renew_will
 from totemd.wire.packets import JOIN_WAITS, Join, Packet
 
 ANSWER_S: Final = 0.01
-"""Timeout for acknowledging the first leave. It doubles with each retry."""
+"""Time that a leaving node waits for its leave message to be acknowledged. The wait doubles with each retry."""
 
 TIMES: Final = 3
-"""Maximum number of leaves sent. After that, the other nodes have to notice from the loss of the token."""
+"""Maximum number of times a node sends its leave message. If all are lost, peers notice from the loss of the token."""
 
 
 class Farewell:
-    """A leave in progress, with the nodes that have and have not acknowledged it."""
+    """This node's clean departure from the ring, which tracks the peers that have acknowledged its leave message."""
 
     def __init__(self, core: Core, others: set[NodeId], gone: Callable[[], None]) -> None:
-        """Send the first leave to `others`, which still count this node as a member. Call `gone` once when done."""
+        """Send this node's leave message to the members `others`. Call `gone` when it is acknowledged or the wait
+        times out.
+        """
         self._core = core
         self._unacknowledged = others
         self._acknowledged: set[NodeId] = set()
@@ -33,7 +35,9 @@ class Farewell:
         self._send_or_end()
 
     def receive(self, packet: Packet) -> None:
-        """Check whether a packet acknowledges the leave."""
+        """Process a packet that arrives while this node is leaving, and record it if it acknowledges the leave
+        message.
+        """
         core = self._core
         if not isinstance(packet, Join) or self._gone is None or (packet.is_will and not counts(core, packet)):
             return

@@ -1,4 +1,4 @@
-"""GATHER: nodes exchange joins until all candidates have the same view (protocol/, chapter "Membership")."""
+"""Totem's GATHER state, in which nodes exchange joins until they agree on the membership (protocol/, "Membership")."""
 
 from collections.abc import Collection
 from math import inf
@@ -23,7 +23,7 @@ from totemd.wire.packets import (
 )
 
 NODES_PER_JOIN_TIMEOUT: Final = 8
-"""The join interval grows by one join timeout for every NODES_PER_JOIN_TIMEOUT known nodes."""
+"""Number of nodes in a gather that lengthen the interval between join messages by one join timeout (totem.join)."""
 
 
 def start(core: Core) -> None:
@@ -37,7 +37,7 @@ def start(core: Core) -> None:
 def enter_gather(core: Core, cause: Cause) -> None:
     """Enter or restart GATHER, keeping the proc and failed sets collected so far.
 
-    The cause reported with the new membership is the first one since the previous membership.
+    `cause` is reported as the reason for the membership change, unless a change is already in progress.
     """
     membership, ordering, lending = core.membership, core.ordering, core.lending
     rings.gather_begins(core)
@@ -76,7 +76,9 @@ def enter_gather(core: Core, cause: Cause) -> None:
 
 
 def join_interval_s(core: Core) -> float:
-    """Return the interval between joins. It grows with the number of candidates, who all process every join."""
+    """Return the interval between join messages. It grows with the number of nodes, since each must process every
+    join.
+    """
     return core.parameters.join_timeout_s * (1 + len(core.membership.proc) // NODES_PER_JOIN_TIMEOUT)
 
 
@@ -118,9 +120,9 @@ def _flags(core: Core) -> int:
 
 
 def resume(core: Core) -> float:
-    """Resume a gather that waits for quorum leases granted to outside nodes to expire.
+    """Continue a gather that was waiting for the quorum leases of departed nodes to expire, if they now have.
 
-    If they have ended, schedule a join immediately. Return their expiry time if they have not, and inf otherwise.
+    Return the time at which to check again, or inf if there is nothing left to wait for.
     """
     membership = core.membership
     if membership.state is not State.GATHER or not membership.waiting:
@@ -145,17 +147,16 @@ def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
 
 
 def _overtake_proposal(core: Core) -> None:
-    """Raise the ring number in our joins to that of a commit token that may have been lost on its way here.
+    """Raise the ring number in this node's joins, so that peers that are already in COMMIT do not ignore them as stale.
 
-    Nodes that have already accepted that commit token ignore joins with a lower number.
+    Those peers may have accepted a commit token that never reached this node.
     """
     membership = core.membership
     membership.refused_ring_seq = max(membership.refused_ring_seq, membership.token_ring_seq + commit.RING_SEQ_STEP)
 
 
 def add_candidate(core: Core, nodeid: NodeId) -> None:
-    """Add a node to the proc set (the nodes considered for the next ring). The failure detector counts its silence from
-    now."""
+    """Add a node to the proc set (the nodes considered for the next ring), and start its failure timeout."""
     if nodeid not in core.membership.proc:
         core.membership.proc[nodeid] = None
         heartbeats.note_heard(core, nodeid)
@@ -170,15 +171,14 @@ def readmit(core: Core, nodes: list[NodeId]) -> None:
 
 
 def candidates(core: Core) -> set[NodeId]:
-    """Return the nodes of the membership that is being agreed on."""
+    """Return the prospective members of the next ring: the proc set minus the failed set."""
     return {nodeid for nodeid in core.membership.proc if nodeid not in core.membership.failed}
 
 
 def meet(core: Core, sender: NodeId, cause: Cause) -> None:
-    """Gather with a node of another ring that was heard in OPERATIONAL, once all members have installed this ring.
+    """Start a gather to merge with `sender`, a node from another ring.
 
-    An earlier join could reach members in RECOVERY, where corosync fails an assertion if a join arrives together with
-    the token.
+    If some members may still be in RECOVERY, defer the gather: a join can crash a corosync node in that state.
     """
     membership = core.membership
     if membership.settled:
@@ -189,7 +189,9 @@ def meet(core: Core, sender: NodeId, cause: Cause) -> None:
 
 
 def settle(core: Core) -> None:
-    """Mark the ring as installed by all members, after its first rotation, and gather with any waiting newcomers."""
+    """Record that all members have installed the ring, and start any merge with other nodes that was deferred until
+    then.
+    """
     membership = core.membership
     membership.settled = True
     newcomers, membership.newcomers = membership.newcomers, {}
@@ -200,7 +202,7 @@ def settle(core: Core) -> None:
 
 
 def handle_join(core: Core, join: Join) -> None:
-    """Handle a join or leave, including this node's own."""
+    """Handle a join or leave message, whether from a peer or from this node itself."""
     membership = core.membership
     core.stats.memb_join_rx += 1
     if join.is_will and not counts(core, join):
@@ -251,9 +253,10 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """End the quorum lease granted to a node that leaves, or to a member whose join lists this node as failed.
+    """Cancel the quorum lease granted to the sender of `join`, if the message shows that it no longer counts our vote.
 
-    After this node restarts, the sender is not a member, and may still count the previous incarnation's grant.
+    A leave shows that, and so does a member's join that lists this node as failed. A non-member's join does not: its
+    sender may still hold a lease from before this node restarted.
     """
     if join.is_leave or (core.me in join.failed_list and join.system_from in core.membership.memb):
         grants.release(core, join.system_from, join.ring_seq, gone=join.is_leave)
@@ -277,9 +280,9 @@ def _note_sender(core: Core, join: Join) -> bool:
 
 
 def is_late(core: Core, sender: NodeId, ring_seq: int) -> bool:
-    """Return whether a packet is stale: its sender sent it before a leave that has already arrived.
+    """Return whether a packet is stale, because it was sent before its sender's leave message but arrived after it.
 
-    Dropping it is safe, because a restarted node resends such packets.
+    Dropping it is safe even if the sender has restarted, because the sender then repeats the packet.
     """
     seq, until = core.membership.farewells.get(sender, (0, 0.0))
     if core.now >= until:
@@ -289,9 +292,10 @@ def is_late(core: Core, sender: NodeId, ring_seq: int) -> bool:
 
 
 def note_installed(core: Core, sender: NodeId, ring_seq: int) -> None:
-    """Record that `sender` has installed ring `ring_seq`, so its later joins have at least that number.
+    """Record that node `sender` has installed ring number `ring_seq`, so that its older joins can be recognized as
+    stale.
 
-    That does not hold for a ring that was only attempted.
+    Do not call this for a ring that is still being formed.
     """
     membership = core.membership
     if ring_seq >= membership.installed_seqs.get(sender, (0, 0.0))[0] and (
@@ -301,9 +305,9 @@ def note_installed(core: Core, sender: NodeId, ring_seq: int) -> None:
 
 
 def _is_late_join(core: Core, join: Join) -> bool:
-    """Return whether a join has been overtaken by its sender's leave or by a ring that the sender installed since.
+    """Return whether a join message is outdated, because its sender has since left or installed a newer ring.
 
-    A new incarnation's first join lists no other node, and its ring number may be lower than that of the leave.
+    The first join of a restarted node, which lists only that node, is never outdated, even with a lower ring number.
     """
     if join.is_leave:
         return False
@@ -337,7 +341,9 @@ def _cause(core: Core, join: Join) -> Cause:
 
 
 def _is_stale(core: Core, join: Join) -> bool:
-    """Return whether to ignore the join in the current state (state table rows MEM-JOIN)."""
+    """Return whether a join message must be ignored in this node's current membership state (protocol rules
+    MEM-JOIN).
+    """
     membership = core.membership
     sender = join.system_from
     if membership.state is State.OPERATIONAL:
@@ -358,8 +364,10 @@ def _is_stale(core: Core, join: Join) -> bool:
 
 
 def _will_refuse(core: Core, join: Join) -> bool:
-    """Return whether the sender of `join` will reject the current commit token, because its proc or failed set has
-    nodes that the proposal does not reflect. Those sets only grow during a gather."""
+    """Return whether the sender of `join` is certain to reject the current commit token.
+
+    It is if its join lists a new or a failed node that the proposed membership does not take into account.
+    """
     membership = core.membership
     if not set(join.proc_list) <= membership.proc.keys():
         return True
@@ -427,9 +435,9 @@ def _merge(core: Core, join: Join) -> None:
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Return whether to drop the sender of `join` instead of the nodes in its failed list.
+    """Return whether to overrule a join that declares other nodes failed, and treat its sender as failed instead.
 
-    That is the case if this node still reaches some of those nodes, and a majority remains without the sender.
+    That happens if this node can still reach some of those nodes, and can reach a majority without the sender.
     """
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]
     answering = evidence.responsive(core, others)
@@ -462,7 +470,9 @@ def _commit_if_agreed(core: Core) -> None:
 
 
 def exclude(core: Core, nodes: Collection[NodeId]) -> None:
-    """Bar `nodes` from any ring with this node: remove them from the view, and restart a gather that includes them."""
+    """Keep `nodes` out of future rings with this node. If a ring that includes them is being formed, restart the
+    gather.
+    """
     membership = core.membership
     before, membership.barred = membership.barred, frozenset(nodes).intersection(membership.memb)
     if membership.state is State.OPERATIONAL:
@@ -481,7 +491,9 @@ def exclude(core: Core, nodes: Collection[NodeId]) -> None:
 
 
 def fail_to_receive(core: Core) -> None:
-    """Leave the ring and rejoin with fresh state: this node cannot get its missing messages and blocks all others."""
+    """Handle "FAILED TO RECEIVE": leave the ring and rejoin, because this node's missing messages are blocking all
+    members.
+    """
     membership = core.membership
     core.log("err", "FAILED TO RECEIVE: messages that other nodes have do not arrive; leaving this ring to start again")
     membership.failed_to_receive = True

@@ -1,4 +1,6 @@
-"""Installing a ring: deliver old messages and both memberships, enter OPERATIONAL (protocol/, chapter "Recovery")."""
+"""The last step of recovery: deliver the old ring's messages and the configuration changes, and enter OPERATIONAL
+(protocol/, chapter "Recovery").
+"""
 
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Departure, describe

@@ -1,7 +1,7 @@
-"""The last will: a leave sent on behalf of a crashed daemon (protocol/, chapter "Membership", section "The last will").
+"""The last will: a leave message that a helper process sends if the daemon crashes (protocol/, chapter "Membership").
 
-The crash notifier, which outlives the daemon's process, holds the will. Its ring number must be as new as that in the
-node's own joins, because members that are about to try a ring ignore anything older.
+The daemon prepares it in advance and keeps its ring number current, because peers that are forming a ring ignore
+messages with older numbers.
 """
 
 from typing import Final
@@ -15,9 +15,9 @@ NO_WILL: Final = LastWill(b"", repeat=False)
 
 
 def encode_leave(core: Core, ring_seq: int, features: int = 0) -> bytes:
-    """Encode this node's leave.
+    """Encode this node's leave message.
 
-    The failed list holds only this node, because corosync fails an assertion if a list leaves no node over.
+    It lists only this node as failed, because corosync hits an assertion if a message leaves no live node.
     """
     proc = tuple(
         nodeid for nodeid in core.membership.proc if nodeid != core.me and nodeid not in core.membership.failed
@@ -50,10 +50,10 @@ def _will(core: Core) -> LastWill:
 
 
 def counts(core: Core, will: Join) -> bool:
-    """Return whether to accept a last will (a leave sent for a crashed daemon).
+    """Return whether to accept a last will (a leave message sent on behalf of a crashed daemon).
 
-    It must be new, and come from the latest incarnation of a node in our proc set. A restarted node begins with a
-    higher ring number than before, so a late duplicate cannot evict it.
+    Reject duplicates and wills of unknown nodes. Also reject a will if its node has since used a higher ring number, so
+    that a delayed will cannot evict a restarted node.
     """
     membership = core.membership
     sender = will.system_from

@@ -22,9 +22,9 @@ def merge_detect(core: Core, heard: bytes = b"") -> bytes:
 
 
 def announce_idle_ring(core: Core) -> None:
-    """Multicast a merge detect so that other rings discover this idle ring, if this node is its representative.
+    """Multicast a merge detect packet so that other rings discover this idle ring.
 
-    The packets are rate-limited, so they do not become more frequent when the idle token rotates more often.
+    Only the representative sends it, at a limited rate that does not depend on how often the token rotates.
     """
     membership = core.membership
     interval_s = min(MERGE_DETECT_INTERVAL_S, core.parameters.token_hold_timeout_s) if core.detector.guards else 0.0
@@ -57,7 +57,7 @@ def handle_merge_detect(core: Core, packet: MergeDetect) -> None:
 
 
 def handle_other_ring(core: Core, sender: NodeId, ring: RingId, what: str, *, installed: bool) -> None:
-    """Gather with a node that is in another ring, so that the two rings become one."""
+    """Handle a packet from a node in another ring, normally by starting a gather that merges the two rings."""
     membership = core.membership
     if installed:
         gather.note_installed(core, sender, ring.seq)

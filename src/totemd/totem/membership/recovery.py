@@ -21,7 +21,7 @@ UNSET_ARU = 0xFFFFFFFF
 
 
 def enter_recovery(core: Core, token: CommitToken) -> None:
-    """Forward the complete commit token, and queue every old message that a member may be missing."""
+    """Enter RECOVERY: forward the commit token, and queue the old ring's messages that a member may be missing."""
     timeouts = commit.timeouts_of(token)
     if not grants.is_covered(core, max(timeouts, default=0.0)):
         # Another member wants a longer failure timeout, which must be on disk first. The token will be retransmitted.
@@ -91,17 +91,17 @@ def handle_commit_token_in_recovery(core: Core, token: CommitToken) -> None:
 
 
 def note_recovered(core: Core, message: Mcast) -> None:
-    """Record that an old message has been resent on the new ring. All members will get it, so we need not resend it."""
+    """Record that another member has resent a message of the old ring during recovery, so that this node need not."""
     inner = unwrap(message)
     if inner is not None and inner.ring == core.membership.old_ring:
         core.membership.recovery.resent.add(inner.seq)
 
 
 def next_to_recover(core: Core) -> Mcast | None:
-    """Return the next old message that no member has resent yet, or None.
+    """Return the next message of the old ring that no member has resent during recovery yet, or None.
 
-    If every survivor resent all its messages, the duplicates could exceed the window in a large, busy ring, and
-    recovery would never finish.
+    Skipping resent messages matters: in a large, busy ring, duplicates could fill the message window and block
+    recovery.
     """
     recovery = core.membership.recovery
     while recovery.queue:
@@ -113,7 +113,7 @@ def next_to_recover(core: Core) -> Mcast | None:
 
 
 def unwrap(message: Mcast) -> Mcast | None:
-    """Return the old message encapsulated in a recovery message, or None."""
+    """Return the old ring's message that is encapsulated in a recovery message, or None if the payload is not one."""
     try:
         inner = decode_packet(message.payload)
     except BadPacket:

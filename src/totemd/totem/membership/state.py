@@ -13,23 +13,26 @@ from totemd.totem.effects import LastWill
 from totemd.wire.packets import Join, Mcast
 
 RING_SEQ_USUAL: Final = 1 << 48
-"""A ring number that no cluster reaches in practice, since a membership change uses four numbers."""
+"""The ring sequence number up to which any value from a peer is plausible. No cluster reaches it in practice."""
 
 RING_SEQ_STRIDE: Final = 1 << 32
-"""Maximum increase of the ring sequence number that is accepted from a peer once it exceeds RING_SEQ_USUAL. It takes
-2**30 such increases to exhaust the numbers.
+"""The largest jump that a peer may cause in an already implausibly high ring sequence number.
+
+The limit keeps bad packets from exhausting the numbers: that would take 2**30 jumps.
 """
 
 RING_SEQ_MAX: Final = 1 << 62
-"""The upper limit of ring numbers. No legitimate number comes close, and accepting one would exhaust them for good."""
+"""The upper limit of ring sequence numbers. It is far above any legitimate value, and guards against overflow."""
 
 RING_SEQ_MARGIN: Final = 1024
-"""Number of ring sequence numbers reserved on disk in advance. With this reserve, a slow disk write can last for a
-hundred attempts to form a ring without delaying any."""
+"""Number of ring sequence numbers reserved on disk in advance, so that forming a ring need not wait for a slow disk.
+
+The reserve lasts for about a hundred attempts to form a ring.
+"""
 
 
 class State(Enum):
-    """The states of the Totem paper, and LEFT: the node has sent its leave and takes no further part."""
+    """A node's membership state: one of Totem's four states, or LEFT once the node has left the ring for good."""
 
     OPERATIONAL = "operational"
     GATHER = "gather"
@@ -54,7 +57,9 @@ class StoredRingSeq:
         self.margin = margin
         """How many ring sequence numbers are reserved on disk in advance."""
         self.durable = stored
-        """A lower bound on the ring number on disk, even after a crash."""
+        """The ring sequence number that is safely on disk: after a crash, the stored number will be at least this
+        high.
+        """
         self.requested = stored
         """The ring number that will be on disk when the pending write completes."""
 
@@ -69,8 +74,9 @@ class Recovery:
         self.timeouts: tuple[float, ...] = ()
         """The failure timeout of each member of the new ring; empty if that ring has no quorum lease."""
         self.withheld: tuple[NodeId, ...] = ()
-        """The members of the new ring whose votes do not count towards quorum at first, because a node outside the
-        ring may still count them under an unexpired lease."""
+        """The new ring's members whose votes do not count towards quorum yet, being still promised to a node outside
+        it.
+        """
         self.largest_part: tuple[NodeId, ...] = ()
         """The members of the new ring that come from the largest previous ring."""
         self.deliver_from: frozenset[NodeId] = frozenset()
@@ -89,7 +95,10 @@ class Recovery:
 
 
 class Membership:
-    """The membership state. Names follow the specification. A deadline is inf while its timer is off."""
+    """The variables of Totem's membership protocol, named as in the specification (protocol/).
+
+    Deadline attributes are infinite while their timer is not running.
+    """
 
     def __init__(self, me: NodeId, stored_ring_seq: int, ring_seq_margin: int) -> None:
         self.me = me
@@ -100,61 +109,81 @@ class Membership:
         self.old_ring = NO_RING
         self.memb: tuple[NodeId, ...] = ()
         self.settled = True
-        """Whether all members are known to have installed the ring, as the token's next visit shows."""
+        """Whether all members are known to have installed the current ring, because the token has since made a full
+        rotation.
+        """
         self.barred: frozenset[NodeId] = frozenset()
         """Current members that are barred from any future ring with this node."""
         self.over: tuple[RingId, float] = NO_RING, 0.0
-        """The previous ring, and until when its packets may still be in flight."""
+        """The previous ring's id, and the time until which delayed packets from that ring are ignored."""
         self.newcomers: dict[NodeId, Cause] = {}
-        """Nodes of other rings to merge with once all members have installed this ring, with the cause to report."""
+        """The nodes from other rings whose merge is deferred until all members have installed the current ring.
+
+        Each maps to the reason that will be reported for the membership change.
+        """
         # Gather. Sets that go on the wire are dict keys, to keep their order of arrival.
         self.proc: dict[NodeId, None] = {}
         self.failed: dict[NodeId, None] = {}
         self.consensus: set[NodeId] = set()
         self.latest_joins: dict[NodeId, Join] = {}
-        """The last join of each node in `proc` since this node last entered GATHER."""
+        """The latest join message from each node since this node last entered GATHER."""
         self.leavers: set[NodeId] = set()
         self.crashed: set[NodeId] = set()
         """Nodes whose crash notice (last will) has arrived since the last ring was installed."""
         self.discovery_until = 0.0
         """A newly started node forms no single-node ring before this time, to let other nodes reply."""
         self.waiting = False
-        """Whether this node's last join asked the others to wait until an excluded node's quorum lease expires."""
+        """Whether this node's last join asked peers to delay the new ring until a departed node's quorum lease has
+        expired.
+        """
         self.waited_at = -inf
-        """When another node's join last asked to wait until an excluded node's quorum lease expires."""
+        """When a peer's join last asked to delay the new ring until a departed node's quorum lease has expired."""
         self.unilateral = False
-        """Whether this node has declared nodes failed without a majority's backing, since the last ring was
-        installed."""
+        """Whether, in the current membership change, this node has declared nodes failed without the support of a
+        majority.
+        """
         self.fresh = True
-        """Whether this incarnation has not yet been in a ring with others."""
+        """Whether this node has not yet shared a ring with any other node since its daemon started."""
         self.failed_to_receive = False
         self.failures_to_receive = 0
         # Information received from other nodes
         self.features: dict[NodeId, int] = {}
-        """The features in each node's last join."""
+        """For each node, the bit mask of totemd protocol extensions that it announced in its last join message."""
         self.without_lease: set[NodeId] = set()
-        """Nodes whose last join said that they take no part in failure detection and the lease."""
+        """The nodes that run without totemd's failure detector and quorum leases, according to their last join
+        messages.
+        """
         self.join_ring_seqs: dict[NodeId, int] = {}
         """The ring number in each node's last join."""
         self.wills: dict[NodeId, int] = {}
         """The ring number in the most recent crash notice (last will) of each node."""
         self.farewells: dict[NodeId, tuple[int, float]] = {}
-        """The ring number in each node's last leave, and until when an older packet from it counts as late."""
+        """For each node that has just left: the ring number in its leave message, and the time until which its older
+        packets are dropped as stale.
+        """
         self.installed_seqs: dict[NodeId, tuple[int, float]] = {}
-        """For each node heard in another ring: that ring's number, and until when older joins count as stale."""
+        """For each node seen in another ring: that ring's number, and the time until which the node's joins with a
+        lower number are dropped as stale.
+        """
         # Information sent by this node
         self.nodelist = b""
-        """The nodelist that is appended to joins."""
+        """The encoded nodelist that this node advertises to peers by appending it to its join messages."""
         self.announced = 0
-        """Features that the layers above the ring announce in joins."""
+        """The feature bits that this node's join messages announce on behalf of the layers above the ring."""
         self.silent = False
-        """Whether multicasts are suppressed, so that peers do not gather with a node that cannot join them."""
+        """Whether this node suppresses all its multicasts, because it has excluded itself from the ring for a too small
+        MTU.
+
+        Peers that heard it would keep trying to form a ring with it.
+        """
         self.will: LastWill | None = None
         """The leave message that a helper process will send if this daemon crashes."""
         # Ring numbers
         self.token_ring_seq = self.ring.seq
         self.refused_ring_seq = 0
-        """The number of the newest proposal that was rejected because its members differed from the agreed ones."""
+        """The ring number of the newest commit token that this node rejected because it disagreed with the member
+        list.
+        """
         self.stored = StoredRingSeq(stored_ring_seq, ring_seq_margin)
         self.storing = False
         """Whether the current ring's number is still waiting to be written to disk."""
@@ -167,7 +196,9 @@ class Membership:
         self.new_memb: tuple[NodeId, ...] = ()
         self.trans: tuple[NodeId, ...] = ()
         self.commit_answer_s = inf
-        """The commit token's retransmit timeout; inf means the usual token retransmit timeout."""
+        """The current retransmit timeout of the commit token, in seconds; inf if the normal token retransmit timeout
+        applies.
+        """
         self.recovery = Recovery()
         self.received_flg = True
         # Timers
@@ -178,7 +209,7 @@ class Membership:
         """The earliest time at which this representative sends its next merge detect."""
 
     def check(self) -> None:
-        """Assert the invariants; they hold between any two inputs."""
+        """Assert that the membership state is consistent. It must be after every packet or timer."""
         assert self.failed.keys() <= self.proc.keys(), "a failed node is not in proc"
         assert len(self.proc) <= PROCESSOR_COUNT_MAX + 1, "proc grows without bound"
         assert not self.memb or self.me in self.memb, "this node is not in its own ring"
@@ -196,12 +227,14 @@ class Membership:
 
     @property
     def is_representative(self) -> bool:
-        """Whether this node proposed the ring."""
+        """Whether this node is the ring's representative."""
         return self.ring.rep == self.me
 
     @property
     def has_left(self) -> bool:
-        """Whether the node has stopped. Delivering a message can cause this, if it is a shutdown request."""
+        """Whether this node has left the ring for good. This can become true during delivery, through a shutdown
+        request.
+        """
         return self.state is State.LEFT
 
     @property
@@ -215,21 +248,23 @@ class Membership:
         return ring_seq < max(self.token_ring_seq, RING_SEQ_USUAL) + RING_SEQ_STRIDE
 
     def all_announced(self, feature: int, nodes: Iterable[NodeId]) -> bool:
-        """Return whether the last join of each of the nodes announced the feature."""
+        """Return whether all `nodes` announced the feature bit `feature` in their latest join messages."""
         return all(self.features.get(nodeid, 0) & feature for nodeid in nodes)
 
     def successor(self, members: tuple[NodeId, ...]) -> NodeId:
-        """Return the member after this node; members ascend and the last is followed by the first."""
+        """Return the member to which this node passes the token: the next higher node id, wrapping around to the
+        lowest.
+        """
         return members[(members.index(self.me) + 1) % len(members)]
 
     def change_state(self, state: State) -> None:
-        """Enter membership state `state`. Raise AssertionError if TRANSITIONS does not allow the change."""
+        """Enter membership state `state`. Raise AssertionError if the protocol does not allow that transition."""
         if state not in TRANSITIONS[self.state]:
             raise AssertionError(f"invalid membership state transition from {self.state.value} to {state.value}")
         self.state = state
 
     def stop(self) -> None:
-        """Leave the protocol for good."""
+        """Enter the final state LEFT, and stop the membership timers."""
         self.change_state(State.LEFT)
         self.withheld_token = None
         self.join_deadline = self.consensus_deadline = self.merge_deadline = inf
@@ -243,7 +278,7 @@ class Membership:
         self.nodelist = nodelist
 
     def keep_silent(self, silent: bool) -> None:
-        """Stop or resume multicasting."""
+        """Suppress all of this node's multicasts if `silent` is true; otherwise allow them again."""
         self.silent = silent
 
     def withhold_token(self, data: bytes) -> None:
@@ -251,17 +286,19 @@ class Membership:
         self.withheld_token = data
 
     def back_off_commit(self) -> float:
-        """Double and return the wait before the commit token is sent again."""
+        """Double the commit token's retransmit timeout, and return the new value."""
         self.commit_answer_s *= 2
         return self.commit_answer_s
 
     def ring_is_idle(self, send_at: float) -> None:
-        """Schedule the representative's merge detect."""
+        """Schedule a merge detect packet, which lets other rings discover this idle ring, if this node is the
+        representative.
+        """
         if self.merge_deadline == inf and self.ring.rep == self.me:
             self.merge_deadline = max(send_at, self.merge_detect_not_before)
 
     def ring_is_busy(self) -> None:
-        """Cancel the merge detect, since multicast messages already reveal the ring to other nodes."""
+        """Cancel the scheduled merge detect packet, because other rings can discover a busy ring by its multicasts."""
         self.merge_deadline = inf
 
     def merge_detect_sent(self, until: float) -> None:

@@ -1,6 +1,7 @@
-"""The ring number on disk, reserved in advance so that no ring waits for a write (protocol/, [MEM-3]).
+"""Persistence of the ring sequence number (protocol rule [MEM-3]).
 
-The stored number is at least as high as any that this node has ever used, and usually much higher.
+Numbers are reserved on disk in advance, so that forming a ring need not wait for a write. The stored number is
+therefore at least as high as any that this node has used, and usually much higher.
 """
 
 from totemd.totem.core import RING_SEQ_MARGIN, RING_SEQ_MAX, Core
@@ -8,15 +9,15 @@ from totemd.totem.effects import PersistRingSeq
 
 
 def stored_at_start(stored: int, margin: int = RING_SEQ_MARGIN) -> int:
-    """Return the ring sequence number that a starting daemon writes to disk before it uses any, given the `stored` one.
+    """Return the ring sequence number that a starting daemon writes to disk, to reserve a range above the `stored` one.
 
-    It reserves twice `margin` numbers: if all nodes restart together, the others may have stored up to `margin` more.
+    The range is twice the usual reserve (`margin`), because peers that restart too may begin one reserve higher.
     """
     return _ahead(stored, 2 * margin)
 
 
 def begin(core: Core) -> None:
-    """Reserve ring numbers for a new incarnation."""
+    """Reserve a range of ring sequence numbers on disk when the daemon starts."""
     _store_ahead(core, stored_at_start(core.membership.stored.durable, core.membership.stored.margin))
 
 
@@ -44,7 +45,7 @@ def claim(core: Core, seq: int) -> None:
 def renew(core: Core, *, lost_members: bool) -> None:
     """Reserve more ring sequence numbers on disk after a ring is installed. This also checks that the disk is writable.
 
-    If members were lost, reserve twice as many: after a restart, they continue from the end of their own reservation.
+    If members were lost, reserve twice as many, because a restarted member returns with a much higher number.
     """
     _store_ahead(
         core, _ahead(core.membership.token_ring_seq, core.membership.stored.margin * (2 if lost_members else 1))

@@ -52,6 +52,8 @@ def consensus_expired(core: Core) -> None:
     else:
         core.stats.consensus_timeouts += 1
         core.log(
-            "notice", f"no agreement within the consensus timeout; giving up on node {', '.join(map(str, missing))}"
+            "notice",
+            f"forming a new ring: no agreement within the consensus timeout; "
+            f"giving up on node {', '.join(map(str, missing))}",
         )
         verdicts.give_up(core, Cause(CauseKind.NO_ANSWER, tuple(missing)))

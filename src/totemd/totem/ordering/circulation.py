@@ -9,14 +9,16 @@ from totemd.totem.ordering.state import LAP_ANSWER_S, LAP_TIMEOUT_FACTOR
 from totemd.wire.packets import PacketType
 
 LAP_GROWS: Final = 2
-"""Maximum growth factor of the expected rotation time. A single stall does not predict the next rotation."""
+"""Maximum factor by which the estimated token rotation time grows per rotation, so that one stall cannot inflate it."""
 RETRANSMITS_PER_BACKOFF: Final = 4
+"""Number of retransmissions of an overdue token after which the representative doubles the wait between them."""
 BACKOFF_STEPS_MAX: Final = 10
-"""Maximum number of times that the representative doubles its wait between retransmissions of an overdue token. The
-wait doubles after every RETRANSMITS_PER_BACKOFF retransmissions."""
+"""Maximum number of times that the representative doubles its wait between retransmissions of an overdue token."""
 SEARCH_S: Final = 0.1
-"""Maximum wait between retransmissions of an overdue token in a ring with a failure detector, which must resume
-promptly after a short outage."""
+"""Maximum wait between retransmissions of an overdue token, so that the ring resumes promptly after a short outage.
+
+It applies only to rings that use totemd's failure detector.
+"""
 
 
 def send_token(core: Core, nodeid: NodeId, data: bytes) -> None:
@@ -57,9 +59,9 @@ def resend_token(core: Core) -> None:
 
 
 def _search_again_s(core: Core) -> float:
-    """Return how long the representative waits before it retransmits an overdue token once more.
+    """Return how long the representative waits before it retransmits an overdue token again, with exponential backoff.
 
-    A retransmission can be lost like the original, so a large ring needs several.
+    Several attempts may be needed in a large ring, because retransmissions can be lost too.
     """
     answer_s = _lap_answer_s(core)
     again_s: float = answer_s * (1 << min(core.ordering.searches // RETRANSMITS_PER_BACKOFF, BACKOFF_STEPS_MAX))
@@ -67,12 +69,12 @@ def _search_again_s(core: Core) -> float:
 
 
 def _lap_answer_s(core: Core) -> float:
-    """Return how long the representative waits for the token before it sends it again."""
+    """Return how long the representative waits for the token to come back around the ring before retransmitting it."""
     return min(LAP_TIMEOUT_FACTOR * core.ordering.lap_s, core.parameters.token_retransmit_timeout_s)
 
 
 def begin_lap(core: Core) -> None:
-    """Note that the representative starts a rotation."""
+    """Record that the representative starts a token rotation, and start the token retransmit timer."""
     ordering = core.ordering
     ordering.lap_begun_at = core.now
     ordering.searches = 0
@@ -80,7 +82,7 @@ def begin_lap(core: Core) -> None:
 
 
 def end_lap(core: Core) -> None:
-    """Note that the token is back at the representative."""
+    """Record that the token is back at the representative, and update the estimated rotation time."""
     ordering = core.ordering
     ordering.found_at = core.now if ordering.searches else -inf
     # A token that needed a search may have been lost, so this rotation's time does not predict the next.
@@ -92,8 +94,8 @@ def end_lap(core: Core) -> None:
 def handle_copy(core: Core) -> None:
     """Handle a duplicate of the last token received.
 
-    The representative retransmits an overdue token (a "search"). Members respond by resending their own last token, so
-    that the search travels around the ring.
+    The representative retransmits a token that is overdue. Each other member reacts to the duplicate by resending the
+    last token that it sent, so the retransmission reaches the hop where the token was lost.
     """
     ordering = core.ordering
     if core.membership.is_representative:
@@ -110,7 +112,7 @@ def handle_copy(core: Core) -> None:
 
 
 def _warn_of_late_token(core: Core) -> None:
-    """Warn once when the token has been away for the configured part of its timeout."""
+    """Log one warning when the token has not been seen for totem.token_warning percent of the token timeout."""
     ordering = core.ordering
     # Use the timeout of the running timer, which a reload may have made differ from the configured one.
     timeout_s = ordering.token_deadline - ordering.token_seen_at
@@ -123,7 +125,7 @@ def _warn_of_late_token(core: Core) -> None:
 
 
 def start_token_timers(core: Core) -> None:
-    """Restart the token timers, and record the visit in the flight recorder."""
+    """Restart the token loss and retransmit timers, and count the token's arrival in the per-second statistics."""
     now, ordering, recorder = core.now, core.ordering, core.recorder
     if now >= recorder.ends_at:
         recorder.turn(now)

@@ -30,7 +30,10 @@ def deliver(core: Core) -> None:
 
 
 def note_received_by_all(core: Core, token_aru: int) -> None:
-    """Mark messages as safe once two successive visits show that all members have them, and free delivered ones."""
+    """Mark messages as safe once two successive token visits show that all members have them.
+
+    Free the safe messages that have been delivered.
+    """
     ordering = core.ordering
     stable = min(ordering.last_aru, token_aru)
     ordering.safe_up_to = max(ordering.safe_up_to, stable)
@@ -38,6 +41,6 @@ def note_received_by_all(core: Core, token_aru: int) -> None:
 
 
 def advance_aru(core: Core) -> None:
-    """Advance aru over the messages that are now contiguous."""
+    """Advance this node's aru (all received up to) to the last message before the first missing one."""
     ordering = core.ordering
     ordering.aru = ordering.window.contiguous_from(ordering.aru)

@@ -1,8 +1,7 @@
-"""The message fast path: new messages that arrive in sequence on an operational ring.
+"""The fast path for multicast messages that arrive in sequence on an operational ring (protocol/, "Ordering").
 
-Nearly all messages qualify, and they arrive in batches. So this code reads headers from raw bytes, and does the common
-work, above all delivery, once per batch. The remaining arithmetic is the same as in `Ring.receive` (protocol/, chapter
-"Ordering"), which handles all other cases.
+Nearly all messages qualify. For speed, headers are read from raw bytes and delivery runs once per batch. The result is
+the same as with `Ring.receive`, which handles all other cases.
 """
 
 from collections.abc import Callable, Sequence
@@ -28,10 +27,11 @@ def take_in_order(
     begin: int,
     node_of: Callable[[NodeId | str], NodeId | None],
 ) -> int:
-    """Consume consecutive fast-path messages from `datagrams`, starting at `begin`, and return their number.
+    """Store and deliver the in-sequence multicast messages in `datagrams`, from index `begin`. Return how many there
+    were.
 
-    Each must come from its sender's own address, according to `node_of`. The first datagram that does not qualify has
-    no effect.
+    Stop at the first datagram that needs full protocol handling, or whose source address is not its sender's. `node_of`
+    maps source addresses to node ids.
     """
     membership, ordering = core.membership, core.ordering
     if membership.state is not State.OPERATIONAL:
@@ -102,10 +102,10 @@ def fast_path_capacity(core: Core) -> int:
 
 
 def take_next(core: Core, sender: NodeId, data: bytes, now: float) -> bool:
-    """Store one received message on the fast path and count it as delivered. The caller performs the delivery.
+    """Store one received message on the fast path and mark it as delivered; the caller must then deliver it.
 
-    The caller has checked everything except the sequence numbers: it is a fast-path message of this ring from `sender`.
-    Return False without changing anything if it is not the next message, or an earlier one is still undelivered.
+    The caller must already have validated the message's type, ring and sender. Return False, changing nothing, if the
+    message is out of sequence or an earlier one is still undelivered.
     """
     membership, ordering = core.membership, core.ordering
     window, lending, seq = ordering.window, core.lending, ordering.aru + 1

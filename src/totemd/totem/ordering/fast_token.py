@@ -1,8 +1,7 @@
-"""The token fast path: the token has no retransmit requests, and this node is missing no message.
+"""The fast path for a token without retransmit requests, at a node that misses no message (protocol/, "Ordering").
 
-Nearly all visits qualify, and each delays every message of the ring. So this code works on raw bytes, creates no
-records, and skips the steps of `token.handle_token` that would do nothing. The remaining arithmetic is the same as in
-that function (protocol/, chapter "Ordering"), which handles all other cases.
+Nearly all token visits qualify, and their duration adds to every message's latency. So this code works on raw bytes and
+skips unneeded steps. The result is the same as with `token.handle_token`, which handles all other cases.
 """
 
 from totemd.ids import NodeId
@@ -18,7 +17,10 @@ from totemd.wire.packets import PLAIN_TOKEN_HEAD, PLAIN_TOKEN_SIZE, pack_plain_t
 
 
 def handle_token_fast(core: Core, data: bytes, sender: NodeId) -> bool:
-    """Handle a datagram from member `sender` if it is a fast-path token. Otherwise change nothing and return False."""
+    """Handle a datagram on the fast path if it is a token and no message needs retransmission.
+
+    For any other datagram, change nothing and return False.
+    """
     membership, ordering = core.membership, core.ordering
     if len(data) != PLAIN_TOKEN_SIZE or data[:4] != PLAIN_TOKEN_HEAD or membership.state is not State.OPERATIONAL:
         return False
@@ -79,28 +81,34 @@ def handle_token_fast(core: Core, data: bytes, sender: NodeId) -> bool:
 
 
 class NextToken:
-    """A description of the next expected token, with which a node that has nothing to send can forward it on the fast
-    path."""
+    """A template of the next expected token. It lets a node with nothing to send forward that token without full
+    processing.
+    """
 
     __slots__ = ("fcc_max", "like", "me", "sender", "target")
 
     def __init__(self, me: NodeId, sender: NodeId, target: NodeId, like: bytes, fcc_max: int) -> None:
         self.me = me
         self.sender = sender
+        """The previous member in the ring, from which this node receives the token."""
         self.target = target
-        """`sender` is this node's predecessor in the ring, and `target` its successor."""
+        """The next member in the ring, to which this node forwards the token."""
         self.like = like
-        """A sample of the expected token datagram, apart from its counters. Its token_seq is that of the previous
-        token."""
+        """An encoded token to compare incoming datagrams with, in order to recognize the next token.
+
+        Its token_seq is that of the previous token, and its other counters are zero.
+        """
         self.fcc_max = fcc_max
 
 
 def next_token(core: Core) -> NextToken | None:
-    """Return a template that lets the caller forward the next token itself, or None if it may need full handling.
+    """Return a template with which the caller can recognize and forward the next token before the ring processes it.
 
-    The template is valid until any other input arrives. The forwarded token differs only in its sender, the incremented
-    token_seq, and aru set to seq. The caller later passes the received token to `handle_token_fast`, which emits the
-    same packet. A token whose aru_addr shows that a member is missing messages always needs full handling.
+    Return None if that token may need full processing. Any other input to the ring invalidates the template.
+
+    To forward the token, the caller sets its sender, increments token_seq and sets aru to seq. It then passes the
+    original to `handle_token_fast`, which produces the same packet. It must not forward a token whose aru_addr shows
+    that a member is missing messages.
     """
     membership, ordering = core.membership, core.ordering
     ring, members = membership.ring, membership.new_memb

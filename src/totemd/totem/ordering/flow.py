@@ -5,24 +5,31 @@ from typing import Final
 from totemd.config.model import TotemParameters
 
 BURST_PACKETS: Final = 44
-"""Number of packets of the usual size that fit into one system call, and so are sent as one burst."""
+"""Number of packets sent in one burst: as many Ethernet-sized packets as one system call can send."""
 
 WIDE_WINDOW_PACKETS: Final = 4 * BURST_PACKETS
-"""The enlarged flow control window, in packets per token rotation, if all members support totemd's token lending.
-WIDE_WINDOW_BYTES lowers it for large packets.
+"""The flow control window, in packets per token rotation, of a ring whose members all support totemd's token lending.
+
+A separate limit in bytes reduces the window if packets are large.
 """
 
 WIDE_WINDOW_BYTES: Final = 1 << 19
-"""The limit of the enlarged flow control window, in bytes per token rotation: half of each receiver's buffer."""
+"""Maximum bytes per token rotation when totemd raises the flow control window above totem.window_size.
+
+It is half the size of a node's receive buffer.
+"""
 
 
 def visit_packets(parameters: TotemParameters, *, wide: bool) -> int:
-    """Return the maximum packets per token visit. `wide` raises it if all members support token lending ([DIR-22])."""
+    """Return the maximum number of packets that a node may send per token visit.
+
+    `wide` selects the higher limit for rings whose members all support token lending (protocol rule [DIR-22]).
+    """
     return max(parameters.max_messages_packets, BURST_PACKETS) if wide else parameters.max_messages_packets
 
 
 def window_packets(parameters: TotemParameters, *, wide: bool) -> int:
-    """Return the maximum packets that all nodes together send in one rotation."""
+    """Return the flow control window: the maximum number of packets that all nodes together send per token rotation."""
     if not wide:
         return parameters.window_size_packets
     fitting = WIDE_WINDOW_BYTES // parameters.netmtu_bytes
@@ -32,10 +39,10 @@ def window_packets(parameters: TotemParameters, *, wide: bool) -> int:
 def allowance(
     *, max_messages: int, window_size: int, fcc: int, token_backlog: int, own_backlog: int, own_previous_backlog: int
 ) -> int:
-    """Return how many packets, including retransmissions, may be sent at this visit.
+    """Return how many packets, including retransmissions, this node may send at this token visit.
 
-    The window applies to the whole ring per rotation, and is shared in proportion to the backlogs. A share that rounds
-    down to zero is ignored, so that no node starves.
+    The nodes share the ring's flow control window in proportion to their backlogs. If a node's share rounds down to
+    zero, the proportional limit is not applied, so that no node starves.
     """
     allowed = min(max_messages, max(0, window_size - fcc))
     total_backlog = token_backlog + own_backlog - own_previous_backlog

@@ -13,18 +13,20 @@ from totemd.totem.ordering.flow import BURST_PACKETS
 from totemd.wire.packets import FEATURE_GAPS, Gap, encode_gap
 
 PACKETS_MAX: Final = BURST_PACKETS
-"""Maximum number of missing messages that a node requests by unicast instead of through the token.
+"""Maximum number of missing messages that a node requests directly from a member, instead of through the token.
 
-It equals one send burst, which may be lost as a whole. A node that misses more cannot keep up, and the token's flow
-control must learn of that.
+It covers the loss of one whole burst of packets. A node that misses more is overloaded, and must use the token so that
+flow control slows the senders.
 """
 
 ANSWER_S: Final = 0.005
-"""Time to wait for the retransmission before forcing a rotation."""
+"""Time to wait for a member to answer a unicast retransmit request, before requesting the messages through the
+token.
+"""
 
 
 def ask(core: Core, nodeid: NodeId, up_to: int) -> None:
-    """Ask member `nodeid` to retransmit the messages after the highest one received here, through number `up_to`.
+    """Ask member `nodeid` by unicast to retransmit the newly missing messages, up to sequence number `up_to`.
 
     Each message is requested this way only once.
     """
@@ -48,7 +50,7 @@ def ask(core: Core, nodeid: NodeId, up_to: int) -> None:
 
 
 def handle_gap(core: Core, gap: Gap) -> None:
-    """Retransmit the requested messages to a member, as far as this node has them."""
+    """Answer a member's unicast retransmit request with those of the requested messages that this node has."""
     membership = core.membership
     if gap.ring != membership.ring or membership.state is not State.OPERATIONAL or gap.sender not in membership.memb:
         return

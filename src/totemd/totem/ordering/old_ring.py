@@ -6,7 +6,10 @@ from totemd.wire.packets import ENCAPSULATED, GUARANTEE_SAFE
 
 
 def take_over_recovered(core: Core) -> int:
-    """Move recovered messages into the old ring's window. Return the new ring's number of the last recovery message."""
+    """Unwrap the old ring's messages that were resent during recovery, and add them to the old ring's message buffer.
+
+    Return the sequence number that the last of them had on the new ring.
+    """
     ordering = core.ordering
     last = 0
     for seq, message in ordering.recovery_window.held(0, ordering.aru):
@@ -20,9 +23,10 @@ def take_over_recovered(core: Core) -> int:
 
 
 def deliver_in_old_configuration(core: Core) -> int:
-    """Deliver the messages that the old configuration can still guarantee, and return the last number before a gap.
+    """Deliver the old ring's messages that belong before the transitional configuration.
 
-    Delivery stops at the first gap, or at the first SAFE message that was never confirmed to have reached every member.
+    Stop at the first missing message, or at the first SAFE message not known to have reached every member. Return the
+    sequence number up to which no message is missing.
     """
     ordering = core.ordering
     contiguous = min(ordering.window.contiguous_from(ordering.high_delivered), ordering.old_high)
@@ -40,9 +44,10 @@ def deliver_in_old_configuration(core: Core) -> int:
 
 
 def deliver_in_transitional_configuration(core: Core, contiguous: int) -> None:
-    """Deliver the remaining messages up to the first gap, and after it only those sent by transitional members.
+    """Deliver the old ring's remaining messages in the transitional configuration.
 
-    A message from any other node might depend on one that was lost.
+    After the first missing message, deliver only those sent by members of that configuration: a message from any other
+    node might depend on the lost one.
     """
     ordering = core.ordering
     for seq, message in ordering.window.held(ordering.high_delivered, ordering.old_high):

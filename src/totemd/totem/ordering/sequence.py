@@ -1,7 +1,7 @@
-"""Comparison of 32-bit sequence numbers, compatible with corosync (protocol/, chapter "Packets").
+"""Comparison of 32-bit sequence numbers with wraparound, compatible with corosync (protocol/, chapter "Packets").
 
-If either operand is in the upper half, both are first shifted down by 64 Ki, so wraparound is only recognized within 64
-Ki of the limit. A ring is renewed long before its message numbers get there, but token_seq does wrap.
+Wraparound is recognized only for numbers within 65536 of the wrap point. In practice only token_seq wraps, because a
+new ring is formed long before message numbers get that high.
 """
 
 from typing import Final
@@ -12,12 +12,12 @@ _SHIFT: Final = 0x10000
 
 
 def precedes(a: int, b: int) -> bool:
-    """Return whether `a` comes before `b`."""
+    """Return whether sequence number `a` comes before `b`, allowing for wraparound."""
     if a > _HALF or b > _HALF:
         return ((a - _SHIFT) & MASK) < ((b - _SHIFT) & MASK)
     return a < b
 
 
 def precedes_or_equals(a: int, b: int) -> bool:
-    """Return whether `a` comes before `b` or equals it."""
+    """Return whether sequence number `a` comes before `b` or equals it, allowing for wraparound."""
     return a == b or precedes(a, b)

@@ -9,18 +9,23 @@ from totemd.limits import SEQUENCE_WINDOW
 from totemd.totem.ordering.window import Window
 
 LAP_ANSWER_S: Final = 0.025
-"""The shortest time that the representative waits for a rotating token before it sends it again [ORD-34]."""
+"""Minimum time that the representative waits for the token to return before retransmitting it (protocol rule
+[ORD-34]).
+"""
 LAP_TIMEOUT_FACTOR: Final = 2
 """Multiple of the expected rotation time that the representative waits before it retransmits the token."""
 
 UNSET_TOKEN_SEQ: Final = 0xFFFFFFFF
 
 Outgoing: TypeAlias = tuple[bytes, bool, bool]
-"""A packet to be sent, whether it is SAFE, and whether the next one continues its message."""
+"""A send queue entry: (payload, whether it needs SAFE delivery, whether more fragments of the same message follow)."""
 
 
 class Ordering:
-    """The ordering state. Names follow the specification. A deadline is inf while its timer is off."""
+    """The variables of Totem's total ordering protocol, named as in the specification (protocol/).
+
+    Deadline attributes are infinite while their timer is not running.
+    """
 
     def __init__(self) -> None:
         # Received messages
@@ -38,18 +43,25 @@ class Ordering:
         # Retransmission
         self.miss_counts: dict[int, int] = {}
         self.unserved: dict[int, tuple[float, int]] = {}
-        """Requests in the token for messages that this node also lacks, with their start times and visit counts."""
+        """The token's retransmit requests that this node cannot serve, because it lacks the message too.
+
+        Each sequence number maps to when the request was first seen, and to the number of token visits since.
+        """
         self.resent: set[int] = set()
         """Sequence numbers of the messages that this node retransmitted the last time the token carried retransmit
         requests."""
         self.gap_high = 0
-        """The highest sequence number that was requested directly from a member."""
+        """The highest sequence number whose retransmission this node has requested by unicast, rather than through
+        the token.
+        """
         self.gap_awaited_until = -inf
         # Sending and flow control
         self.queue: deque[Outgoing] = deque()
         self.transitional_queue: deque[Outgoing] = deque()
         self.started: list[Outgoing] = []
-        """The packets already sent of a message whose last packet is still queued."""
+        """The fragments already sent of a partly sent message. They are kept for resending after a membership
+        change.
+        """
         self.waiting_trans_ack = True
         self.this_seqno = 0
         self.trc = 0
@@ -61,37 +73,39 @@ class Ordering:
         self.token_copy: tuple[NodeId, bytes] | None = None
         self.token_warned = False
         self.token_seen_at = 0.0
-        """When the token or a commit token was last here; meaningless before the first."""
+        """When this node last received a regular or commit token; 0 if it has received none yet."""
         self.progress_at = 0.0
-        """When the token last showed a new message."""
+        """When the token last arrived with a higher seq, which shows that a new message was sent."""
         self.calm_visits = 0
-        """Visits in a row at which the token had neither a new message nor a request."""
+        """Number of consecutive token visits with no new message and no retransmit request."""
         self.seq_unchanged = 0
         self.last_seq = 0
-        """The token's seq when it last arrived."""
+        """The token's seq (highest message number) when the token last arrived at this node."""
         self.passed_seq = 0
-        """The token's seq when it last left, including this node's messages."""
+        """The token's seq (highest message number) when this node last forwarded the token."""
         self.aru_count = 0
         # Searching for a lost token
         self.lap_begun_at = inf
-        """When this representative last started a rotation."""
+        """When this node, as the representative, last started a token rotation."""
         self.searches = 0
         """The number of times that this node, as the representative, has retransmitted the token in the current
         rotation."""
         self.lap_s = LAP_ANSWER_S / LAP_TIMEOUT_FACTOR
-        """How long the next rotation is expected to take."""
+        """The estimated duration of the next token rotation, in seconds."""
         self.copied_at = -inf
         """When this member last resent its token in response to a duplicate token from its predecessor."""
         self.found_at = -inf
-        """When the token returned to the representative after it had to be retransmitted; reset when a duplicate also
-        arrives."""
+        """When the token returned to the representative after being retransmitted.
+
+        A duplicate token soon after this time shows that the original was only slow, not lost.
+        """
         # Timers
         self.token_deadline = inf
         self.retransmit_deadline = inf
         self.heartbeat_deadline = inf
 
     def check(self, *, operational: bool) -> None:
-        """Assert the invariants; they hold between any two inputs."""
+        """Assert that the message ordering state is consistent. It must be after every packet or timer."""
         assert self.aru <= self.high, "aru is above the highest message"
         assert len(self.window) < SEQUENCE_WINDOW, "the window holds too many messages"
         assert self.window.released <= self.high_delivered, "a message was released before its delivery"
@@ -102,11 +116,16 @@ class Ordering:
             assert self.token_deadline != inf, "an operational ring would not notice a lost token"
 
     def current_queue(self) -> deque[Outgoing]:
-        """Return the queue that the token sends from and that new packets go to."""
+        """Return the active send queue: the transitional queue during service synchronization, otherwise the regular
+        one.
+        """
         return self.transitional_queue if self.waiting_trans_ack else self.queue
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """Queue a partly sent message again from its first packet, after the packet `preface`."""
+        """Put the already sent fragments of a partly sent message back at the front of the send queue.
+
+        `preface` is an extra packet to send before them.
+        """
         if self.started:
             self.current_queue().extendleft(reversed([(preface, False, False), *self.started]))
             self.started = []
@@ -114,14 +133,14 @@ class Ordering:
     # Membership changes
 
     def suspend(self) -> None:
-        """Stop handling tokens: the node gathers, or has left."""
+        """Stop handling tokens, because this node has entered GATHER or has left the ring."""
         self.discard_tokens = True
         self.token_copy = None
         self.gap_high, self.gap_awaited_until = 0, -inf
         self.lap_begun_at = self.retransmit_deadline = self.token_deadline = self.heartbeat_deadline = inf
 
     def save(self) -> None:
-        """Remember the position in the last installed ring, for recovery."""
+        """Save the last installed ring's aru and other message sequence numbers, for use in recovery."""
         self.old_aru, self.old_high, self.old_safe_up_to = self.aru, self.high, self.safe_up_to
 
     def restore(self) -> None:
@@ -129,7 +148,7 @@ class Ordering:
         self.aru, self.high = self.old_aru, self.old_high
 
     def begin_recovery(self, now: float) -> None:
-        """Start numbering the messages of a new ring."""
+        """Reset the sequence numbers and the flow control state for a new ring, on entering RECOVERY."""
         self.discard_tokens = False
         self.recovery_window = Window()
         self._forget_requests()
@@ -140,8 +159,10 @@ class Ordering:
         self.aru_count = self.seq_unchanged = self.last_seq = self.passed_seq = 0
 
     def begin_ring(self, last_recovered: int) -> None:
-        """Switch to the new ring's message window, continuing after `last_recovered`, the number of its last recovery
-        message."""
+        """Switch to the new ring's message buffer when recovery ends.
+
+        Delivery continues after `last_recovered`, the sequence number of the last message used for recovery.
+        """
         self.window, self.recovery_window = self.recovery_window, Window()
         self.window.release(last_recovered)
         self.high_delivered = last_recovered
@@ -154,12 +175,13 @@ class Ordering:
         self.calm_visits = 0
 
     def await_synchronization(self) -> None:
-        """Send only synchronization messages from now on."""
+        """Hold back ordinary messages until service synchronization completes; send only synchronization messages."""
         self.waiting_trans_ack = True
 
     def synchronized(self) -> None:
-        """Resume sending ordinary packets after service synchronization. Packets left in the transitional queue go
-        first."""
+        """Resume sending ordinary packets after service synchronization. Packets queued during synchronization go
+        first.
+        """
         self.waiting_trans_ack = False
         self.queue.extendleft(reversed(self.transitional_queue))
         self.transitional_queue.clear()
@@ -167,12 +189,12 @@ class Ordering:
     # The token
 
     def expect_token_by(self, deadline: float) -> None:
-        """Set the token loss deadline, and stop the heartbeat timer."""
+        """Set the time at which the token counts as lost, and stop corosync's optional heartbeat timer."""
         self.token_deadline = deadline
         self.heartbeat_deadline = inf
 
     def retransmit_at(self, deadline: float) -> None:
-        """Set when the stored token is retransmitted; inf means never."""
+        """Set the time at which the last token sent is retransmitted; inf means never."""
         self.retransmit_deadline = deadline
 
     def keep_token(self, successor: NodeId, data: bytes) -> None:
@@ -189,6 +211,6 @@ class Ordering:
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:
-        """Add packets that were sent while the token was held or lent to this node's flow control count."""
+        """Add packets that were sent between two token rotations to this node's flow control count."""
         self.trc += packets
         self.passed_seq = seq

@@ -23,20 +23,24 @@ from totemd.totem.ordering.window import Window
 from totemd.wire.packets import OrfToken, encode_orf_token
 
 RING_SEQ_END = 0x70000000
-"""A ring is renewed when its message numbers reach this value, long before their comparison could wrap."""
+"""The message sequence number at which a new ring is formed, so that numbering restarts long before it could wrap."""
 
 CALM_VISITS = 3
-"""Number of token visits without a message or a retransmit request after which the token's flow control count must be
-0."""
+"""Number of token visits without any traffic after which an excessive flow control count (fcc) is treated as
+corrupt.
+"""
 
 UNSERVED_VISITS_MIN: Final = 20
-"""Minimum number of token visits with an unserved retransmit request before the message counts as lost on all nodes.
+"""Minimum number of token visits for which a retransmit request must go unanswered before the message counts as lost on
+all nodes.
 
-Fewer can be explained by repeated packet loss, which is common for long, fragmented messages.
+Fewer visits could just mean repeated packet loss, which is common for large, fragmented messages.
 """
 
 SLOWER_S: Final = 0.005
-"""A multicast that is missing at two visits this far apart is lost, not merely slower than the token."""
+"""The longest time by which a multicast is assumed to lag behind the token. A message missing for longer counts as
+lost.
+"""
 
 
 def handle_token(core: Core, token: OrfToken) -> None:
@@ -123,9 +127,9 @@ def handle_token(core: Core, token: OrfToken) -> None:
 
 
 def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
-    """Report a token visit to the failure detector, and return the token's retrans_flg to forward.
+    """Report a token visit to the failure detector, and return the retrans_flg value for the outgoing token.
 
-    Once all members have installed a ring with a quorum lease, that field is reused: it holds the microseconds for
+    Outside recovery, rings that use quorum leases repurpose that field. It then carries the time, in microseconds, for
     which the representative held the token before this rotation.
     """
     membership, detector = core.membership, core.detector
@@ -141,7 +145,7 @@ def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
 
 
 def note_idleness(core: Core, seq: int) -> None:
-    """Count rotations without a new message. After enough of them, the representative parks the token."""
+    """Count token rotations without a new message. After enough of them, the representative holds the token."""
     membership, ordering, lending = core.membership, core.ordering, core.lending
     if seq == ordering.last_seq:
         membership.ring_is_idle(core.now + core.parameters.merge_timeout_s)
@@ -169,7 +173,10 @@ def _allowance(core: Core, token: OrfToken, operational: bool) -> int:
 
 
 def share(core: Core, token_backlog: int, fcc: int) -> int:
-    """Return how many packets this node may send at this visit. Its own backlog must already be counted."""
+    """Return how many packets flow control lets this node send at this token visit.
+
+    The caller must first update this node's backlog count (`ordering.cbl`).
+    """
     return allowance(
         max_messages=visit_packets(core.parameters, wide=core.lending.in_ring),
         window_size=window_packets(core.parameters, wide=core.lending.in_ring),
@@ -181,10 +188,9 @@ def share(core: Core, token_backlog: int, fcc: int) -> int:
 
 
 def _mcasts_of_last_rotation(core: Core, token: OrfToken) -> int:
-    """Return the token's fcc, correcting an impossible value.
+    """Return the number of multicasts in the last token rotation, from the token's flow control count (fcc).
 
-    After several rotations without an mcast, fcc must be zero. A value above the window would block all senders
-    forever.
+    If an idle ring's count exceeds the flow control window, discard it as corrupt: it would block all senders forever.
     """
     calm = core.ordering.calm_visits >= CALM_VISITS and token.fcc > window_packets(
         core.parameters, wide=core.lending.in_ring
@@ -195,10 +201,11 @@ def _mcasts_of_last_rotation(core: Core, token: OrfToken) -> int:
 def _serve_retransmits(
     core: Core, window: Window, token: OrfToken, allowed: int
 ) -> tuple[list[tuple[RingId, int]], int]:
-    """Retransmit the requested messages that this node has. Return the remaining requests and the number served.
+    """Retransmit the messages that the token requests and this node has. Return the remaining requests and the number
+    served.
 
-    Invalid requests are dropped, or they would occupy slots forever. A request that returns right after being served
-    stays in the token, because the requester may be unable to hear this node but able to hear another.
+    Invalid requests are dropped, so that they do not fill the token. A repeated request is served but also left in the
+    token for other nodes, because the requester may be unable to receive from this one.
     """
     ordering = core.ordering
     if not token.rtr_list:
@@ -223,7 +230,7 @@ def _serve_retransmits(
 
 
 def _is_lost_everywhere(core: Core, window: Window, rtr_list: list[tuple[RingId, int]]) -> bool:
-    """Return whether a message that this node also lacks has been requested for so long that no member can have it."""
+    """Return whether a retransmit request has gone unanswered for so long that evidently no member has the message."""
     ordering = core.ordering
     if not rtr_list and not ordering.unserved:
         return False
@@ -239,7 +246,10 @@ def _is_lost_everywhere(core: Core, window: Window, rtr_list: list[tuple[RingId,
 
 
 def _request_retransmits(core: Core, window: Window, rtr_list: list[tuple[RingId, int]], token_seq: int) -> None:
-    """Request messages that have been missing for several visits. A multicast may merely be slower than the token."""
+    """Add retransmit requests to the token for messages that have been missing for several token visits.
+
+    The delay avoids requesting a multicast that the token has merely overtaken.
+    """
     ordering = core.ordering
     if ordering.aru >= token_seq or len(rtr_list) >= RETRANSMIT_ENTRIES_MAX:
         return

@@ -1,7 +1,7 @@
-"""The live messages of one ring, by sequence number (protocol/, chapter "Ordering").
+"""The buffer of a ring's messages, indexed by sequence number (protocol/, chapter "Ordering").
 
-A message is kept from its arrival until every member is known to have it. The window never extends more than
-SEQUENCE_WINDOW numbers above the last released message, because corosync fails an assertion beyond that.
+A message is kept until every member is known to have it. The buffer spans a fixed range of sequence numbers, because
+corosync fails an assertion beyond that range.
 """
 
 from collections.abc import Iterator
@@ -11,13 +11,15 @@ from totemd.wire.packets import Mcast
 
 
 class Window:
-    """Messages with numbers in (released, released + SEQUENCE_WINDOW)."""
+    """A sliding window of a ring's messages, kept by sequence number for delivery and retransmission."""
 
     __slots__ = ("items", "released")
 
     def __init__(self) -> None:
         self.items: dict[int, Mcast] = {}
-        """The messages by number. Code that inserts directly must check `in_range` and that the number is new."""
+        """The stored messages by sequence number. Code that inserts directly must reject duplicate and out-of-range
+        numbers.
+        """
         self.released = 0
 
     def __len__(self) -> int:
@@ -27,7 +29,7 @@ class Window:
         return seq in self.items
 
     def in_range(self, seq: int) -> bool:
-        """Return whether `seq` may be stored."""
+        """Return whether sequence number `seq` lies within the range that the message window currently accepts."""
         return self.released < seq < self.released + SEQUENCE_WINDOW
 
     def get(self, seq: int) -> Mcast | None:
@@ -50,7 +52,9 @@ class Window:
         return seq - 1
 
     def missing(self, above: int, up_to: int) -> Iterator[int]:
-        """Yield the missing numbers in (above, up_to] that lie within the window."""
+        """Yield the sequence numbers of the missing messages after `above` and through `up_to`, within the window's
+        range.
+        """
         items = self.items
         for seq in range(above + 1, min(up_to, self.released + SEQUENCE_WINDOW - 1) + 1):
             if seq not in items:
