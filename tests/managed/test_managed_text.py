@@ -114,7 +114,7 @@ def test_config_version_elsewhere_is_another_key() -> None:
 def test_invalid_text_or_version_is_rejected() -> None:
     with pytest.raises(ConfigError, match="never closed"):
         with_version("totem {\n", 1)
-    with pytest.raises(ValueError, match="invalid version"):
+    with pytest.raises(ValueError, match="invalid configuration version"):
         with_version(TEXT, VERSION_MAX + 1)
 
 

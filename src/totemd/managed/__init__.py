@@ -1,1 +1,4 @@
-"""The logic of a managed cluster, without IO: node identities, tickets, joining and edits to the configuration text."""
+"""The logic of node identities, joining and corosync.conf edits, for clusters that replicate their configuration.
+
+Such clusters are called managed. This package does no IO.
+"""

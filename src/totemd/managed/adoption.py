@@ -3,7 +3,7 @@
 `totemctl cluster adopt` runs on every node. The commands join one process group on the ring, so they see the same
 messages in the same order and know who is present. One of them is the leader:
 
-    follower: Card -> leader: Offer (new text, key in a box for each node) -> follower: Ready -> leader: Go
+    follower: Registration -> leader: Offer (new configuration, encrypted keys) -> follower: Ready -> leader: Go
 
 The ring may be unencrypted, so each message is authenticated with a code that the administrator copies from the leader
 to the other nodes. This module does no IO: the commands do the sending, storing and starting.
@@ -37,9 +37,9 @@ _TEXT_MAX: Final = 1024
 
 @record
 class LeaderAnnouncement:
-    """The message by which the leading `totemctl cluster adopt` command announces itself to those on the other nodes.
+    """The message that identifies the coordinating node while `totemctl cluster adopt` runs on all nodes.
 
-    It is sent whenever one of them joins their process group. `digest` is a hash of the leader's configuration that
+    It is sent whenever the command starts on another node. `digest` is a hash of the coordinator's corosync.conf that
     ignores comments and formatting.
     """
 
@@ -59,10 +59,10 @@ class Registration:
 
 @record
 class Offer:
-    """The new configuration and cluster keys, as proposed to all nodes by the node that leads `totemctl cluster adopt`.
+    """The message in which the coordinator of `totemctl cluster adopt` proposes the new configuration and cluster keys.
 
-    `ident` is the offer's random id. `boxes` holds the keys, encrypted separately for each node by the owner of
-    `public_key`.
+    `ident` is the offer's random id. `boxes` holds the keys, encrypted separately for each node. `public_key` is the
+    coordinator's, which is needed to decrypt them.
     """
 
     ident: bytes
@@ -159,20 +159,24 @@ def _mac(secret: bytes, sender: NodeId, body: bytes) -> bytes:
 
 def _octets(value: object, least: int, most: int) -> bytes:
     if type(value) is not bytes or not least <= len(value) <= most:
-        raise BadPacket("bad adoption message", f"expected a binary field of {least} to {most} bytes")
+        raise BadPacket(
+            "bad adoption message", f"totemctl cluster adopt expected a binary field of {least} to {most} bytes"
+        )
     return value
 
 
 def _text(value: object, most: int = _TEXT_MAX) -> str:
     if type(value) is not str or len(value) > most:
-        raise BadPacket("bad adoption message", f"expected a text field of up to {most} characters")
+        raise BadPacket(
+            "bad adoption message", f"totemctl cluster adopt expected a text field of up to {most} characters"
+        )
     return value
 
 
 def _public_key(value: object) -> bytes:
     key = _octets(value, KEY_SIZE, KEY_SIZE)
     if is_low_order(key):
-        raise BadPacket("bad adoption message", "unusable public key")
+        raise BadPacket("bad adoption message", "a node sent an unusable public key (a low-order X25519 point)")
     return key
 
 
@@ -282,7 +286,7 @@ class Leader:
         self._forget_offer()
 
     def next_offer(self) -> Offer | None:
-        """Build and return the offer of a new configuration and keys for all nodes.
+        """Build the message that proposes the new configuration and cluster keys during `totemctl cluster adopt`.
 
         Return None if some node has not announced its identity yet, or an offer is already outstanding.
         """

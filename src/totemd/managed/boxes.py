@@ -58,7 +58,8 @@ def open_box(identity: Identity, sender_public_key: bytes, box: bytes, context: 
 
     if not BOX_OVERHEAD_BYTES <= len(box) <= BOX_DATA_MAX + BOX_OVERHEAD_BYTES or box[0] != BOX_VERSION:
         raise BadPacket(
-            "bad box", f"the encrypted secret has an invalid size ({len(box)} bytes) or is not in format {BOX_VERSION}"
+            "bad box",
+            f"the encrypted secret has an invalid size ({len(box)} bytes) or is not in format version {BOX_VERSION}",
         )
     public = box[1 : 1 + KEY_SIZE]
     shared = _exchange(identity.private_key, public) + _exchange(identity.private_key, sender_public_key)

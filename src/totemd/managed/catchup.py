@@ -36,10 +36,10 @@ WINDOW_PIECES: Final = 8
 """Maximum number of configuration chunks that a member sends in reply to one request."""
 
 REPLY_TIMEOUT_S: Final = 0.3
-"""How long to wait for the reply to a FETCH request before sending the request again."""
+"""How long an outdated node waits for a reply before it repeats its request for the current configuration."""
 
 TRIES_MAX: Final = 10
-"""How often a FETCH request is repeated without progress before another member is asked for the configuration."""
+"""Maximum number of retries of an unanswered configuration download request before another member is asked."""
 
 FETCH_MAX_S: Final = 30.0
 """Time after which a slow configuration download may be abandoned, even if chunks are still arriving."""
@@ -58,11 +58,12 @@ This limits CPU use: a request is cheap, but compressing and encrypting the repl
 """
 
 PARCELS_PER_S: Final = 10
-"""Maximum number of configuration downloads that a member starts serving per second, after a burst of SERVED_MAX."""
+"""Maximum sustained rate, per second, at which a member accepts new configuration downloads from outdated nodes."""
 
 PIECES_PER_S: Final = 200.0
+"""Maximum number of configuration chunks sent to one node per second, so that downloads cannot flood the network."""
 BURST_PIECES: Final = 64
-"""Rate limit (per second, and burst) for configuration chunks sent to one node, to protect the network from floods."""
+"""Maximum number of configuration chunks sent to one node in a burst, before rate limiting starts."""
 
 _HEAD: Final = Struct("<B16s")
 _FETCH: Final = Struct("<B16sQI")
@@ -79,7 +80,7 @@ class Environment(Protocol):
         """The version of the active configuration."""
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
-        """Send a catch-up message to a node. The message may be lost."""
+        """Send a request or reply of the configuration download protocol to a node. The message may be lost."""
 
     def public_key(self, nodeid: NodeId) -> bytes | None:
         """Return a node's public key from this node's configuration."""
@@ -159,7 +160,7 @@ class CatchUp:
         self._begin(now)
 
     def hear(self, nodeid: NodeId, body: bytes, now: float) -> None:
-        """Handle a catch-up message from another node. Raise BadPacket if it is malformed."""
+        """Handle another node's configuration download request or reply. Raise BadPacket if it is malformed."""
         if len(body) < _HEAD.size:
             raise BadPacket("catch-up message truncated", f"{len(body)} bytes")
         kind, nonce = _HEAD.unpack_from(body)
@@ -198,7 +199,8 @@ class CatchUp:
             self._last_logged = (source, own_version)
             self._environment.log(
                 "notice",
-                f"configuration version {own_version} is out of date; requesting the current one from node {source}",
+                f"this node's configuration version {own_version} is out of date; "
+                f"requesting the current one from node {source}",
             )
         self._ask(self._fetch, now)
 
@@ -271,7 +273,9 @@ class _Fetch:
     def __init__(self, source: NodeId, nonce: bytes, until: float) -> None:
         self.source = source
         self.until = until
-        """The time after which arriving chunks no longer reset the retry count, so that a slow download ends."""
+        """The time after which this configuration download may be abandoned as too slow, even if chunks still
+        arrive.
+        """
         self.nonce = nonce
         self.tries = 0
         self._total = 0
@@ -297,7 +301,7 @@ class _Fetch:
         return offset
 
     def window_done(self) -> bool:
-        """Return whether all chunks of the last request have arrived. If so, advance to the next batch."""
+        """Return whether the requested batch of configuration chunks is complete. If so, advance to the next batch."""
         if self.first_missing() < min(self._asked_from + WINDOW_PIECES * PIECE_SIZE, self._total):
             return False
         self._asked_from = self.first_missing()
@@ -319,7 +323,7 @@ class _Upload:
 
 
 class _Server:
-    """The side of catch-up that sends the configuration to outdated nodes, at a bounded rate for each."""
+    """Serves the current configuration to outdated nodes, with a rate limit for each node."""
 
     def __init__(self, catch_up: CatchUp) -> None:
         self._catch_up = catch_up
@@ -351,7 +355,9 @@ class _Server:
 
 
 def _charge_rate_limit(upload: _Upload, now: float) -> bool:
-    """Charge one datagram to the requesting node's rate limit. Return False if the limit allows none now."""
+    """Return whether the rate limit allows one more datagram to a node that downloads the configuration, and count
+    it.
+    """
     earned = (now - upload.credit_at) * PIECES_PER_S
     upload.credit = min(float(BURST_PIECES), upload.credit + earned)
     upload.credit_at = now

@@ -50,10 +50,10 @@ def wrap(
     context: bytes,
     random_bytes: Callable[[int], bytes],
 ) -> bytes:
-    """Pack the configuration and keys in `handed`, and encrypt them for the recipient.
+    """Serialize the configuration and cluster keys for an outdated node, and encrypt them with its public key.
 
-    Without node keys, only the configuration is packed, unencrypted. Raise BadPacket if the recipient's key is invalid,
-    and ValueError if the result is too large.
+    If the nodes have no key pairs, the result is unencrypted and omits the cluster keys. Raise BadPacket if the
+    recipient's key is invalid, and ValueError if the result is too large.
     """
     if identity is None or recipient_public_key is None:
         return _bounded(_PLAIN + _pack(Handover(handed.record, None)))
@@ -68,10 +68,10 @@ def wrap(
 
 
 def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | None, context: bytes) -> Handover:
-    """Decrypt and unpack the configuration and keys that a member packed with `wrap`.
+    """Decrypt and decode the configuration and cluster keys downloaded from a member.
 
-    Raises BadPacket if the data is damaged, has a different sender or context, or is unencrypted although this node has
-    a key.
+    Raise BadPacket if the data is damaged, or was not encrypted by that member for this request (`context`).
+    Unencrypted data is accepted only if this node has no key pair.
     """
     if identity is None:
         if parcel[:1] != _PLAIN:
@@ -94,8 +94,10 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
 
 
 def _context(context: bytes, number: int, last: bool) -> bytes:
-    """Return the associated data for encrypting part `number`, so that decryption fails if parts
-    are reordered or missing."""
+    """Return the AES-GCM associated data for one part of a configuration download.
+
+    It includes the part's position, so that decryption fails if parts are reordered or missing.
+    """
     return context + number.to_bytes(4, "little") + bytes((last,))
 
 

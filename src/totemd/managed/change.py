@@ -17,19 +17,24 @@ Kind: TypeAlias = Literal["create", "edit", "join", "count", "abort-join", "remo
 KINDS: Final[tuple[str, ...]] = get_args(Kind)
 
 TEXT_MAX_BYTES: Final = 256 * 1024
-"""Maximum size of a configuration text; 64 nodes need 10 KiB. Text and encrypted keys must fit into one message."""
+"""Maximum size of a replicated corosync.conf, which must fit into one ring message together with any new keys.
+
+For comparison, a configuration with 64 nodes has about 10 KiB.
+"""
 
 BOXES_MAX_BYTES: Final = 256 * 1024
 """Maximum total size of the encrypted copies of the cluster keys (one per node) in a configuration change."""
 
 CHANGE_SIZE_MAX: Final = TEXT_MAX_BYTES + BOXES_MAX_BYTES + 16 * 1024
-"""Maximum size of an encoded change in bytes."""
+"""Maximum size in bytes of a serialized configuration change."""
 
 IDENT_SIZE: Final = 16
 WHO_MAX: Final = 256
+"""Maximum size, in bytes of UTF-8, of the name of a configuration change's author."""
 WHAT_MAX: Final = 1024
+"""Maximum size, in bytes of UTF-8, of a configuration change's description."""
 REASON_MAX: Final = 1024
-"""Maximum sizes in bytes of UTF-8 for a change's author, its description, and a reason for rejecting it."""
+"""Maximum size, in bytes of UTF-8, of a node's reason for rejecting a configuration change."""
 
 VERSION_MAX: Final = 2**63 - 1
 ROLLBACK_AFTER_DEFAULT_S: Final = 30
@@ -142,9 +147,9 @@ def entry_of(change: Change, outcome: str, reasons: Mapping[NodeId, str] = _NO_R
 
 
 def box_context(cluster_id: bytes, change: Change) -> bytes:
-    """Return the associated data that binds the encrypted keys in `change` to this cluster and this change.
+    """Return the AES-GCM associated data for encrypting the new cluster keys in a configuration change.
 
-    This is the `context` for `boxes.seal_box`. It omits the change's version, which is assigned later.
+    It contains the cluster's id and the change's id, but not the version number, which is assigned later.
     """
     return b"totemd key ring" + cluster_id + change.ident
 
@@ -166,7 +171,9 @@ class _Reader:
         """Unpack a list of `count` required fields and up to `more` optional ones."""
         self._name = name
         if len(data) > size_max:
-            raise self.bad(f"the record has {len(data)} bytes, more than the maximum of {size_max}")
+            raise self.bad(
+                f"the configuration change record has {len(data)} bytes, more than the maximum of {size_max}"
+            )
         try:
             # Strings and blobs are bounded by `data`; only containers can claim more memory than was sent.
             fields = msgpack.unpackb(data, strict_map_key=False, max_array_len=count + more, max_map_len=REASONS_MAX)
@@ -175,7 +182,7 @@ class _Reader:
         except RecursionError:  # No valid record is nested this deeply.
             raise self.bad("nested too deeply") from None
         if not isinstance(fields, list) or not count <= len(fields) <= count + more:
-            raise self.bad(f"invalid record: expected a list of {count} fields")
+            raise self.bad(f"invalid configuration change record: expected a list of {count} fields")
         self.has_more = len(fields) > count
         self._fields = iter(fields)
 
@@ -185,19 +192,22 @@ class _Reader:
     def number(self, most: int) -> int:
         value = next(self._fields)
         if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value <= most:
-            raise self.bad(f"invalid field: expected a number from 0 to {most}")
+            found = value if isinstance(value, int) else type(value).__name__
+            raise self.bad(f"corrupt configuration change record: expected a number from 0 to {most}, got {found}")
         return value
 
     def text(self, size_max: int) -> str:
         value = next(self._fields)
         if not isinstance(value, str):
-            raise self.bad("invalid field: expected a string")
+            raise self.bad(f"corrupt configuration change record: expected a string, got {type(value).__name__}")
         try:
             size = len(value.encode())
         except UnicodeEncodeError:
-            raise self.bad("a text field is not valid UTF-8") from None
+            raise self.bad("a configuration change record's text field is not valid UTF-8") from None
         if size > size_max:
-            raise self.bad(f"a text field has {size} bytes, more than the maximum of {size_max}")
+            raise self.bad(
+                f"a configuration change record's text field has {size} bytes, more than the maximum of {size_max}"
+            )
         return value
 
     def optional_text(self, size_max: int) -> str | None:
@@ -233,8 +243,12 @@ class _Reader:
     def _by_node(self, kind: type) -> dict[NodeId, Any]:
         value = next(self._fields)
         if not isinstance(value, dict):
-            raise self.bad("invalid field: expected a map keyed by node id")
+            raise self.bad(
+                f"corrupt configuration change record: expected a map keyed by node id, got {type(value).__name__}"
+            )
         for nodeid, item in value.items():
             if not isinstance(nodeid, int) or not 0 < nodeid <= _U32_MAX or not isinstance(item, kind):
-                raise self.bad("invalid field: expected a map keyed by node id")
+                raise self.bad(
+                    f"corrupt configuration change record: expected a map from valid node ids to {kind.__name__} values"
+                )
         return cast("dict[NodeId, Any]", value)

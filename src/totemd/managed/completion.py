@@ -1,4 +1,4 @@
-"""Completion of joins and departures, for nodes that are only partly in the cluster.
+"""Finishes the joins and departures of nodes, each of which takes several configuration changes.
 
 A joining node is listed without votes. It gets them once it is a member, or else its entry is dropped. A leaving node
 has given up its votes. As soon as it is gone, it is removed permanently and the other nodes get a new key. Votes change
@@ -32,10 +32,11 @@ from totemd.managed.node_status import is_leaving, joining_votes
 from totemd.record import record
 
 RETRY_S: Final = 1.0
+"""Initial delay before retrying a configuration change that completes a node's join or departure."""
 RETRY_MAX_S: Final = 60.0
-"""Initial and maximum delay between proposals to complete a join or departure.
+"""Maximum delay before retrying a configuration change that completes a node's join or departure.
 
-The delay grows because each attempt leaves an entry in the configuration history.
+Retries back off up to this limit, because each leaves an entry in the configuration history.
 """
 
 
@@ -56,16 +57,16 @@ class Completion:
     name: str
     votes: int = 0
     joins: bool = False
-    """Whether the joining node is due more votes after this change, which raises its quorum_votes to `votes`."""
+    """Whether the node's join is still incomplete after this change, because it gets its votes one at a time."""
     ends_two_node: bool = False
-    """Whether the change also removes the option two_node, because it gives a vote to a third node.
+    """Whether this configuration change gives a vote to a third node, and therefore also removes the option two_node.
 
-    Quorum goes from one of two to two of three in a single change, so that the nodes present have it before and after.
+    Doing both in one change ensures that the running nodes keep quorum.
     """
 
     @property
     def what(self) -> str:
-        """The description of the change for the history."""
+        """A one-line description of this join or departure step, for the configuration history."""
         label = f"node {self.nodeid} ({self.name})"
         if self.kind == "count":
             verb = "joins" if self.joins else "has joined"
@@ -76,9 +77,10 @@ class Completion:
         return f"{label} was not seen within {JOIN_TIMEOUT_S} s of joining"
 
     def edit(self, text: str, version: int) -> str:
-        """Apply this step of a join or departure to the corosync.conf `text`, for the new configuration `version`.
+        """Return the corosync.conf `text` with this step of a node's join or departure applied.
 
-        Raises OperatorError if the node is no longer listed, and Overtaken if another change has already done the step.
+        `version` is the number of the resulting configuration. Raises OperatorError if the node is no longer in the
+        nodelist, and AlreadyCompleted if another change has already done the step.
         """
         self._check_pending(text)
         if self.kind == "count":
@@ -109,7 +111,10 @@ class CompletionPlanner:
         self._absent_since: dict[NodeId, float] = {}
         self._not_before = -inf
         self._last_view: tuple[object, ...] = ()
-        """The configuration version, members and quorum state last seen. When they change, the retry delay is reset."""
+        """The configuration version, members and quorum state at the last update.
+
+        A change in any of them resets the backoff for retrying joins and departures.
+        """
         self._retry_delay_s = RETRY_S
 
     def update(self, configuration: Configuration, members: Collection[NodeId], quorate: bool, now: float) -> None:

@@ -24,7 +24,7 @@ FILE_SIZE_MAX: Final = 4096
 
 
 class BadIdentity(OperatorError):
-    """The identity file is invalid. The message includes a remedy."""
+    """The file with this node's uuid and private key is invalid. The error message says how to recover."""
 
 
 @record
@@ -52,16 +52,16 @@ class Identity:
         """Parse the content of an identity file. Raise BadIdentity if it is invalid."""
         try:
             if len(data) > FILE_SIZE_MAX:
-                raise ValueError(f"the file has more than {FILE_SIZE_MAX} bytes")
+                raise ValueError(f"the identity file has more than {FILE_SIZE_MAX} bytes")
             fields = json.loads(data)
             if not isinstance(fields, dict):
-                raise ValueError("the file's content is not a JSON object")
+                raise ValueError("the identity file's content is not a JSON object")
             uuid = bytes.fromhex(_text(fields, "uuid"))
             key = base64.b64decode(_text(fields, "private_key"), validate=True)
             if len(uuid) != UUID_SIZE or uuid == bytes(UUID_SIZE):
-                raise ValueError("uuid is not 32 hexadecimal digits")
+                raise ValueError("the node's uuid is not 32 hexadecimal digits")
             if len(key) != KEY_SIZE:
-                raise ValueError("private_key is not the base64 of 32 bytes")
+                raise ValueError("the node's private_key is not the base64 encoding of 32 bytes")
         except (ValueError, RecursionError, binascii.Error) as error:
             raise BadIdentity(
                 f"the identity file cannot be used: {error}; restore it from a backup, or remove this node from the "
@@ -71,7 +71,10 @@ class Identity:
 
 
 def new_identity(random_bytes: Callable[[int], bytes]) -> Identity:
-    """Return a new identity. `random_bytes` must be cryptographically secure, like os.urandom."""
+    """Generate a random uuid and private key for a node.
+
+    `random_bytes` must be cryptographically secure, like os.urandom.
+    """
     return Identity(random_bytes(UUID_SIZE), random_bytes(KEY_SIZE))
 
 

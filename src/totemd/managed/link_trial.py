@@ -28,9 +28,10 @@ class Trial:
 
 @record
 class TrialResult:
-    """One member's result of a link test: the nodes that it heard by unicast (`alone`) and by multicast (`to_all`).
+    """One member's result of the connectivity test of a new link.
 
-    `problem` says why the member could not listen on the link, if it could not.
+    `alone` holds the nodes whose unicasts arrived, and `to_all` those whose multicasts arrived. `problem` is the error
+    text if the member could not listen on the link.
     """
 
     alone: frozenset[NodeId] = frozenset()
@@ -40,7 +41,7 @@ class TrialResult:
 
 @record
 class TriedLink:
-    """The parameters of the link under test. `group` is None if there is no multicast."""
+    """The port, multicast address and datagram size for testing a new link. `group` is None without multicast."""
 
     port: int
     group: str | None
@@ -58,8 +59,10 @@ class Participant:
         cluster_id: bytes,
         secrets: Callable[[], Iterable[bytes]],
     ) -> None:
-        """Prepare this member's part of the link test. `secrets` returns the valid cluster keys,
-        the sending key first."""
+        """Prepare this member's part in testing a new link.
+
+        The callback `secrets` returns the valid cluster keys; the first one authenticates outgoing test datagrams.
+        """
         self._me = me
         self._trial = trial
         self._network = network
@@ -70,7 +73,9 @@ class Participant:
 
     @property
     def complete(self) -> bool:
-        """Whether all other members have been heard by unicast and, if it is used, by multicast."""
+        """Whether test datagrams have arrived from all other members, by unicast and, if the link uses it,
+        multicast.
+        """
         kinds = (ASK_UNICAST,) if self._network.group is None else (ASK_UNICAST, ASK_MULTICAST)
         return all(self._others <= self._heard[way] for way in kinds)
 
@@ -80,7 +85,10 @@ class Participant:
         return TrialResult(frozenset(self._heard[ASK_UNICAST]), frozenset(self._heard[ASK_MULTICAST]))
 
     def due(self) -> list[tuple[str | None, bytes]]:
-        """Return the (address, datagram) pairs to send now. An address of None means the multicast group."""
+        """Return the test datagrams to send on the new link, as (address, datagram) pairs.
+
+        An address of None means the multicast group.
+        """
         sends: list[tuple[str | None, bytes]] = [
             (self._trial.addresses[nodeid], self._datagram(ASK_UNICAST)) for nodeid in sorted(self._others)
         ]
@@ -123,7 +131,10 @@ def trial_problems(
 def _lost_kinds(
     one: NodeId, other: NodeId, heard: Mapping[NodeId, TrialResult]
 ) -> tuple[Collection[int], Collection[int]]:
-    """Return the kinds of test datagram (unicast, multicast) lost from `one` to `other`, and from `other` to `one`."""
+    """Return which test datagrams (unicast, multicast) were lost between two nodes, as one set per direction.
+
+    The direction from node `one` to node `other` comes first.
+    """
 
     def kinds(sender: NodeId, receiver: NodeId) -> set[int]:
         found = heard[receiver]

@@ -1,4 +1,4 @@
-"""Whether a listed node is a full member, joining or leaving (protocol/, chapter "Joining")."""
+"""Tells from the nodelist whether a node is still joining or is leaving the cluster (protocol/, chapter "Joining")."""
 
 from totemd.config.model import Configuration, NodeEntry
 from totemd.managed.editing.nodelist import JOINING_VOTES, LEAVING
@@ -11,6 +11,6 @@ def joining_votes(configuration: Configuration, node: NodeEntry) -> int | None:
 
 
 def is_leaving(configuration: Configuration, node: NodeEntry) -> bool:
-    """Return whether a node has given up its votes and will be removed as soon as it is gone."""
+    """Return whether a node is marked as leaving: it has no votes, and is removed once it has left the ring."""
     entry = configuration.entries.get(f"nodelist.node.{node.position}.{LEAVING}")
     return entry is not None and entry.value == "yes"

@@ -25,7 +25,10 @@ class Removal:
     is_member: bool
 
     def edit(self, text: str, version: int) -> str:
-        """Return the text for configuration `version`, without the node. Raises OperatorError."""
+        """Return the corosync.conf `text` with the node removed, noting `version` as the version that removed it.
+
+        Raises OperatorError if the node is not in the nodelist.
+        """
         return remove_node(text, self.nodeid, version)
 
 
@@ -47,9 +50,10 @@ def find_listed(configuration: Configuration, wanted: str) -> NodeEntry:
 def plan_removal(
     configuration: Configuration, members: Collection[NodeId], me: NodeId, wanted: str, *, force: bool
 ) -> Removal:
-    """Plan the removal of the node `wanted`.
+    """Check that the node with the name or id `wanted` may be removed from the cluster, and return the planned removal.
 
-    Raises OperatorError if it is unknown or this node, and NodeRuns if it is a member and `force` is not set.
+    Raises OperatorError if the node is unknown or is the local node. Raises NodeRuns if it is currently in the ring,
+    unless `force` is set.
     """
     node = find_listed(configuration, wanted)
     name = node.name or node.address
@@ -58,8 +62,8 @@ def plan_removal(
     runs = node.nodeid in members
     if runs and not force:
         raise NodeRuns(
-            f"{name} is currently a member. Stop its daemon first, run totemctl cluster leave there, or use --force "
-            "to stop it"
+            f"{name} is currently a member. Stop its daemon first, or run totemctl cluster leave there, or use --force "
+            "to stop and remove it"
         )
     return Removal(node.nodeid, name, runs)
 

@@ -1,4 +1,4 @@
-"""The text of corosync.conf as replicated data: its version number, diffs and semantic digest.
+"""Helpers for the text of corosync.conf: setting its version, comparing two texts, and hashing its settings.
 
 All members hold the same text, but a file on disk may differ in comments, whitespace or key order and still be
 equivalent. Equivalent texts have the same `digest` (protocol/, chapter "Replicated configuration").
@@ -21,7 +21,10 @@ _VERSION_KEY = "config_version"
 _BLANKS = " \t\r\v\f"
 
 _REPEATED = ("nodelist.node", "removed.node", "totem.interface", "logging.logger_subsys", "uidgid")
-"""Sections that may occur several times. All others with the same path are merged, and the last value wins."""
+"""The corosync.conf sections of which each occurrence is a separate item, such as a node.
+
+Repeats of any other section are merged, and the last value of a key wins.
+"""
 
 
 def with_version(text: str, version: int) -> str:
@@ -30,7 +33,7 @@ def with_version(text: str, version: int) -> str:
     Raises ConfigError if the text does not parse, and ValueError if the version is out of range.
     """
     if not 0 <= version <= VERSION_MAX:
-        raise ValueError(f"invalid version {version}: expected 0 to {VERSION_MAX}")
+        raise ValueError(f"invalid configuration version {version}: expected 0 to {VERSION_MAX}")
     lines = text.split("\n")
     totem = [section for section in _sections(parse(text, "configuration")) if section.path == "totem"]
     given = [setting.line for section in totem for setting in section.settings if setting.key == _VERSION_KEY]
@@ -51,7 +54,8 @@ def difference(old: str, new: str, old_name: str = "before", new_name: str = "af
 
 
 def digest(text: str) -> bytes:
-    """Return a 16-byte digest that ignores comments, whitespace, key order and totem.config_version.
+    """Return a 16-byte hash of a corosync.conf text that ignores comments, whitespace, key order and
+    totem.config_version.
 
     Never raises: a text that does not parse is hashed verbatim.
     """
@@ -70,9 +74,9 @@ def digest(text: str) -> bytes:
 
 
 def dropped_tombstones(old: str, new: str) -> list[str]:
-    """Return the names or ids of the nodes that are in section `removed` of configuration `old`, but not of `new`.
+    """Return the names or ids of former nodes whose removal records are in configuration `old` but missing from `new`.
 
-    Raises ConfigError if either text does not parse.
+    These records form the section `removed`. Raises ConfigError if either text does not parse.
     """
     kept = {_tombstone(section) for section in _removed(new)}
     lost = [section for section in _removed(old) if _tombstone(section) not in kept]
@@ -125,7 +129,10 @@ def _sections(root: Section) -> Iterator[Section]:
 
 
 def _tables(root: Section) -> dict[str, dict[str, str]]:
-    """Return the settings by section path. Repeatable sections get a number in their path."""
+    """Return a corosync.conf's settings, grouped by section path.
+
+    Sections that can repeat are numbered, as in "nodelist.node.2" for the second node.
+    """
     tables: dict[str, dict[str, str]] = {}
     counts: dict[str, int] = {}
     for section in _sections(root):

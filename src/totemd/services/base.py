@@ -39,29 +39,32 @@ class Listener(Protocol):
 
 
 class Host(Protocol):
-    """The node's interface for its services."""
+    """The operations that a node offers to its services: multicast, timers, logging, state files and shutdown."""
 
     @property
     def nodeid(self) -> NodeId: ...
 
     @property
     def now(self) -> float:
-        """The time of the input being handled, in seconds on a monotonic clock."""
+        """The time of the packet, request or timer being handled, in seconds on a monotonic clock."""
 
     @property
     def sync_in_progress(self) -> bool:
-        """True from a membership change until synchronization has completed (and before the first)."""
+        """Whether the services are synchronizing after a membership change. Also true until the first ring is ready."""
 
     @property
     def sync_at_once(self) -> bool:
-        """Whether all members can synchronize all services together instead of one after another. corosync and older
-        totemd cannot.
+        """Whether all services synchronize in parallel after a membership change, instead of one after another.
+
+        Every member must support this; corosync and older totemd versions do not.
         """
 
     @property
     def between_rings(self) -> bool:
-        """Whether the ring is re-forming or synchronizing, so that a message multicast now may be delivered in a
-        different membership from the last one."""
+        """Whether a new ring is forming or synchronizing.
+
+        A message multicast now may be delivered to a different set of members.
+        """
 
     def multicast(self, message: bytes, *, safe: bool = False) -> bool:
         """Queue a service message, including its 16-byte header, for ordering. Return False if the queue is full."""
@@ -83,9 +86,10 @@ class Host(Protocol):
         """Return the content of the state file `name` from before the daemon's restart; None if there is none."""
 
     def persist(self, name: str, data: bytes, stored: Callable[[str | None], None] | None = None) -> None:
-        """Atomically write the file `name`, of at most STATE_FILE_BYTES_MAX, in the state directory.
+        """Atomically write `data` to the file `name` in the state directory.
 
-        `stored` is called with None once this content or a later one is durable, or else with the error.
+        The size limit is STATE_FILE_BYTES_MAX. The callback `stored` gets None once this data or newer data is on disk,
+        or the error text if the write fails.
         """
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
@@ -99,25 +103,25 @@ class Host(Protocol):
 
 
 class BatchHost(Host, Protocol):
-    """The extended host interface for cpg, which carries clients' messages."""
+    """The operations that a node offers to cpg: those for all services, plus batched multicast and unicast."""
 
     def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
-        """Queue a batch of service messages of one type for agreed delivery; message i is `heads[i]` followed by
-        `data[i]`. Return how many were queued, counting from the first.
+        """Queue several service messages of one type for multicast in agreed order, and return how many were queued.
 
-        None are queued during synchronization. Without `fill`, some queue space is left free. To learn why a message
-        was not queued, pass it to `multicast`.
+        Message i is `heads[i]` followed by `data[i]`. Queueing stops at the first message that does not fit, and
+        nothing is queued during synchronization. If `fill` is false, part of the send queue is left free. To learn why
+        a message was not queued, pass it to `multicast`.
         """
 
     def whisper(self, nodeid: NodeId, group: bytes, pid: int, data: bytes) -> bool:
-        """Send a process's message as an unordered, unreliable unicast. Return False if that is not possible."""
+        """Send a cpg client's message to one node, unordered and unreliably. Return False if unicast is unavailable."""
 
 
 class MessageHandler(Protocol):
     """The calls that every service receives from the node. Messages are passed whole, with their 16-byte header."""
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message, own ones included, in total order. Raise BadPacket if it is invalid."""
+        """Handle a message that the ring has delivered, even one from this node. Raise BadPacket if it is invalid."""
 
     def membership_changed(self, change: RingMembership) -> None:
         """Handle a transitional or regular configuration. Called before synchronization."""
@@ -130,7 +134,7 @@ class MessageHandler(Protocol):
 
 
 class Service(MessageHandler, Protocol):
-    """A service that the cmap lists by name, with counters for each of its message types.
+    """The interface of a service such as cpg or votequorum, whose name and message counters are shown in cmap.
 
     A service with state that all members must agree on also implements `sync.api.Synchronizable`.
     """
@@ -149,7 +153,7 @@ class Service(MessageHandler, Protocol):
 
 
 class ServiceMaker(Protocol):
-    """A service class that the node can instantiate by passing only a `Host`."""
+    """The type of a service class whose constructor takes only the node's interface for services (`Host`)."""
 
     @property
     def name(self) -> str: ...

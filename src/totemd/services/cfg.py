@@ -1,10 +1,10 @@
 """The cfg service: killing nodes, shutting down with the clients' consent, and reloading (chapter "Services").
 
-Its messages are sent SAFE. It takes no part in synchronization.
+Its messages use safe delivery, and it takes no part in synchronization.
 
-A requested shutdown is put to a vote: every tracker except the requesting client receives `ShutdownTested` and replies.
-A tracker that disconnects counts as agreeing, and one that times out as objecting. A REGARDLESS request waits for the
-replies but shuts down whatever they are.
+Before a shutdown, the other local clients that track cfg events are asked for approval. A client that disconnects
+counts as agreeing, and one that times out as objecting. A request with the flag REGARDLESS waits for the replies, but
+shuts down even if a client objects.
 """
 
 from collections.abc import Callable
@@ -35,7 +35,7 @@ RELOAD_REFUSED: Final = Code.INVALID_PARAM
 """The error code that clients get for a failed reload. The details are in the error text."""
 
 ReloadDone: TypeAlias = Callable[[str | None], None]
-"""Called with None when the new configuration is in effect on this node, else with the error's text."""
+"""Callback for the result of a configuration reload on this node: None on success, otherwise the error text."""
 
 ShutdownDone: TypeAlias = Callable[[Code], None]
 """Callback for the result of a shutdown request: OK if the node is shutting down, or BUSY if a client objects."""
@@ -52,7 +52,10 @@ class ShutdownKind(IntEnum):
 
 @record
 class ShutdownTested:
-    """Event: a request to approve a shutdown with `reply_to_shutdown`. If `cancelled`, no reply is needed any more."""
+    """The event that asks a client to approve this node's shutdown.
+
+    If `cancelled` is true, the request is withdrawn.
+    """
 
     kind: ShutdownKind
     cancelled: bool
@@ -68,8 +71,10 @@ class _Vote:
         self.caller = caller
         self.done = done
         self.answers: dict[int, bool | None] = {}
-        """Whether each asked client agrees to the shutdown, by the `id` of its listener; None until it replies.
-        Disconnected clients keep their entry."""
+        """Each client's reply to the shutdown request: True to agree, False to object, or None if it has not replied.
+
+        The key is the `id()` of the client's listener. Disconnected clients keep their entry.
+        """
 
     def ask(self, voter: Listener) -> None:
         self.answers[id(voter)] = None
@@ -100,9 +105,10 @@ class Cfg:
         network: Network | None = None,
         tells: Callable[[NodeId], bool] = lambda nodeid: True,
     ) -> None:
-        """Create the service. Without `network` it reports no links.
+        """Create the cfg service.
 
-        `tells` returns whether a member supports reporting its reload result.
+        `network` supplies the link status; without it, no links are reported. `tells(nodeid)` returns whether that
+        member can report the result of a configuration reload.
         """
         self._host = host
         self._cmap = cmap
@@ -113,13 +119,16 @@ class Cfg:
         self._cookies = count(1)
         self.rounds = ReloadResults(host, tells)
         self.on_crypto_reconfig: Callable[[NodeId, wire.CryptoReconfig], None] = _ignore_crypto_reconfig
-        """Callback for the members' rekeying messages, in total order."""
+        """Callback for each delivered CRYPTO_RECONFIG message, by which members coordinate a change of the key."""
         self._reload_callers: dict[int, ReloadDone] = {}
         """Callbacks for this node's reload requests that the ring has not delivered yet, by request id (cookie)."""
         self._reloading: list[ReloadDone] | None = None
-        """Callbacks for the running reload; None if none is running."""
+        """The callbacks that wait for the configuration reload in progress; None if no reload is running."""
         self._reload_again: list[ReloadDone] | None = None
-        """Callbacks for a second reload to follow the running one; None if none was requested."""
+        """The callbacks of reload requests that arrived during a running reload; None if there are none.
+
+        These requests share one further reload.
+        """
         self._handlers: Final[dict[int, Callable[[NodeId, bytes], None]]] = {
             CfgFunction.RING_REENABLE: self._receive_ring_reenable,
             CfgFunction.KILL_NODE: self._receive_kill_node,
@@ -140,14 +149,20 @@ class Cfg:
         return self._network.links()
 
     def addresses(self, nodeid: NodeId) -> tuple[str, ...]:
-        """Return a node's numeric addresses, one per link (0: this node). ServiceError: NOT_EXIST (not listed)."""
+        """Return the IP addresses of node `nodeid`, one per link.
+
+        Node id 0 means this node. ServiceError: NOT_EXIST (the node is not in the nodelist).
+        """
         addresses = self._network.addresses(nodeid or self._host.nodeid)
         if not addresses:
             raise ServiceError(Code.NOT_EXIST, f"node {nodeid} is not in the nodelist")
         return addresses
 
     def node_status(self, nodeid: NodeId) -> NodeStatus:
-        """Return a node's link status. ServiceError: FAILED_OPERATION (on knet, the node is not listed)."""
+        """Return the status of the links to node `nodeid`.
+
+        With transport knet, raise ServiceError (FAILED_OPERATION) if the node is not in the nodelist.
+        """
         status = self._network.status(nodeid)
         if status is None:
             raise ServiceError(Code.FAILED_OPERATION, f"node {nodeid} is not in the nodelist")
@@ -158,9 +173,10 @@ class Cfg:
         self._host.reopen_logs()
 
     def kill_node(self, nodeid: NodeId, reason: str) -> None:
-        """Make a member exit immediately, without a leave.
+        """Make a member's daemon exit immediately, without leaving the ring cleanly.
 
-        ServiceError: NOT_EXIST (not a member), NAME_TOO_LONG (the reason), TRY_AGAIN (queue full, or synchronizing).
+        ServiceError: NOT_EXIST (not a member), NAME_TOO_LONG (`reason` is too long), TRY_AGAIN (the send queue is full,
+        or the ring is synchronizing).
         """
         if not self._cmap.is_joined(nodeid):
             raise ServiceError(Code.NOT_EXIST, f"node {nodeid} is not in the ring")
@@ -171,9 +187,11 @@ class Cfg:
         self._multicast(wire.encode_kill_node(wire.KillNode(nodeid, reason)))
 
     def try_shutdown(self, kind: ShutdownKind, caller: Listener, done: ShutdownDone) -> None:
-        """Request a clean shutdown of this node. `done` gets the decision, possibly before this returns.
+        """Request a clean shutdown of this node, which local clients may veto, depending on `kind`.
 
-        ServiceError: EXIST (another vote is in progress), TRY_AGAIN (IMMEDIATE only: queue full, or synchronizing).
+        `done` gets the decision, possibly before this returns. ServiceError: EXIST (another shutdown request is
+        pending), TRY_AGAIN (an IMMEDIATE request cannot be sent, because the queue is full or the ring is
+        synchronizing).
         """
         if kind is ShutdownKind.IMMEDIATE:
             self._multicast(wire.encode_shutdown())
@@ -210,7 +228,11 @@ class Cfg:
         self._answer(listener, agreed=agreed)
 
     def disconnect(self, listener: Listener) -> None:
-        """Handle a client's disconnect: cancel a shutdown that it requested, and count it as agreeing to any other."""
+        """Clean up after a client has disconnected.
+
+        If the client requested the pending shutdown, that is cancelled. If it was asked to approve a shutdown and has
+        not replied, it counts as agreeing.
+        """
         if self._vote is not None and self._vote.caller is listener:
             vote, self._vote = self._vote, None
             self._host.cancel_timer(_TIMER)
@@ -240,16 +262,16 @@ class Cfg:
         self._begin_reload([done])
 
     def retry_pending(self) -> bool:
-        """Send an approved shutdown and reload results that could not be queued. Return True if none are left."""
+        """Retry the shutdown and reload result messages that could not be queued. Return True if all are now queued."""
         if self._shutdown_unsent and not self._host.sync_in_progress:
             self._shutdown_unsent = not self._host.multicast(wire.encode_shutdown(), safe=True)
         return self.rounds.retry_pending() and not self._shutdown_unsent
 
     def _multicast(self, message: bytes) -> None:
         if self._host.sync_in_progress:
-            raise ServiceError(Code.TRY_AGAIN, "the ring is synchronizing")
+            raise ServiceError(Code.TRY_AGAIN, "cannot send the request while the ring is synchronizing; try again")
         if not self._host.multicast(message, safe=True):
-            raise ServiceError(Code.TRY_AGAIN, "the send queue is full")
+            raise ServiceError(Code.TRY_AGAIN, "cannot send the request: the send queue is full; try again")
 
     # the vote
 

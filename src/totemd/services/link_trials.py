@@ -25,7 +25,7 @@ from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 IDENT_SIZE: Final = 16
 PROBLEM_MAX: Final = 500
-"""Maximum length, in characters, of a member's reason for not taking part."""
+"""Maximum length, in characters, of the error text from a member that cannot take part in the test of a new link."""
 
 
 class Function(IntEnum):
@@ -48,7 +48,10 @@ class LinkTrials:
         self.trial: Trial | None = None
         self.heard: dict[NodeId, TrialResult] = {}
         self.on_change: Callable[[Trial | None], None] = _ignore
-        """Callback that gets the network test when one begins, and None when it ends."""
+        """Callback for the start and end of a new link's test.
+
+        It gets the test's parameters at the start, else None.
+        """
 
     def begin(self, trial: Trial) -> None:
         """Start a test of a new network on all members, unless another test is running."""
@@ -77,7 +80,9 @@ class LinkTrials:
             raise
         except Exception as error:
             # msgpack raises many exception types, and missing or mistyped fields raise the usual built-in ones.
-            raise BadPacket("bad message about a trial", f"{type(error).__name__}: {error}"[:200]) from None
+            raise BadPacket(
+                "bad message about a trial", f"cannot decode a link test message: {type(error).__name__}: {error}"[:200]
+            ) from None
 
     def _act(self, function: Function, sender: NodeId, fields: Any) -> None:
         ident = fields[0]
@@ -119,20 +124,26 @@ def _ignore(trial: Trial | None) -> None:
 
 def _number(value: object, most: int) -> int:
     if type(value) is not int or not 1 <= value <= most:
-        raise BadPacket("bad message about a trial", f"invalid link number or node id: expected 1 to {most}")
+        raise BadPacket(
+            "bad message about a trial", f"invalid link number or node id in a link test: expected 1 to {most}"
+        )
     return value
 
 
 def _nodes(value: object) -> frozenset[NodeId]:
     if type(value) is not list or len(value) > PROCESSOR_COUNT_MAX:
-        raise BadPacket("bad message about a trial", f"expected a list of up to {PROCESSOR_COUNT_MAX} node ids")
+        raise BadPacket(
+            "bad message about a trial",
+            f"invalid result of a link test: expected a list of up to {PROCESSOR_COUNT_MAX} node ids",
+        )
     return frozenset(_number(nodeid, 0xFFFFFFFF) for nodeid in value)
 
 
 def _addresses(value: object) -> dict[NodeId, str]:
     if type(value) is not dict or len(value) > PROCESSOR_COUNT_MAX:
         raise BadPacket(
-            "bad message about a trial", f"expected a map of up to {PROCESSOR_COUNT_MAX} node ids to addresses"
+            "bad message about a trial",
+            f"invalid request to test a link: expected a map of up to {PROCESSOR_COUNT_MAX} node ids to addresses",
         )
     found = {
         _number(nodeid, 0xFFFFFFFF): numeric(address) if type(address) is str else None

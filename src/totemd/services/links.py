@@ -1,4 +1,4 @@
-"""The status of links to the listed nodes, as the cfg service reports it (cfgtool(8))."""
+"""The status of the links to the nodes in the nodelist, as the cfg service reports it to corosync-cfgtool(8)."""
 
 from ipaddress import ip_address
 from typing import Final, Protocol
@@ -8,16 +8,19 @@ from totemd.limits import MCAST_HEADER_SIZE
 from totemd.record import record
 
 LINK_NUMBER: Final = 0
-"""The number of the only link of udp and udpu."""
+"""The link number reported for the udp and udpu transports when they use a single link."""
 
 
 @record
 class PeerLink:
-    """A link to a node."""
+    """The status of one link from this node to another: addresses, connectivity and MTU."""
 
     number: int
     source: str
-    """The address that cfgtool prints as the local end. With udp and udpu it is the queried node's address."""
+    """The link's source address in corosync-cfgtool's output.
+
+    With transports udp and udpu, this field holds the remote node's address instead.
+    """
     destination: str
     connected: bool
     mtu_bytes: int
@@ -35,30 +38,32 @@ class NodeStatus:
 
 @record
 class LinkStatus:
-    """This node's end of a link."""
+    """The status of one of this node's links: its number, its local address, and which nodes it reaches."""
 
     number: int
     address: str
     connected: tuple[tuple[NodeId, bool], ...] | None
-    """The listed nodes in file order, each with whether this link reaches it; None if the transport does not monitor
-    its link."""
+    """A (node id, reachable over this link) pair for each node, in nodelist order.
+
+    None if the transport does not monitor the link.
+    """
 
 
 class Network(Protocol):
     """The interface through which the cfg service reads node addresses and link status from the transport."""
 
     def addresses(self, nodeid: NodeId) -> tuple[str, ...]:
-        """Return a node's numeric addresses, one per link; empty if it is not listed."""
+        """Return a node's IP addresses, one per link; empty if the node is not in the nodelist."""
 
     def links(self) -> tuple[LinkStatus, ...]:
-        """Return this node's link endpoints."""
+        """Return the local address and connectivity of each of this node's links."""
 
     def status(self, nodeid: NodeId) -> NodeStatus | None:
-        """Return a node's link status; None if the transport has none for an unlisted node."""
+        """Return the status of the links to node `nodeid`. May return None if the node is not in the nodelist."""
 
 
 class NoNetwork:
-    """A null network, without addresses or links."""
+    """A placeholder source of link status that reports no addresses and no links."""
 
     def addresses(self, nodeid: NodeId) -> tuple[str, ...]:
         return ()
@@ -82,7 +87,7 @@ class Ring(Protocol):
         """The ring's current maximum packet size."""
 
     def address_of(self, nodeid: NodeId) -> str | None:
-        """Return a listed node's numeric address."""
+        """Return a node's IP address, or None if the node is not in the nodelist."""
 
     def in_ring(self, nodeid: NodeId) -> bool:
         """Return whether the node is in the latest regular configuration."""
@@ -103,7 +108,7 @@ class OneLink:
         return (LinkStatus(LINK_NUMBER, self._ring.address_of(self._ring.nodeid) or "", None),)
 
     def status(self, nodeid: NodeId) -> NodeStatus:
-        """Return a node's link status. An unlisted node has no links."""
+        """Return the status of the link to node `nodeid`. For a node outside the nodelist, the result has no links."""
         reachable = self._ring.in_ring(nodeid)
         mtu_bytes = max(self._ring.netmtu_bytes - 2 * MCAST_HEADER_SIZE, 0)
         ways = tuple(PeerLink(LINK_NUMBER, address, "", reachable, mtu_bytes) for address in self.addresses(nodeid))

@@ -15,9 +15,9 @@ PAUSE_MAX_S: Final = 60
 
 GRANT_POLL_S: Final = 0.02
 GRANT_POLLS_MAX: Final = 150
-"""Maximum number of polls for the members' consent to keep this node's quorum during a planned host stall.
+"""Maximum number of polls for the members' agreement that this node keeps quorum during a planned host stall.
 
-After that, the client that announced the stall gets its reply anyway.
+After the last poll, the client that announced the stall gets its reply even without that agreement.
 """
 
 PAUSE_FUNCTION: Final = 2
@@ -29,17 +29,22 @@ class PausableRing(Protocol):
 
     @property
     def notices_silence(self) -> bool:
-        """Whether the ring runs the failure detector, which announced pauses require."""
+        """Whether the ring uses totemd's heartbeat failure detector.
+
+        Without it, nodes cannot announce planned stalls.
+        """
 
     def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
         """Extend the failure timeout for a node that has announced a pause of `seconds`."""
 
     def pause_is_granted(self) -> bool:
-        """Return whether the quorum leases have been extended to cover the pause that this node has announced."""
+        """Return whether the members have promised that this node keeps its quorum during the stall that it
+        announced.
+        """
 
 
 class Pauses:
-    """Announces this node's pauses and handles those of all members."""
+    """Sends and receives announcements of planned host stalls, so that a paused node is not declared failed."""
 
     def __init__(
         self, host: Host, ring: PausableRing, announced: Callable[[NodeId, int], None] = lambda nodeid, seconds: None
@@ -63,10 +68,15 @@ class Pauses:
             text = (
                 "not all members of this ring support announced pauses (corosync and older versions of totemd do not)"
             )
-            raise ServiceError(Code.NOT_SUPPORTED, f"{text}, or this node is alone")
+            raise ServiceError(
+                Code.NOT_SUPPORTED, f"cannot announce a pause: {text}, or this node is alone in the ring"
+            )
         header = encode_service_header(ServiceId.NODELISTS, PAUSE_FUNCTION, SERVICE_HEADER_SIZE + _SECONDS.size)
         if self._host.sync_in_progress or not self._host.multicast(header + _SECONDS.pack(seconds), safe=True):
-            raise ServiceError(Code.TRY_AGAIN, "the ring is synchronizing, or the send queue is full")
+            raise ServiceError(
+                Code.TRY_AGAIN,
+                "cannot announce the pause now: the ring is synchronizing, or the send queue is full; try again",
+            )
         self._callers.append(done)
 
     def receive(self, sender: NodeId, message: bytes) -> None:

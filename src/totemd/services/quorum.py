@@ -1,8 +1,8 @@
-"""The quorum service (3): reports the members of the synchronized configuration and whether it is quorate.
+"""The quorum service (3): tells clients the ring's members and whether they have quorum.
 
-It sends no messages. A provider (votequorum) supplies the quorum state; without one, every configuration is quorate.
-After a membership change, listeners get in this order: `MembershipChanged`, votequorum's nodelist,
-`QuorumNotification`, votequorum's quorum state (protocol/, chapter "Services").
+It sends no messages. A provider (votequorum) decides on quorum; without one, every ring is quorate. After a membership
+change, clients get events in this order: this service's membership, votequorum's nodelist, this service's quorum state,
+votequorum's quorum state (protocol/, chapter "Services").
 """
 
 from typing import ClassVar, Final
@@ -26,7 +26,7 @@ MODEL_MEMBERSHIP: Final = 1
 
 @record
 class QuorumView:
-    """The provider's quorum state for a membership; members ascending."""
+    """A ring's id, its sorted members, and whether the quorum provider (votequorum) finds it quorate."""
 
     quorate: bool
     ring: RingId
@@ -35,7 +35,7 @@ class QuorumView:
 
 @record
 class MembershipChanged:
-    """Event: the membership that all members have synchronized; all lists ascending.
+    """The event that tells quorum clients a new ring's members and which nodes joined and left, each sorted by id.
 
     A node that left and came back within one change is in both `joined` and `left`.
     """
@@ -48,7 +48,10 @@ class MembershipChanged:
 
 @record
 class QuorumNotification:
-    """Event: the provider's quorum state, sent even if it has not changed."""
+    """The event that tells clients whether the ring is quorate.
+
+    It is sent for every new ring, even if quorum is unchanged.
+    """
 
     quorate: bool
     ring: RingId
@@ -74,13 +77,18 @@ class Quorum:
 
     @property
     def membership(self) -> MembershipChanged:
-        """The last synchronized ring and its members, with empty `joined` and `left`. The ring is NO_RING before the
-        first synchronization."""
+        """The id and members of the last synchronized ring, as an event that lists no nodes as joined or left.
+
+        Before the first synchronization, the id is the placeholder NO_RING.
+        """
         return MembershipChanged(self._membership.ring, self._membership.members, (), ())
 
     @property
     def view(self) -> QuorumView:
-        """The provider's last quorum state. NO_RING and no members before the first, or without a provider."""
+        """The ring, members and quorum state that the quorum provider last reported.
+
+        Until a provider has reported, there are no members and the ring id is the placeholder NO_RING.
+        """
         return self._view
 
     def get_quorate(self) -> bool:
@@ -128,10 +136,13 @@ class Quorum:
             listener.push(event)
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        raise BadPacket("quorum has no messages", f"function {function} from node {sender}")
+        raise BadPacket(
+            "quorum has no messages",
+            f"node {sender} sent message type {function} to the quorum service, which defines none",
+        )
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Do nothing: only synchronized configurations count."""
+        """Do nothing: this service reports a new membership only after synchronization."""
 
     def retry_pending(self) -> bool:
         """Return True: this service sends no messages."""
@@ -153,8 +164,7 @@ class Quorum:
                 listener.push(self._next)
 
     def sync_abort(self) -> None:
-        """Do nothing when synchronization is aborted: the next one compares with the last membership that was fully
-        synchronized."""
+        """Do nothing: an aborted synchronization has not changed the membership that clients see."""
 
     def _notification(self) -> QuorumNotification:
         return QuorumNotification(self._quorate, self._view.ring, self._view.members)

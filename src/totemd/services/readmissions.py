@@ -1,4 +1,4 @@
-"""Lets an operator end a node's quarantine wait on all members (protocol/, chapter "Quarantine")."""
+"""Lets an operator end a node's quarantine, its temporary exclusion for bad links (protocol/, chapter "Quarantine")."""
 
 from struct import Struct
 from typing import Final, Protocol
@@ -13,32 +13,43 @@ _NODEID: Final = Struct("<I")
 
 
 class QuarantiningRing(Protocol):
-    """The ring interface that readmission needs."""
+    """The ring operations for querying and ending a node's quarantine, its temporary exclusion for bad links."""
 
     def is_quarantined(self, nodeid: NodeId) -> bool:
-        """Return whether the ring has quarantined the node."""
+        """Return whether the node is temporarily excluded from the ring because of its bad links."""
 
     def readmit(self, nodeid: NodeId, now: float) -> None:
         """End the waiting time of a quarantined node, so that it may try to rejoin now."""
 
 
 class Readmissions:
-    """Multicasts readmission requests, because each member keeps its own record of quarantined nodes."""
+    """Tells all members when an operator lets a node rejoin that was excluded (quarantined) for bad links.
+
+    A multicast is needed because each member keeps its own list of quarantined nodes.
+    """
 
     def __init__(self, host: Host, ring: QuarantiningRing) -> None:
         self._host = host
         self._ring = ring
 
     def request(self, nodeid: NodeId) -> None:
-        """End a node's quarantine wait on all members. ServiceError: NOT_EXIST (not quarantined), TRY_AGAIN."""
+        """Ask all members to let a node that was excluded (quarantined) for bad links try to rejoin now.
+
+        ServiceError: NOT_EXIST (not quarantined), TRY_AGAIN (the request cannot be sent now).
+        """
         if not self._ring.is_quarantined(nodeid):
-            raise ServiceError(Code.NOT_EXIST, f"node {nodeid} is not quarantined by this ring")
+            raise ServiceError(
+                Code.NOT_EXIST, f"node {nodeid} is not quarantined by this ring, so it needs no readmission"
+            )
         header = encode_service_header(ServiceId.NODELISTS, READMIT_FUNCTION, SERVICE_HEADER_SIZE + _NODEID.size)
         if self._host.sync_in_progress or not self._host.multicast(header + _NODEID.pack(nodeid)):
-            raise ServiceError(Code.TRY_AGAIN, "the ring is synchronizing, or the send queue is full")
+            raise ServiceError(
+                Code.TRY_AGAIN,
+                f"cannot readmit node {nodeid} now: the ring is synchronizing, or the send queue is full; try again",
+            )
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """Handle a member's readmission message by ending the waiting time of the quarantined node that it names."""
+        """Handle a delivered readmission request: let the temporarily excluded node that it names try to rejoin now."""
         if len(message) < SERVICE_HEADER_SIZE + _NODEID.size:
             raise BadPacket("readmission truncated", f"{len(message)} bytes")
         (nodeid,) = _NODEID.unpack_from(message, SERVICE_HEADER_SIZE)

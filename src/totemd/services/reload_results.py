@@ -10,7 +10,7 @@ from totemd.services.base import Host
 from totemd.wire.cfg import ReloadResult, decode_reload_result, encode_reload_result
 
 RESULT_TIMEOUT_S: Final = 5.0
-"""Timeout for members that reload slowly or do not report a result. Clients wait twice as long."""
+"""How long to wait for the members' results of a cluster-wide configuration reload. Clients wait twice as long."""
 UNSENT_MAX: Final = 100
 _TIMER: Final = "cfg.reload."
 
@@ -20,9 +20,9 @@ class ReloadOutcome:
     """The results of a reload on all nodes."""
 
     error: str | None
-    """Why this node rejected its file; None if it accepted it."""
+    """The error from reloading this node's configuration file; None if the reload succeeded."""
     refused: tuple[tuple[NodeId, str], ...]
-    """The other nodes that rejected their files, with the reasons."""
+    """The other nodes on which the configuration reload failed, as (node id, error text) pairs."""
     silent: tuple[NodeId, ...]
     """The members whose reload result is unknown: they timed out, left, or do not support reporting it."""
 
@@ -43,11 +43,10 @@ class _Request:
 
 
 class ReloadResults:
-    """Collects the results of this node's reload requests, and reports its results for other nodes' requests."""
+    """Exchanges the results of cluster-wide configuration reloads: every member reports to the requesting node."""
 
     def __init__(self, host: Host, tells: Callable[[NodeId], bool]) -> None:
-        """Set up the collection of reload results. `tells` returns whether a member supports the message that reports
-        them."""
+        """Set up the exchange of reload results. `tells(nodeid)` returns whether that member supports the exchange."""
         self._host = host
         self._tells = tells
         self._members: tuple[NodeId, ...] = ()

@@ -21,7 +21,9 @@ PIECES_IN_FLIGHT_MAX: Final = 8
 
 
 class Transfer:
-    """One service's state transfer. `function` is the service's message type for chunks.
+    """Sends and receives a service's state in chunks, when that state is too large for one message.
+
+    `function` is the service's message type for chunks.
 
     The service passes those messages to `receive`, forwards `retry_pending`, and calls `stop` on membership changes.
     """
@@ -47,18 +49,20 @@ class Transfer:
 
     @property
     def expecting(self) -> bool:
-        """Whether this member is waiting for data."""
+        """Whether this node is waiting to receive a service's state from another member."""
         return self._expected is not None
 
     def send(self, contents: bytes) -> None:
         """Multicast `contents`. Raise ValueError if it exceeds TRANSFER_BYTES_MAX bytes."""
         if len(contents) > TRANSFER_BYTES_MAX:
-            raise ValueError(f"{len(contents)} bytes exceed the transfer limit of {TRANSFER_BYTES_MAX}")
+            raise ValueError(
+                f"cannot send the state: {len(contents)} bytes exceed the transfer limit of {TRANSFER_BYTES_MAX}"
+            )
         self._sending, self._digest, self._sent, self._in_flight = contents, self.digest(contents), 0, 0
         self._send_chunks()
 
     def expect(self, digest: bytes) -> None:
-        """Start collecting the data with this digest from another member."""
+        """Start collecting the chunks of a state transfer, identified by the SHA-256 `digest` of the complete data."""
         self._expected, self._parts, self._size = digest, [], 0
 
     def stop(self) -> None:
@@ -99,7 +103,7 @@ class Transfer:
         self._received(contents)
 
     def _send_chunks(self) -> None:
-        """Multicast the next chunks while there is room."""
+        """Multicast further chunks of the state, until the send queue is full or too many chunks await delivery."""
         while self._sent < len(self._sending) and self._in_flight < PIECES_IN_FLIGHT_MAX:
             data = self._sending[self._sent : self._sent + PIECE_BYTES]
             piece = Piece(self._digest, self._sent, len(self._sending), data)

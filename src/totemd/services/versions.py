@@ -15,7 +15,7 @@ _VERSION: Final = re.compile(rb"([!-~]{1,64})\0")
 
 
 class Versions:
-    """The versions of the members. corosync and older totemd nodes ignore the service and stay unknown."""
+    """Tracks which totemd release each member runs. corosync and older totemd nodes do not announce theirs."""
 
     def __init__(self, host: Host, version: str) -> None:
         self._host = host
@@ -24,12 +24,14 @@ class Versions:
         self._unsent = False
 
     def of(self, nodeid: NodeId) -> str | None:
-        """Return the node's version; None if it is no member or has announced none."""
+        """Return the totemd release that a node runs; None if the node is not a member or has not announced it."""
         return self._own if nodeid == self._host.nodeid else self._known.get(nodeid)
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Forget the versions of nodes that left, and schedule this node's announcement for the new ring. A restarted
-        node is always forgotten, because it is never in the transitional membership."""
+        """Forget the software versions of nodes that left, and prepare to announce this node's to the new ring.
+
+        A restarted node is always forgotten, because it is never in the transitional membership.
+        """
         self._known = {nodeid: version for nodeid, version in self._known.items() if nodeid in change.members}
         self._unsent = change.kind is MembershipKind.REGULAR and len(change.members) > 1
 
@@ -43,8 +45,11 @@ class Versions:
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
         """Record a member's version. Raise BadPacket if the message is invalid."""
         if function != ANNOUNCE_FUNCTION:
-            raise BadPacket("versions function unknown", f"{function} from node {sender}")
+            raise BadPacket(
+                "versions function unknown",
+                f"node {sender} sent unknown message type {function} to the versions service",
+            )
         found = _VERSION.match(message, SERVICE_HEADER_SIZE)
         if found is None:
-            raise BadPacket("version announcement damaged", f"from node {sender}")
+            raise BadPacket("version announcement damaged", f"node {sender} sent an invalid software version string")
         self._known[sender] = found[1].decode()

@@ -21,7 +21,7 @@ from totemd.record import record
 
 @record
 class AdoptedNode:
-    """The name and identity of one node in the nodelist."""
+    """The name, uuid and public key to write into a node's nodelist entry during `totemctl cluster adopt`."""
 
     name: str
     uuid: bytes

@@ -1,4 +1,4 @@
-"""A corosync.conf text as lines and sections, for edits that preserve everything else."""
+"""A line-based editor for corosync.conf that leaves comments, formatting and unrelated settings unchanged."""
 
 import re
 from typing import Final
@@ -28,7 +28,7 @@ class Block:
 
     @property
     def nodeid(self) -> NodeId | None:
-        """The id of a node section, if it has a valid one."""
+        """The nodeid setting of this corosync.conf section; None if it is missing or not a number."""
         value = self.value("nodeid")
         return int(value) if value is not None and re.fullmatch(r"[0-9]{1,10}", value) else None
 
@@ -67,11 +67,11 @@ class EditedText:
         return self.all("nodelist.node")
 
     def all(self, path: str) -> list[Block]:
-        """Return all sections with this path."""
+        """Return all corosync.conf sections with a dotted `path` such as "nodelist.node", in file order."""
         return [block for block in self.blocks if block.path == path]
 
     def one(self, path: str) -> Block | None:
-        """Return the last section with this path, or None."""
+        """Return the last corosync.conf section with a dotted `path` such as "totem.interface", or None."""
         return next(reversed(self.all(path)), None)
 
     def node(self, nodeid: NodeId) -> Block:
@@ -81,7 +81,10 @@ class EditedText:
         raise OperatorError(f"node {nodeid} is no longer in the nodelist: another change removed it")
 
     def set(self, block: Block, key: str, value: str) -> None:
-        """Set every occurrence of `key`, or add it at the end of the section. Line indexes do not change."""
+        """Set `key` to `value` in the corosync.conf section `block`, adding the key at the end if it is missing.
+
+        Every occurrence is updated. Other lines keep their indexes.
+        """
         written = [line for known, _, line in block.settings if known == key]
         for line in written:
             self.lines[line] = f"{leading(self.lines[line])}{key}: {value}"
@@ -91,7 +94,7 @@ class EditedText:
             self.lines[block.end] = f"{before}{newline}{indent}{key}: {value}\n{brace}"
 
     def drop(self, first: int, last: int) -> None:
-        """Delete the lines from `first` to `last` inclusive. Line indexes do not change."""
+        """Mark the lines from index `first` to `last` inclusive as deleted. The remaining lines keep their indexes."""
         self.lines[first : last + 1] = [_DROPPED] * (last + 1 - first)
 
     def checked(self) -> str:

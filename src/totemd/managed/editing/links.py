@@ -21,13 +21,19 @@ class NewLink:
     addresses: Mapping[NodeId, str]
 
     def edit(self, text: str) -> str:
-        """Return `text` with the link added. Raise OperatorError if the nodes or links have changed meanwhile."""
+        """Return the corosync.conf `text` with each node's address on the new link added.
+
+        Raise OperatorError if the nodes or links have changed meanwhile.
+        """
         file = EditedText(text)
         key = f"ring{self.number}_addr"
         if {block.nodeid for block in file.nodes} != set(self.addresses) or any(
             block.value(key) for block in file.nodes
         ):
-            raise OperatorError("the nodelist has changed meanwhile; see totemctl cluster link, and try again")
+            raise OperatorError(
+                "cannot add the link: the nodelist has changed meanwhile; "
+                "check the current links with totemctl cluster link, and try again"
+            )
         for block in file.nodes:
             assert block.nodeid is not None
             file.set(block, key, self.addresses[block.nodeid])
@@ -47,14 +53,14 @@ def plan_link(configuration: Configuration, given: Mapping[str, str]) -> NewLink
         raise OperatorError(f"the cluster already has the maximum of {LINKS_MAX} links")
     if link_port(configuration.transport.port, number) > PORT_MAX:
         raise OperatorError(
-            f"the ring's port {configuration.transport.port} is too high for link {number}, which would need "
+            f"the ring's port {configuration.transport.port} is too high for link {number}, which would need port "
             f"{link_port(configuration.transport.port, number)}; lower totem.interface.mcastport"
         )
     addresses: dict[NodeId, str] = {}
     for wanted, address in given.items():
         node = find_listed(configuration, wanted)
         if node.nodeid in addresses:
-            raise OperatorError(f"{node.name or node.nodeid} is named twice; give one address per node")
+            raise OperatorError(f"node {node.name or node.nodeid} is named twice; give one address per node")
         addresses[node.nodeid] = _checked(configuration, address, addresses)
     missing = [f"{node.name or node.nodeid}=ADDRESS" for node in configuration.nodes if node.nodeid not in addresses]
     if missing:
@@ -71,7 +77,8 @@ def _checked(configuration: Configuration, given: str, others: Mapping[NodeId, s
         raise OperatorError(f"{address} and {first} have different IP versions; all links must use the same")
     if is_loopback(address) != is_loopback(first):
         raise OperatorError(
-            f"{address if is_loopback(address) else first} is a loopback address, but the other addresses are not"
+            f"{address if is_loopback(address) else first} is a loopback address, but the other addresses are not; "
+            "a cluster's links cannot mix loopback and other addresses"
         )
     if any(same_address(address, other) for other in others.values()):
         raise OperatorError(f"{address} is given to two nodes; each needs its own")
@@ -89,7 +96,9 @@ def check_removable(configuration: Configuration, number: int) -> None:
     if number not in numbers:
         raise OperatorError(f"there is no link {number}; existing links: {_listed(numbers)}")
     if len(numbers) == 1:
-        raise OperatorError(f"link {number} is the only one; add another first (totemctl cluster link add)")
+        raise OperatorError(
+            f"link {number} is the only one and cannot be removed; add another first (totemctl cluster link add)"
+        )
     if number == 0:
         raise OperatorError(
             "link 0 cannot be removed while the daemons are running, because its addresses identify the nodes. If it "
@@ -100,7 +109,7 @@ def check_removable(configuration: Configuration, number: int) -> None:
 
 
 def without_link(text: str, number: int) -> str:
-    """Return `text` without link `number`. Raise OperatorError if it has already been removed."""
+    """Return the corosync.conf `text` without link `number`. Raise OperatorError if the link is already gone."""
     file = EditedText(text)
     lines = [line for block in file.nodes for key, _, line in block.settings if key == f"ring{number}_addr"]
     if not lines:

@@ -20,13 +20,13 @@ CLUSTER_NAME_MAX: Final = 15
 NODE_NAME_MAX: Final = 63
 
 JOINING_VOTES: Final = "joining_votes"
-"""The nodelist key that marks a joining node and holds the votes that it will get once it has been a ring member."""
+"""The nodelist key that marks a node as still joining. Its value is the votes that the node will get after joining."""
 
 LEAVING: Final = "leaving"
 """The nodelist key that marks a departing node. It has no votes, and is removed once it has left the ring."""
 
 TWO_NODE: Final = "two_node"
-"""The option that gives quorum to one of two nodes."""
+"""The name of the quorum option that lets a two-node cluster stay quorate with only one node."""
 
 _CLUSTER_NAME: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9-]*[A-Za-z0-9])?")
 _NODE_NAME: Final = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9.-]*[A-Za-z0-9])?")
@@ -40,7 +40,10 @@ Links: TypeAlias = tuple[tuple[int, str], ...]
 
 @record
 class ListedNode:
-    """A node's nodelist entry. `joining_votes` are the votes that it gets when its join completes; None afterwards."""
+    """A node's entry in the nodelist.
+
+    `joining_votes` is set only while the node is joining, and holds the votes that it will get.
+    """
 
     nodeid: NodeId
     name: str
@@ -122,7 +125,7 @@ def add_node(text: str, node: ListedNode) -> str:
     """Return `text` with `node` appended to the nodelist. Raises OperatorError, for example if the id is taken."""
     file = EditedText(text)
     if len(file.nodes) >= PROCESSOR_COUNT_MAX:
-        raise OperatorError(f"the nodelist has {len(file.nodes)} nodes, the maximum for a ring")
+        raise OperatorError(f"cannot add a node: the nodelist has {len(file.nodes)} nodes, the maximum for a ring")
     if any(block.nodeid == node.nodeid for block in file.nodes):
         raise OperatorError(f"the nodelist already has a node {node.nodeid}")
     nodelist = file.one("nodelist")
@@ -189,7 +192,10 @@ def set_votes(text: str, nodeid: NodeId, votes: int, *, joins: bool = False) -> 
 
 
 def drop_two_node(text: str) -> str:
-    """Return `text` without quorum.two_node, and so without the wait_for_all that it implies."""
+    """Return the corosync.conf `text` without quorum.two_node.
+
+    This also ends the wait_for_all that two_node implies.
+    """
     file = EditedText(text)
     lines = {
         line for block in file.blocks if block.path == "quorum" for key, _, line in block.settings if key == TWO_NODE
@@ -199,7 +205,10 @@ def drop_two_node(text: str) -> str:
 
 
 def mark_leaving(text: str, nodeid: NodeId) -> str:
-    """Return `text` with the node marked as leaving and without votes. Raise OperatorError if it is not listed."""
+    """Return the corosync.conf `text` with the node marked as leaving and its votes set to 0.
+
+    Raise OperatorError if the node is not in the nodelist.
+    """
     file = EditedText(set_votes(text, nodeid, 0))
     file.set(file.node(nodeid), LEAVING, "yes")
     return file.checked()
@@ -217,7 +226,7 @@ def setting(text: str, nodeid: NodeId, key: str) -> str | None:
 
 
 def _indents(file: EditedText, nodelist: Block) -> tuple[str, str]:
-    """Return the file's indentation for a node's braces, and the extra indentation for its settings."""
+    """Return the indentation that corosync.conf uses for a `node {` line, and the additional indentation inside it."""
     if not file.nodes:
         return leading(file.lines[nodelist.start]) + INDENT, INDENT
     last = file.nodes[-1]

@@ -44,12 +44,14 @@ class IdentityVerifier:
         return Prove(self._ephemeral.public_key, self._encrypt(self._value, _CHALLENGE_CONTEXT))
 
     def is_proven(self, proof: Proof) -> bool:
-        """Return whether `proof` contains the random value that `question` encrypted for the joining node."""
+        """Return whether the joining node has correctly decrypted the random challenge, and so owns its private key."""
         return compare_digest(proof.value, self._value)
 
     def box_keys(self, keys: bytes) -> bytes:
-        """Return the cluster's `keys` encrypted for the joining node, or b"" in an unencrypted
-        cluster, which has none."""
+        """Encrypt the cluster's `keys` for the joining node.
+
+        Return b"" if the cluster is unencrypted and has no keys.
+        """
         return self._encrypt(keys, _KEYS_CONTEXT) if keys else b""
 
     def _encrypt(self, data: bytes, purpose: bytes) -> bytes:
@@ -61,14 +63,19 @@ class Prover:
     decrypts the cluster keys."""
 
     def __init__(self, identity: Identity, fingerprint: bytes) -> None:
-        """Prepare to prove `identity` to the member whose certificate has this `fingerprint`."""
+        """Prepare the joining node to prove that it owns its private key.
+
+        `fingerprint` identifies the certificate of the member that admits the node.
+        """
         self._identity = identity
         self._binding = fingerprint + identity.uuid
         self._member_key: bytes | None = None
 
     def answer(self, question: Prove) -> Proof:
-        """Decrypt the member's random value and return it as proof of identity. Raise BadPacket if
-        it is for another node."""
+        """Decrypt a member's random challenge, and return the reply that proves ownership of this node's private key.
+
+        Raise BadPacket if the challenge cannot be decrypted.
+        """
         value = open_box(self._identity, question.public_key, question.box, _CHALLENGE_CONTEXT + self._binding)
         if len(value) != PROOF_SIZE:
             raise BadPacket("bad join message", f"invalid key challenge: {len(value)} bytes, expected {PROOF_SIZE}")
@@ -76,10 +83,10 @@ class Prover:
         return Proof(value)
 
     def open_keys(self, keys: bytes) -> bytes:
-        """Decrypt and return the cluster's keys received from the member.
+        """Decrypt and return the cluster keys that the admitting member has sent to this joining node.
 
-        A member with an early totemd version asks for no proof of identity and sends the keys without this encryption.
-        They are then returned unchanged.
+        Early totemd versions send no challenge and do not encrypt the keys separately. In that case, return `keys`
+        unchanged.
         """
         if self._member_key is None or not keys:
             return keys

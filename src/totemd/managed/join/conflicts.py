@@ -23,7 +23,10 @@ class Candidate:
 
 
 def free_nodeid(configuration: Configuration) -> NodeId:
-    """Return the lowest unused node id. Ids of removed nodes, and numbers that are a node's name, count as used."""
+    """Return the lowest node id available for a joining node.
+
+    Ids of removed nodes are skipped, and so is any number that an existing node uses as its name.
+    """
     taken = {node.nodeid for node in configuration.nodes} | {
         removed_node.nodeid for removed_node in configuration.removed
     }

@@ -1,4 +1,4 @@
-"""The tickets that a member has issued and the attempts to use them, stored in STATE_DIR/tickets.
+"""A member's record of the one-time join tickets that it has issued, and of their use (STATE_DIR/tickets).
 
 A ticket is used up when its holder's join is committed. Only that node may present it again, to recover what it may
 have lost in a crash. After an aborted join the ticket is unused again. A revoked ticket is also stored as expired, so
@@ -17,27 +17,32 @@ from totemd.record import record
 
 TICKETS_FILE: Final = "tickets"
 TICKETS_MAX: Final = 64
-"""Maximum number of valid tickets: enough to invite every node of a large cluster."""
+"""Maximum number of unused, unexpired join tickets per member: enough to invite every node of a large cluster."""
 
 KEPT_S: Final = 86400
-"""How long an expired ticket is remembered, so that its holder gets a precise error."""
+"""How long an expired join ticket is remembered, so that it is rejected as expired rather than as unknown."""
 
 ABORTED_MAX: Final = 5
-"""The number of aborted joins after which a ticket is refused, because each adds two configuration history entries."""
+"""Maximum number of aborted joins with one join ticket, after which the ticket is refused.
+
+The limit keeps failing joins from flooding the configuration history with two entries each.
+"""
 
 
 USES_MAX: Final = 3
+"""Maximum number of join attempts recorded per ticket, to bound the size of the tickets file."""
 WHO_MAX: Final = 112
+"""Maximum size in bytes of the peer's name and address that are stored for an attempt to use a join ticket."""
 WHAT_MAX: Final = 80
-"""Maximum bytes of the result text stored for a join attempt. With the two limits above, it bounds the tickets file."""
+"""Maximum size in bytes of the result text that is stored for an attempt to use a join ticket."""
 
 ALL: Final = "all"
-"""The wildcard that may be given instead of a ticket id."""
+"""The word that an operator gives instead of a ticket id to revoke all usable join tickets."""
 
 
 @record
 class TicketUse:
-    """One attempt to use a ticket.
+    """The record of one attempt to join the cluster with a ticket.
 
     `when` is Unix time, `who` is the peer's claimed name and address, and `what` is the result. `nodeid` is the
     assigned id, or 0 if the attempt was rejected.
@@ -51,7 +56,7 @@ class TicketUse:
 
 @record
 class IssuedTicket:
-    """The member's record of one ticket.
+    """The issuing member's record of a join ticket, the one-time credential for a new node.
 
     - `digest`: the hash of its secret.
     - `node_name`: the only node that may use it, or None for any holder.
@@ -86,19 +91,19 @@ class IssuedTicket:
 
 
 class TooManyTickets(Exception):
-    """There are already TICKETS_MAX valid tickets."""
+    """No further join ticket can be issued, because this member has reached its limit of unused, unexpired tickets."""
 
 
 class Tickets:
-    """All tickets issued by one member."""
+    """The join tickets (one-time credentials for new nodes) that this member has issued."""
 
     def __init__(self) -> None:
         self._tickets: dict[bytes, IssuedTicket] = {}
         self.busy: set[bytes] = set()
-        """The public keys and ticket digests of joins that are in progress or being undone."""
+        """The public keys and ticket hashes in use by unfinished joins. A second join with any of them must wait."""
 
     def add(self, ticket: IssuedTicket, now: int) -> None:
-        """Add a new ticket. Raises TooManyTickets."""
+        """Record a newly issued join ticket. Raise TooManyTickets if too many are still unused and unexpired."""
         self.forget_old(now)
         if sum(1 for known in self._tickets.values() if self.is_open(known, now)) >= TICKETS_MAX:
             raise TooManyTickets
@@ -111,7 +116,7 @@ class Tickets:
         self._tickets[ticket.digest] = ticket
 
     def find(self, digest: bytes) -> IssuedTicket | None:
-        """Return the ticket with this secret digest, or None."""
+        """Return the join ticket whose secret has the hash `digest`, or None."""
         return self._tickets.get(digest)
 
     def use(self, digest: bytes, uuid: bytes) -> None:
@@ -121,16 +126,18 @@ class Tickets:
             self._tickets[digest] = replace(known, used_by=uuid)
 
     def release(self, uuid: bytes, *, aborted: bool = False) -> None:
-        """Make the ticket of node `uuid` usable again, after its join failed or was `aborted`."""
+        """Make the join ticket that node `uuid` used available again, because the join failed.
+
+        With `aborted`, the failure counts towards the ticket's limit of aborted joins.
+        """
         for ticket in list(self._tickets.values()):
             if ticket.used_by == uuid:
                 self._tickets[ticket.digest] = replace(ticket, used_by=None, aborted=ticket.aborted + aborted)
 
     def note(self, digest: bytes, use: TicketUse) -> None:
-        """Record an attempt to use a ticket.
+        """Add an attempt to a join ticket's usage log, replacing any entry with the same peer and result.
 
-        An earlier record with the same peer and result is replaced. If USES_MAX attempts are recorded already, the
-        oldest rejected one is dropped, or else the oldest of all.
+        If the log is full, its oldest entry is dropped, preferring rejected attempts.
         """
         known = self._tickets.get(digest)
         if known is None:
@@ -167,7 +174,7 @@ class Tickets:
         return ticket.used_by is None and ticket.expires > now
 
     def forget_old(self, now: int) -> None:
-        """Drop the tickets that expired more than KEPT_S ago."""
+        """Forget the join tickets that expired more than a day (KEPT_S) ago."""
         self._tickets = {digest: kept for digest, kept in self._tickets.items() if kept.expires + KEPT_S > now}
 
     def to_bytes(self) -> bytes:
@@ -204,13 +211,15 @@ class Tickets:
 def _read(row: dict[str, Any]) -> IssuedTicket:
     used_by, name = row["used_by"], row["node_name"]
     if type(row["expires"]) is not int or type(row["votes"]) is not int or not (name is None or isinstance(name, str)):
-        raise ValueError("a stored ticket has an invalid expiry time, number of votes or node name")
+        raise ValueError("a stored join ticket has an invalid expiry time, number of votes or node name")
     aborted = row.get("aborted", 0)
     if type(aborted) is not int:
-        raise ValueError("a stored ticket has an invalid count of aborted joins")
+        raise ValueError("a stored join ticket has an invalid count of aborted joins")
     uuid = None if used_by is None else bytes.fromhex(used_by)
     if uuid is not None and len(uuid) != UUID_SIZE:
-        raise ValueError(f"a stored ticket has an invalid uuid in used_by: {len(uuid)} bytes, expected {UUID_SIZE}")
+        raise ValueError(
+            f"a stored join ticket has an invalid uuid in used_by: {len(uuid)} bytes, expected {UUID_SIZE}"
+        )
     # Older versions write neither field.
     revoked, uses = row.get("revoked", False) is True, tuple(_read_use(use) for use in row.get("uses", [])[:USES_MAX])
     digest = bytes.fromhex(row["digest"])
@@ -221,4 +230,4 @@ def _read_use(use: Any) -> TicketUse:
     match use:
         case [int() as when, str() as who, str() as what, int() as nodeid]:
             return TicketUse(when, clipped(who, WHO_MAX), clipped(what, WHAT_MAX), nodeid)
-    raise ValueError("a stored ticket has an invalid record of a join attempt")
+    raise ValueError("a stored join ticket has an invalid record of a join attempt")

@@ -1,4 +1,4 @@
-"""The join protocol without IO: both sides' actions and the joiner's state machine (protocol/, chapter "Joining").
+"""The joining node's state machine, and the actions of both sides of a join; no IO (protocol/, chapter "Joining").
 
 The member's state machine is in `sponsor`.
 
@@ -42,7 +42,7 @@ from totemd.managed.join.ticket import Ticket
 from totemd.record import record
 
 JOIN_TIMEOUT_S: Final = 300
-"""How long a joining node stays in the nodelist while it is absent from the ring."""
+"""How long a joining node has to appear in the ring before its new nodelist entry is removed again."""
 
 
 @record
@@ -59,7 +59,7 @@ class Close:
 
 @record
 class Propose:
-    """An action for the member that admits a node: propose the configuration change that adds or drops that node.
+    """An instruction to the caller to propose the configuration change that adds a joining node or aborts its join.
 
     The caller gets the new text from `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or
     `Sponsor.rejected`.
@@ -87,8 +87,9 @@ class Store:
 
 @record
 class Finish:
-    """The last action of a join: start the daemon. If it is not in the ring within `patience_s` seconds, the cluster
-    drops the node from the nodelist.
+    """An instruction to the caller to start the daemon, as the last step of a join.
+
+    If the node does not enter the ring within `patience_s` seconds, the cluster removes it from the nodelist.
     """
 
     nodeid: NodeId
@@ -134,8 +135,10 @@ class Joiner:
         self._reservation: Reservation | None = None
 
     def connected(self) -> list[JoinerAction]:
-        """Start the join by sending `Hello`. The connection must be up, and the peer's certificate
-        must match the ticket."""
+        """Return the action that sends the joining node's first message to the admitting member.
+
+        Call this once connected, after checking the member's certificate against the join ticket.
+        """
         return [Send(self._hello)]
 
     def receive(self, message: Message) -> list[JoinerAction]:
@@ -151,8 +154,10 @@ class Joiner:
             return [Fail("protocol", (f"the member sent data that this node cannot decrypt: {error}",))]
 
     def _handle_expected(self, message: Message) -> list[JoinerAction]:
-        """Return the actions for a message expected from the member. Raise BadPacket if its content cannot be
-        decrypted."""
+        """Process the admitting member's next message in the join protocol, and return the actions to perform.
+
+        Raise BadPacket if its content cannot be decrypted.
+        """
         if isinstance(message, Prove):
             proof = self._prover.answer(message)
             self._waiting_for = (ProbeOrder, Reservation)
@@ -167,10 +172,10 @@ class Joiner:
         return [Finish(self._reservation.nodeid, self._reservation.patience_s)]
 
     def probed(self, problems: tuple[str, ...], proofs: Proofs = (), links: Links = ()) -> list[JoinerAction]:
-        """Send the results of the connectivity test to the member.
+        """Report the joining node's connectivity test to the member that admits it.
 
-        `proofs` are the values from the members' replies, and `links` are this host's addresses on the links other than
-        link 0. If there are `problems`, the join ends, and the member is told so that it can log them.
+        `proofs` are the HMACs from the members' probe replies, and `links` are this host's addresses on links other
+        than link 0. If there are `problems`, they are sent for the member's log and the join fails.
         """
         if problems:
             return [Send(Report(problems)), Fail("unreachable", problems)]
@@ -178,6 +183,6 @@ class Joiner:
         return [Send(Report((), proofs, links))]
 
     def stored(self) -> list[JoinerAction]:
-        """Report that the keys and the configuration are on disk."""
+        """Tell the admitting member that the joining node has stored the cluster keys and configuration on disk."""
         self._waiting_for = (Welcome,)
         return [Send(Stored())]

@@ -34,11 +34,12 @@ from totemd.managed.join.ticket import CLUSTER_SIZE_MAX, SECRET_SIZE
 from totemd.record import record
 
 VERSION: Final = 1
-"""The format version of `Hello`, the joining node's first message. Every member can read this format."""
+"""The format version of the joining node's first message (`Hello`). All totemd releases can read this format."""
 
 PROVES_IDENTITY: Final = 2
+"""The first revision of the join protocol in which the joining node proves that it owns its private key."""
 KNOWS_LINKS: Final = 3
-"""The first revision of the join protocol that supports several links. Revision 2 added the proof of identity."""
+"""The first revision of the join protocol that supports clusters with several links."""
 
 NEWEST: Final = 3
 """The newest join protocol revision that this version supports."""
@@ -52,7 +53,7 @@ FIRST_MAX: Final = 2048
 """Maximum size in bytes of the first message on a join connection, whose sender is not authenticated yet."""
 
 FROM_MEMBER_MAX: Final = CHANGE_SIZE_MAX + FROM_JOINER_MAX + 64 * 1024
-"""Maximum size in bytes of a message to a joining node. The `Reservation` message carries the whole configuration."""
+"""Maximum size in bytes of a message to a joining node. It must have room for the whole configuration."""
 
 KEYS_MAX: Final = 64 * 1024
 TEXT_MAX: Final = 1024
@@ -107,7 +108,7 @@ class Proof:
 
 @record
 class Report:
-    """The results of the joining node's connectivity test with the members.
+    """The message in which a joining node reports its connectivity test with the members.
 
     If there are no `problems`, `proofs` holds the values from the members' replies, which show that the test succeeded.
     """
@@ -130,7 +131,7 @@ class Reservation:
     record: bytes
     keys: bytes
     patience_s: int
-    """How long the joining node stays in the nodelist if it does not appear in the ring."""
+    """Seconds within which the joining node must enter the ring, or else be removed from the nodelist."""
 
 
 @record
@@ -140,14 +141,14 @@ class Stored:
 
 @record
 class Welcome:
-    """The member's signal that the joiner may start its daemon."""
+    """The last message of a join, in which the admitting member tells the new node to start its daemon."""
 
 
 Message: TypeAlias = Hello | Refused | Prove | Proof | ProbeOrder | Report | Reservation | Stored | Welcome
 
 
 def encode(message: Message) -> bytes:
-    """Return the message with its length prefix."""
+    """Serialize a join protocol message, with its length prefix."""
     body: bytes = msgpack.packb({"do": _TYPE_NAMES[type(message)], **_fields(message)})
     return len(body).to_bytes(LENGTH_SIZE, "big") + body
 
@@ -186,7 +187,7 @@ def _octets(value: object, size: int) -> bytes:
 def _public_key(value: object) -> bytes:
     key = _octets(value, KEY_SIZE)
     if is_low_order(key):
-        raise BadPacket("bad join message", "unusable public key")
+        raise BadPacket("bad join message", "the peer sent an unusable public key (a low-order X25519 point)")
     return key
 
 
@@ -204,13 +205,14 @@ def _text(value: object, size: int = TEXT_MAX) -> str:
 
 def _number(value: object, low: int, high: int) -> int:
     if type(value) is not int or not low <= value <= high:
-        raise BadPacket("bad join message", f"invalid field: expected a number from {low} to {high}")
+        found = value if type(value) is int else type(value).__name__
+        raise BadPacket("bad join message", f"expected a number from {low} to {high}, got {found}")
     return value
 
 
 def _texts(value: object) -> tuple[str, ...]:
     if type(value) is not list or len(value) > TEXTS_MAX:
-        raise BadPacket("bad join message", f"expected a list of up to {TEXTS_MAX} strings")
+        raise BadPacket("bad join message", f"invalid error texts: expected a list of up to {TEXTS_MAX} strings")
     return tuple(_text(item) for item in value)
 
 
@@ -252,7 +254,7 @@ def _probe_order(fields: dict[str, Any]) -> ProbeOrder:
 def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = ()) -> ProbeOrder:
     members, group = fields["members"], fields["mcast_address"]
     if type(members) is not list or len(members) > MEMBERS_MAX:
-        raise BadPacket("bad join message", f"expected a list of up to {MEMBERS_MAX} members")
+        raise BadPacket("bad join message", f"expected a list of up to {MEMBERS_MAX} members to probe")
     return ProbeOrder(
         probe_id=_octets(fields["probe_id"], PROBE_ID_SIZE),
         key=_octets(fields["key"], 32),

@@ -34,16 +34,22 @@ PROBE_SIZE_MIN: Final = _HEAD.size + MAC_SIZE
 PROBE_SIZE_MAX: Final = 65507
 
 ANSWERS_PER_S: Final = 500
-"""Maximum probes that a member checks per second, including forged ones. Each costs two HMACs."""
+"""Maximum number of connectivity probes from joining nodes that a member verifies per second.
+
+Forged probes count too, because each costs CPU time for two HMACs.
+"""
 
 PERIOD_S: Final = 0.1
 PROBE_TIMEOUT_S: Final = 3.0
-"""How long a joining node waits for replies to its connectivity probes, which it repeats every PERIOD_S."""
+"""How long a joining node keeps sending connectivity probes before it reports the unanswered ones as failed."""
 
 MEMBERS_MAX: Final = 384
 
 ProbePath: TypeAlias = tuple[NodeId, int]
-"""A network path that a joining node tests: a member's node id and the kind of probe (unicast, multicast or echo)."""
+"""One connectivity check by a joining node, as (id of the probed member, kind of probe).
+
+The kind says whether the probe or its reply is multicast.
+"""
 
 Proofs: TypeAlias = tuple[tuple[NodeId, int, bytes], ...]
 """Evidence that a joining node received the members' probe replies: (member, probe kind, HMAC from the reply)."""
@@ -62,10 +68,13 @@ class Probe:
     nodeid: NodeId
     address: str
     link: int = 0
-    """The number of the link under test, which also carries the reply."""
+    """The number of the link on which the probe and its reply are sent."""
 
     def to_bytes(self, key: bytes, size: int, proof: bytes = b"") -> bytes:
-        """Serialize the probe, padded to `size` bytes. A reply's proof of receipt is truncated if it does not fit."""
+        """Serialize the connectivity probe, authenticated with `key` and padded to `size` bytes.
+
+        A reply also carries `proof`, the HMAC that the joining node presents later; it is truncated to fit `size`.
+        """
         packed = _packed(self.address)
         head = _HEAD.pack(MAGIC, self.kind, self.asked, self.link, self.probe_id, self.nodeid, packed)
         return (head + _mac(key, head) + proof[: max(0, size - PROBE_SIZE_MIN)]).ljust(size, b"\0")
@@ -73,7 +82,7 @@ class Probe:
 
 @record
 class Target:
-    """A member to be probed."""
+    """The id, name and address of a member to which a joining node tests its connectivity."""
 
     nodeid: NodeId
     name: str
@@ -100,7 +109,9 @@ class ProbeOrder:
 
     @property
     def kinds(self) -> tuple[int, ...]:
-        """The probe kinds to send to each member."""
+        """The kinds of connectivity probe to send to each member: unicast, plus multicast tests if the ring uses
+        multicast.
+        """
         return (ASK_UNICAST,) if self.mcast_address is None else (ASK_UNICAST, ASK_MULTICAST, ASK_ECHO)
 
 
@@ -110,10 +121,9 @@ def probe_key(secret: bytes, cluster_id: bytes, probe_id: bytes) -> bytes:
 
 
 def answer_proof(secret: bytes, cluster_id: bytes, probe_id: bytes, way: ProbePath, address: str) -> bytes:
-    """Return the value that a member puts into its probe reply to the joining node at `address`.
+    """Return the HMAC that a member includes in its reply to a connectivity probe from the joining node at `address`.
 
-    The value can be known only by having the cluster's `secret` or by receiving the reply, so it proves that the reply
-    arrived.
+    The joining node lacks the cluster's `secret`, so presenting this HMAC proves that it received the reply.
     """
     nodeid, asked = way
     about = cluster_id + probe_id + nodeid.to_bytes(4, "big") + bytes((asked,)) + _packed(address)
@@ -197,7 +207,10 @@ class Prober:
         return not self._missing
 
     def due(self) -> list[tuple[str | None, bytes]]:
-        """Return the (address, datagram) pairs to send now. An address of None means the multicast group."""
+        """Return the connectivity probes that are still unanswered, as (address, datagram) pairs to send.
+
+        An address of None means the multicast group.
+        """
         sends: list[tuple[str | None, bytes]] = []
         for target in self._order.members:
             for kind in (ASK_UNICAST, ASK_ECHO):
@@ -220,8 +233,7 @@ class Prober:
             self._proofs[way] = proof.ljust(ANSWER_PROOF_SIZE, b"\0")
 
     def proofs(self) -> Proofs:
-        """Return the values from the members' replies, which prove to the admitting member that the
-        probes were answered."""
+        """Return the HMACs from the members' probe replies, with which the joining node proves its connectivity."""
         return tuple((nodeid, asked, proof) for (nodeid, asked), proof in sorted(self._proofs.items()))
 
     def problems(self) -> list[str]:

@@ -51,13 +51,12 @@ class ClusterView(Protocol):
         """Return the last committed configuration change, encoded for the joining node to store."""
 
     def key_ring(self) -> bytes:
-        """Return the content of the joiner's key file."""
+        """Return the cluster keys to send to a joining node, in the format of the key file."""
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
         """Return instructions for the joining node at `address` to test its connectivity to the online members.
 
-        Also return the values from the members' replies on the first link, which the node must present as proof of
-        success.
+        Also return the HMACs that their replies on link 0 will contain, for verifying the node's report.
         """
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
@@ -99,24 +98,30 @@ class Sponsor:
         self._random_bytes = random_bytes
         self._state = _SponsorState.HELLO
         self._unverified_hello: Hello | None = None
-        """The joining node's first message, with its claimed identity, whether or not it was accepted."""
+        """The joining node's first message, before any verification.
+
+        Kept so that refused attempts can be recorded too.
+        """
         self._challenge: tuple[Hello, IdentityVerifier] | None = None
-        """The joining node's first message and the challenge sent to verify its identity; None before that."""
+        """The joining node's first message and the verifier of its private key; None until the challenge is sent."""
         self._hello: Hello | None = None
         """The joining node's first message, with its name, address and key; None until its identity is proven."""
         self._nodeid: NodeId = 0
         self._expected_proofs: Proofs = ()
-        """The values from the members' probe replies that the joining node must present to prove its connectivity."""
+        """The HMACs that members put into their probe replies.
+
+        The joining node must report them to prove connectivity.
+        """
         self._extra_link_orders: tuple[ProbeOrder, ...] = ()
         """The instructions for the joining node's connectivity test on the links other than link 0."""
         self._links: Links = ()
         """The joining node's addresses on the links other than link 0."""
         self._claimed = False
-        """Whether this join has reserved its ticket, pending the configuration change that adds the node."""
+        """Whether the join ticket is provisionally marked as used, while the change that adds the node is undecided."""
 
     @property
     def authenticated(self) -> bool:
-        """Whether the peer has presented a valid ticket and proven its identity."""
+        """Whether the joining node has presented a valid join ticket and proven that it owns its private key."""
         return self._hello is not None
 
     @property
@@ -170,16 +175,16 @@ class Sponsor:
 
     @property
     def what(self) -> str:
-        """The description of the change for the history."""
+        """A one-line description of the node's join or aborted join, for the configuration history."""
         assert self._hello is not None
         verb = "did not complete its join" if self._state is _SponsorState.DONE else "joins"
         return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
 
     def committed(self) -> list[SponsorAction]:
-        """Continue after the proposed configuration change has been committed.
+        """Continue a join after its configuration change has been committed.
 
-        If it added the joining node, send that node the configuration and keys. If it aborted the join, release the
-        ticket.
+        If the change added the node, send the node the configuration and keys. If the change undid an aborted join,
+        make the join ticket usable again.
         """
         assert self._hello is not None
         self._claimed = False
@@ -191,7 +196,9 @@ class Sponsor:
         return self._reserve()
 
     def rejected(self, reasons: tuple[str, ...]) -> list[SponsorAction]:
-        """Refuse the join and release its ticket, because the cluster rejected the proposed configuration change."""
+        """Refuse the join because the cluster rejected its configuration change, and make the join ticket usable
+        again.
+        """
         if self._claimed and self._hello is not None:
             self._tickets.release(self._hello.uuid)
             self._claimed = False
@@ -244,7 +251,10 @@ class Sponsor:
         return [Propose("join")]
 
     def _ticket_for(self, hello: Hello) -> IssuedTicket | Refused:
-        """Return the presented ticket if it admits this joiner now, or else the rejection."""
+        """Look up the join ticket that a node presents in `hello`.
+
+        Return it if it is usable, or else a refusal message.
+        """
         ticket = self._tickets.find(secret_digest(hello.secret))
         if ticket is None:
             return Refused("ticket", ("this ticket is not known here; ask for a new one (totemctl cluster invite)",))
@@ -336,7 +346,7 @@ class Sponsor:
         return [Send(order)]
 
     def _handle_report(self, report: Report) -> list[SponsorAction]:
-        """Check the joining node's connectivity report, and propose adding the node if all is well.
+        """Check the joining node's connectivity report, and propose adding the node if it has reached all members.
 
         A report of success is accepted only with the values from the members' probe replies.
         """
@@ -391,7 +401,7 @@ class Sponsor:
         return [Send(Refused(code, reasons)), Close()]
 
     def _record_use(self, what: str, nodeid: NodeId = 0) -> None:
-        """Record this join attempt and its result `what` in the ticket's list of uses."""
+        """Add this join attempt to the join ticket's usage log. `what` describes the attempt's result."""
         if self._unverified_hello is not None:
             who = f"{self._unverified_hello.name} ({self._unverified_hello.address})"
             self._tickets.note(
@@ -404,5 +414,5 @@ def _candidate(hello: Hello, links: Links = ()) -> Candidate:
 
 
 def _claims(hello: Hello) -> set[bytes]:
-    """Return the public key and the ticket digest from `hello`. Only one join at a time may use either."""
+    """Return a joining node's public key and the hash of its join ticket. Concurrent joins may share neither."""
     return {hello.public_key, secret_digest(hello.secret)}

@@ -34,15 +34,15 @@ EXPIRES_MAX: Final = 1 << 40
 
 
 class BadTicket(OperatorError):
-    """The text is not a valid ticket. The message includes a remedy."""
+    """The given text is not a valid join ticket. The error message says what to do."""
 
 
 @record
 class Ticket:
-    """An invitation for one node.
+    """A one-time credential that lets a new node join the cluster.
 
-    `contacts` are (numeric address, TCP port) pairs. `expires` is Unix time by the member's clock. `votes` is the
-    maximum number of votes for the new node.
+    `contacts` are the (IP address, TCP port) pairs of the issuing member. `expires` is Unix time by that member's
+    clock. `votes` is the maximum number of votes for the new node.
     """
 
     contacts: tuple[tuple[str, int], ...]
@@ -53,7 +53,7 @@ class Ticket:
     votes: int = 1
 
     def to_text(self) -> str:
-        """Return the ticket in a form that people can copy."""
+        """Encode the join ticket as one line of text for an operator to copy and paste."""
         fields = {
             "c": [list(contact) for contact in self.contacts],
             "f": self.fingerprint,

@@ -14,8 +14,8 @@ from totemd.totem.causes import Cause
 class Outcome:
     """The result of a request to change or check the replicated configuration.
 
-    `reasons` has each rejecting node's reason or, for an accepted change, why a node has not stored it yet. `why` is a
-    human-readable reason that is not specific to one node.
+    `reasons` maps node ids to errors: why a node rejected the change, or why it could not yet store an accepted change.
+    `why` describes a failure that is not specific to one node, such as a timeout.
     """
 
     accepted: bool
@@ -24,8 +24,10 @@ class Outcome:
     reasons: Mapping[NodeId, str] = field(default_factory=dict)
     why: str = ""
     undecided: bool = False
-    """Whether the outcome is unknown: the change was not reported as accepted, but may still be committed. The
-    configuration history will show the result."""
+    """Whether it is still unknown if the requested configuration change will be committed.
+
+    The configuration history will show the result.
+    """
     quorate: bool = True
     """False if the request was rejected for lack of quorum."""
     again: bool = False
@@ -40,12 +42,16 @@ class Environment(Protocol):
     service before it returns."""
 
     def check(self, ident: bytes, text: str) -> None:
-        """Parse `text` as this node's configuration. The result is passed later to the service's
-        `configuration_checked`, with the request id `ident`."""
+        """Start parsing `text` as this node's corosync.conf, asynchronously.
+
+        The node reports the result by calling `configuration_checked` with the request id `ident`.
+        """
 
     def store(self, name: str, data: bytes, ident: bytes) -> None:
-        """Write a state file, after all earlier writes. `ReplicatedConfiguration.change_stored` is called with the
-        write's id, `ident`, when the data is durable."""
+        """Start writing `data` to the state file `name`, after all earlier writes.
+
+        The node reports completion by calling `change_stored` with the write's id, `ident`.
+        """
 
     def write(self, text: str, key_ring: bytes | None) -> None:
         """Write the configuration file, and the key file if `key_ring` is given."""
@@ -84,9 +90,7 @@ class Environment(Protocol):
         """
 
     def has_keys(self, key_ring: bytes) -> bool:
-        """Return whether no key switch is needed: this node already uses the active key of `key_ring`, or no
-        encryption.
-        """
+        """Return whether this node already encrypts with the active key of `key_ring`. Also true without encryption."""
 
     def accept_keys(self, key_ring: bytes) -> None:
         """Accept packets encrypted with the new key in `key_ring`, in addition to those encrypted with the current

@@ -9,16 +9,18 @@ from totemd.ids import NodeId
 from totemd.managed.change import Change
 
 PREPARE_TIMEOUT_S: Final = 10.0
-"""Timeout for the members' replies to a proposed configuration change. The change is then rejected, unless an earlier
-ring may already have committed it."""
+"""Timeout for the members' votes on a proposed configuration change.
+
+After the timeout the change is aborted, unless an earlier ring may already have committed it.
+"""
 
 DISK_TIMEOUT_S: Final = 5.0
-"""A member whose disk has not completed the write within this time reports that it cannot store the change."""
+"""How long a member waits for its disk before it reports that it cannot store a configuration change."""
 
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """One two-phase commit of a proposed configuration change, or of its rejection.
+    """The state of one two-phase commit, in which the members adopt a configuration change or record its rejection.
 
     - `change`: the proposal; None if the members are committing the rejection of the proposal `refused`.
     - `firm`: whether an earlier ring may already have committed the change.
@@ -34,7 +36,7 @@ class Attempt:
     refused: Change | None = None
     why: str = ""
     reasons: dict[NodeId, str] = field(default_factory=dict)
-    """The nodes that rejected the configuration change, each with its reason. Kept while the rejection is committed."""
+    """The error text from each node that rejected the configuration change, by node id."""
     unable: dict[NodeId, str] = field(default_factory=dict)
     forgettable: bool = False
     """Whether too few nodes could write the rejection of a configuration change to disk to make it final.
@@ -42,15 +44,14 @@ class Attempt:
     A later ring may then still commit the change, if any node has kept it.
     """
     remembered: bool = False
-    """Whether a member that reported a failed or slow write may nevertheless have the proposed change on its disk."""
+    """Whether the proposed configuration change may be on the disk of a member that reported a write failure."""
     storing_since: float = inf
     """When this node started writing its vote on the configuration change to disk; inf if no write is pending."""
     prepared: set[NodeId] = field(default_factory=set)
     answered: bool = False
     """Whether this node has sent its vote on the change, or is about to."""
     configuration: Configuration | None = None
-    """The proposed configuration as parsed on this node; None before it is parsed, or if it no longer lists this
-    node."""
+    """The proposed configuration in parsed form. None if it is not parsed yet, or if it no longer lists this node."""
     key_ring: bytes | None = None
     decision_sent: bool = False
 

@@ -24,8 +24,10 @@ NOT_STORED: Final = "it cannot be stored"
 
 
 class Attempts:
-    """Takes part in the vote on a configuration change: as a voter and, on the member with the lowest id, as the
-    coordinator."""
+    """This node's part in the two-phase commit of configuration changes.
+
+    Every member votes, and the member with the lowest id also coordinates.
+    """
 
     def __init__(
         self, host: Host, environment: Environment, store: ChangeStore, send: Callable[[ChangesMessage], None]
@@ -49,17 +51,17 @@ class Attempts:
         self.current = None
 
     def synchronized(self, *, spares: bool) -> None:
-        """Record whether configuration changes may commit although a member's disk write fails.
+        """Record whether the new ring can commit configuration changes without a member whose disk has failed.
 
-        `spares` is true if all members of the newly synchronized ring support that.
+        The argument `spares` is true if all members support this feature.
         """
         self._tolerates_disk_failure = spares
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
-        """Start the vote on a proposed configuration change.
+        """Start the two-phase commit of a proposed configuration change.
 
-        With a non-empty `objection`, this node rejects the change without checking it, unless an earlier ring may
-        already have committed it (`firm`).
+        If `objection` is not empty, this node rejects the change with that reason. `firm` means that an earlier ring
+        may already have committed the change; `objection` is then ignored.
         """
         self._number += 1
         self.current = Attempt(self._number, change, firm, self._host.now + PREPARE_TIMEOUT_S, self._members)
@@ -172,15 +174,19 @@ class Attempts:
             self._prepare(self.current, self.current.change)
 
     def committed(self, sender: NodeId, message: Commit) -> Attempt | None:
-        """Finish the two-phase commit of a configuration change on the coordinator's COMMIT, and return its state.
+        """Handle the COMMIT message for a configuration change, and return the finished two-phase commit.
 
-        Return None for a stale or foreign message. Raise BadPacket if not all participants have sent PREPARED.
+        Return None if the message is outdated or not from the coordinator. Raise BadPacket if some participant has not
+        sent PREPARED.
         """
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
             return None
         if not attempt.prepared.issuperset(attempt.voters):
-            raise BadPacket("changes committed before all have prepared")
+            raise BadPacket(
+                "changes committed before all have prepared",
+                f"node {sender} sent COMMIT for a configuration change before all participants had voted for it",
+            )
         self.current = None
         return attempt
 
@@ -264,8 +270,11 @@ class Attempts:
             self._accept(attempt)
 
     def objection(self, meaning: Configuration, members: tuple[NodeId, ...]) -> str:
-        """Return why this node cannot activate the parsed configuration `meaning`; "" if it can. If `members` is empty,
-        changes to the quorum votes are not checked."""
+        """Return why this node cannot switch to a proposed configuration, or "" if it can.
+
+        `meaning` is the parsed proposal. Changes of quorum votes are checked for a ring of `members`; pass no members
+        to skip that check.
+        """
         objections = [*self._environment.objections(meaning)]
         votes = problem(self._environment.configuration(), meaning, members) if members else None
         return clipped("; ".join([*objections, votes] if votes else objections))

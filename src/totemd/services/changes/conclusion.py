@@ -1,4 +1,5 @@
-"""Evaluates the states that members exchange during synchronization (protocol/, chapter "Replicated configuration").
+"""Chooses a new ring's configuration version from those that its members announce (protocol/, chapter "Replicated
+configuration").
 
 All members reach the same conclusion, because they evaluate the same messages.
 """
@@ -19,26 +20,30 @@ class Conclusion:
     reverted: bool
     highest: int
     holder: NodeId
-    """The member that sends the agreed configuration version to outdated members: the lowest id that has it."""
+    """The member that sends the chosen configuration to outdated members: the up-to-date member with the lowest id."""
     lacking: frozenset[NodeId]
     doubtful: bytes | None
-    """The id of a change that an earlier ring left undecided and that must be voted on again; None if there is none."""
+    """The id of a configuration change whose two-phase commit was interrupted and must be repeated, or None."""
     doubtful_holders: tuple[NodeId, ...]
     firm: bool
-    """Whether an earlier ring may already have committed the undecided change. If not, the change can still be
-    rejected."""
+    """Whether a configuration change whose two-phase commit was interrupted may already be committed on some node.
+
+    If so, the change can no longer be rejected.
+    """
     conflict: bool
-    """Whether members have different contents for one version, because an option or operator allowed split brain."""
+    """Whether members have different configurations with the same version number.
+
+    This can happen after a split brain that a quorum option or an operator allowed.
+    """
     spares: bool
     """Whether all members support committing a change without a member that cannot write it to disk."""
 
 
 def conclude(states: dict[NodeId, State]) -> Conclusion:
-    """Determine from all members' states which configuration version the ring uses, and which change is still
-    undecided.
+    """Choose a new ring's configuration from the versions that its members have announced in `states`.
 
-    The latest committed version wins, and a confirmed one beats a reverted one. The change that was last accepted as
-    its successor is undecided (in doubt).
+    The highest committed version wins. If some members have rolled it back and others have confirmed that it works, it
+    is kept. The result also names any later change whose two-phase commit was interrupted.
     """
     latest = max(state.version for state in states.values())
     of_latest = {nodeid: state for nodeid, state in states.items() if state.version == latest}
@@ -73,10 +78,10 @@ def _holder_count(states: dict[NodeId, State], ident: bytes) -> int:
 
 
 def _in_doubt(states: dict[NodeId, State]) -> tuple[bytes | None, tuple[NodeId, ...], bool]:
-    """Find the latest configuration change that members prepared but did not see committed.
+    """Find the latest configuration change whose two-phase commit was interrupted after the prepare phase.
 
-    Return its id, the nodes that have it, and whether another partition may have committed it. That is possible if
-    every participant that is present prepared it, or if an earlier recovery already found it possible.
+    Return its id, the nodes that have it, and whether another partition may have committed it. A commit is possible if
+    all of its participants in this ring have prepared it, or if an earlier ring concluded the same.
     """
     accepted = {nodeid: state for nodeid, state in states.items() if state.accepted_seq}
     if not accepted:

@@ -1,7 +1,8 @@
-"""Confirms a new version once a quorate ring works with it, or reverts it if quorum stays lost for too long.
+"""Automatic rollback of a new configuration version that makes the cluster lose quorum.
 
-A node that reverts activates the previous version provisionally: on a merge, any node that has seen the new version
-confirmed wins. If none has, the next quorate ring commits the old text as a new version.
+A version is confirmed, and safe from rollback, once a ring has kept quorum with it. If quorum stays lost for too long,
+a node provisionally returns to the previous version. That is undone if the node later meets one that has seen the
+confirmation. Otherwise the next quorate ring commits the old text as a new version.
 """
 
 import hashlib
@@ -19,9 +20,9 @@ from totemd.wire.changes import ChangesMessage, Confirm, Revert
 
 CONFIRM_AFTER_MIN_S: Final = 0.1
 CONFIRM_AFTER_MAX_S: Final = 5.0
-"""Upper bound on how long a ring must keep quorum before a new configuration is safe from automatic rollback.
+"""Upper limit of the trial period for a new configuration, which is normally one token timeout.
 
-Within the bounds, that time is one token timeout.
+Once a ring has kept quorum for that period, the configuration is safe from automatic rollback.
 """
 
 ROLLBACK_AGAIN_S: Final = 10.0
@@ -36,7 +37,7 @@ class Confirmation:
         self._environment = environment
         self._store = store
         self._stable_since = inf
-        """The time since which the current ring has run with the current configuration version."""
+        """The time of the last ring change or configuration change, whichever is later."""
         self._inquorate_since: float | None = None
         self._decision_sent = False
         self._revert_deferred = False
@@ -53,8 +54,10 @@ class Confirmation:
         self._inquorate_since = None
 
     def look(self, ring: RingId | None, members: tuple[NodeId, ...], *, idle: bool) -> list[ChangesMessage]:
-        """Return the messages to multicast now for an unconfirmed configuration version: CONFIRM if the ring has had
-        quorum long enough, or REVERT if it has lacked quorum too long. Only the member with the lowest id sends them.
+        """Decide whether to keep or roll back a new configuration version, and return the messages to multicast.
+
+        The message is CONFIRM if the ring has had quorum long enough, and REVERT if it has lacked quorum too long. Only
+        the member with the lowest id sends either.
         """
         store, now = self._store, self._host.now
         ledger = store.ledger
@@ -108,7 +111,9 @@ class Confirmation:
             return
         if isinstance(message, Confirm):
             self._store.confirm()
-            self._host.log("info", f"configuration version {message.version} is confirmed")
+            self._host.log(
+                "info", f"configuration version {message.version} is confirmed: the ring has kept quorum with it"
+            )
         elif self._store.meaning(ledger.previous) is not None:
             self._revert()
         else:

@@ -11,7 +11,10 @@ from totemd.services.changes.api import Outcome, OutcomeDone
 from totemd.wire.changes import ChangesMessage, Check, Checked
 
 DRY_RUNS_MAX: Final = 16
-"""Maximum number of concurrent dry runs started here, and of concurrent checks for other nodes."""
+"""Maximum number of concurrent dry runs of configuration changes.
+
+The limit applies separately to those that this node requests and those that it answers.
+"""
 
 DRY_RUN_TIMEOUT_S: Final = 10.0
 
@@ -59,7 +62,7 @@ class DryRuns:
             self._send(Check(self._ring, ident, text.encode()))
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """Reset for a new ring, and fail the dry runs of the previous one."""
+        """Start using a new ring, and fail the configuration dry runs that still wait for replies from the old one."""
         self._ring, self._members = ring, members
         asked, self._dry_runs = self._dry_runs, {}
         for _, _, done in asked.values():
@@ -69,10 +72,15 @@ class DryRuns:
         """Check the configuration text of a member's dry run, and multicast whether this node would accept it."""
         try:
             if len(message.data) > TEXT_MAX_BYTES:
-                raise BadPacket("changes text too long", f"{len(message.data)} bytes")
+                raise BadPacket(
+                    "changes text too long",
+                    f"the configuration sent for a dry run has {len(message.data)} bytes, at most {TEXT_MAX_BYTES}",
+                )
             text = message.data.decode()
         except UnicodeDecodeError:
-            raise BadPacket("changes text is not UTF-8") from None
+            raise BadPacket(
+                "changes text is not UTF-8", "the configuration sent for a dry run cannot be decoded"
+            ) from None
         if self._running_checks >= DRY_RUNS_MAX:
             self._send(
                 Checked(

@@ -1,8 +1,9 @@
-"""A node's durable record of configuration versions, stored before anything depends on it.
+"""A node's on-disk record of the cluster's configuration versions, written before anything depends on it.
 
-There are three files in the state directory: "committed" is the change whose text is active (the daemon starts with
-it), "state" holds everything that decisions depend on, and "history" is informational. Each commit writes them in this
-order, so after a crash "committed" may be newer than "state", or older if the node had reverted on its own.
+The state directory has three files. "committed" holds the active configuration, with which the daemon starts. "state"
+holds the current and previous versions and this node's vote on the next. "history" lists past changes for information.
+They are written in this order, so a crash can leave "committed" with a newer version than "state", or with an older one
+during a rollback.
 """
 
 from collections.abc import Mapping
@@ -22,12 +23,12 @@ STATE_FILE: Final = "state"
 HISTORY_FILE: Final = "history"
 
 HISTORY_MAX: Final = 100
-"""Maximum number of entries in the configuration history. Only the latest keep a copy of the configuration file."""
+"""Maximum number of entries in the configuration history. Only recent entries include the configuration's text."""
 
 HISTORY_TEXTS_MAX: Final = 20
 HISTORY_TEXT_BYTES_MAX: Final = 1024 * 1024
 HANDED_OVER_MAX: Final = 50
-"""Number of configuration history entries sent to an outdated node, without file contents and rejection reasons."""
+"""Maximum number of configuration history entries that are sent to a node whose configuration is outdated."""
 
 _FORMAT: Final = 1
 _U64_MAX: Final = 2**64 - 1
@@ -52,11 +53,10 @@ class Accepted:
 
 @record
 class Ledger:
-    """A node's on-disk record of the current and previous configuration versions, and of any change accepted as the
-    next.
+    """A node's on-disk record of the current and previous configuration versions, and of its vote on the next.
 
-    `previous` was active before `current` (None if unknown). `confirmed` means that a quorate ring has worked with
-    `current`. `reverted` means that this node has gone back to `previous` until there is quorum.
+    `previous` is None if unknown. `confirmed` means that a ring has kept quorum with the current version. `reverted`
+    means that this node lost quorum with the current version and has provisionally rolled back to the previous one.
     """
 
     current: Change
@@ -79,9 +79,7 @@ class Ledger:
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
     def without_own_vote(self) -> "Ledger":
-        """Return a copy of the configuration versions for another node, without this node's vote on a pending
-        change.
-        """
+        """Return a copy of this record to send to another node, omitting this node's vote on any pending change."""
         return replace(self, accepted=None)
 
     def encode(self) -> bytes:
@@ -118,7 +116,10 @@ class Ledger:
             case _:
                 raise _bad("the record of configuration versions has unexpected fields")
         if not 0 <= highest <= VERSION_MAX or (reverted and previous is None):
-            raise _bad("the highest version is out of range, or the version to revert to is missing")
+            raise _bad(
+                f"the record of configuration versions is corrupt: its highest version ({highest}) is out of range, "
+                "or it records a rollback without a previous version"
+            )
         return Ledger(
             current=Change.decode(current),
             previous=None if previous is None else Change.decode(previous),
@@ -134,10 +135,13 @@ def _accepted(fields: object) -> Accepted:
         case [int(seq), int(number), list(members), bool(firm), bytes() | None as change]:
             pass
         case _:
-            raise _bad("the stored vote on the next configuration version has unexpected fields")
+            raise _bad("this node's stored vote on a pending configuration change is corrupt: it has unexpected fields")
     numbers = [seq, number, *members]
     if not all(isinstance(n, int) and 0 <= n <= _U64_MAX for n in numbers) or len(members) > PROCESSOR_COUNT_MAX:
-        raise _bad("the stored vote on the next configuration version has a number out of range, or too many nodes")
+        raise _bad(
+            "this node's stored vote on a pending configuration change is corrupt: "
+            f"it has a number out of range, or more than {PROCESSOR_COUNT_MAX} participants"
+        )
     return Accepted(seq, number, tuple(members), firm, None if change is None else Change.decode(change))
 
 
@@ -162,17 +166,17 @@ def load(stored: Mapping[str, bytes]) -> Ledger | None:
 
 
 class WriteOrder:
-    """Blocks writes of the file "state" while the write of the file "committed" (the active configuration) is failing.
+    """Ensures that the active configuration (file "committed") is on disk before the version record (file "state").
 
-    Otherwise a node that restarts from these files would appear to have reverted to the previous version, and make the
-    others revert too.
+    If only the version record were updated, the node would appear after a restart to have rolled back to the previous
+    version, and would make the other nodes roll back too.
     """
 
     def __init__(self) -> None:
         self._committed_write_failed = False
 
     def objection(self, name: str) -> str:
-        """Return why this file must not be written now; "" if it may be."""
+        """Return why the state file `name` must not be written now, or "" if it may be."""
         return (
             "the current version has not been written yet"
             if self._committed_write_failed and name == STATE_FILE
@@ -217,7 +221,7 @@ class History:
             self.entries = sorted([*lacking, *self.entries], key=lambda entry: entry.version)[-HISTORY_MAX:]
 
     def latest(self) -> list[HistoryEntry]:
-        """Return the entries to send to a node that catches up."""
+        """Return the recent configuration history for an outdated node, without file contents and rejection reasons."""
         return [_without_texts(entry) for entry in self.entries[-HANDED_OVER_MAX:]]
 
 
@@ -246,8 +250,10 @@ def encode_record(ledger: Ledger, history: History) -> bytes:
 
 
 def decode_record(data: bytes) -> tuple[Ledger, list[HistoryEntry]]:
-    """Decode the ledger and history entries that another node sent for catching up. Raise BadPacket if `data` is
-    invalid."""
+    """Decode the configuration versions and history that another node sent to bring this node up to date.
+
+    Raise BadPacket if `data` is invalid.
+    """
     match _unpacked(data):
         case [bytes(ledger), bytes(entries)]:
             return replace(Ledger.decode(ledger), accepted=None), decode_entries(entries)

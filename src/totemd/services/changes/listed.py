@@ -1,4 +1,7 @@
-"""Checks whether a configuration text lists a node. A node that a change removes can no longer load the text."""
+"""Checks whether a node is in the nodelist of a corosync.conf text, without loading the whole configuration.
+
+Loading would fail on a node that the text no longer lists.
+"""
 
 from totemd.config.document import Document
 from totemd.ids import NodeId

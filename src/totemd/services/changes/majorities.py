@@ -19,8 +19,10 @@ from totemd.record import record
 from totemd.wire.votequorum import DEVICE_NODEID
 
 EXACT_VOTES_MAX: Final = 10_000
-"""The largest total of votes for which the overlap of old and new majorities is checked exactly. Above it, a simpler
-and more conservative rule applies."""
+"""Maximum total votes for which a change of quorum votes is checked for split brain with an exact algorithm.
+
+With more votes, a cheaper and stricter check is used.
+"""
 
 
 @record
@@ -41,7 +43,7 @@ class VotingRights:
 
 
 def voting_rights(configuration: Configuration) -> VotingRights:
-    """Return a configuration's voting rights. A quorum device counts as one more node."""
+    """Return each node's votes and the quorum under `configuration`. A quorum device counts as one more node."""
     votes = configuration.votes
     quorum = configuration.quorum
     if quorum.device_model is not None:
@@ -61,8 +63,10 @@ def overlap(old: VotingRights, new: VotingRights) -> bool:
 
 
 def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
-    """Return the most votes under the `new` configuration that a set of nodes can have, if it has at most `left` votes
-    under the `old` one (a knapsack problem)."""
+    """Return the most votes that a minority under the old configuration can hold under the new one.
+
+    `old` and `new` map node ids to votes, and a minority has at most `left` old votes. This is a knapsack problem.
+    """
     free = 0
     best = [0] * (left + 1)
     for nodeid, votes in new.items():
@@ -76,7 +80,10 @@ def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: i
 
 
 def problem(old: Configuration, new: Configuration, members: Collection[NodeId]) -> str | None:
-    """Return why a ring of `members` must not change the votes from `old` to `new`; None if it may."""
+    """Return why a switch from configuration `old` to `new` risks split brain or loss of quorum; None if it is safe.
+
+    `members` are the nodes in the current ring.
+    """
     before, after = voting_rights(old), voting_rights(new)
     total = after.total + sum(_pending_votes(new, node) for node in new.nodes)
     if new.quorum.provider is not None and "quorum.expected_votes" in new.entries and new.quorum.expected_votes < total:
@@ -112,8 +119,10 @@ def _pending_votes(configuration: Configuration, node: NodeEntry) -> int:
 
 
 def _tie_breaker_differs(old: QuorumSettings, new: QuorumSettings) -> bool:
-    """Return whether the `old` and `new` auto_tie_breaker settings differ, so that nodes using each could let different
-    halves win a tie."""
+    """Return whether `old` and `new` both enable auto_tie_breaker, but choose the tie-breaking node differently.
+
+    During such a change, both halves of a split cluster could have quorum.
+    """
     if TieBreaker.NONE in (old.tie_breaker, new.tie_breaker):
         return False
     return (old.tie_breaker, old.tie_breaker_nodes) != (new.tie_breaker, new.tie_breaker_nodes)
@@ -138,9 +147,9 @@ def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]
 
 
 def can_decide_without_others(configuration: Configuration, nodes: Collection[NodeId]) -> bool:
-    """Return whether a decision on a configuration change is durable if only `nodes` write it to disk.
+    """Return whether `nodes` hold enough votes to decide on a configuration change without the other nodes.
 
-    That is the case if every future ring that can commit changes must include one of them.
+    They do if every future ring that can commit changes must include one of them.
     """
     votes = configuration.votes
     present = sum(votes.get(nodeid, 0) for nodeid in nodes)
@@ -148,8 +157,10 @@ def can_decide_without_others(configuration: Configuration, nodes: Collection[No
 
 
 def can_go_back(old: Configuration, new: Configuration) -> bool:
-    """Return whether a node can safely revert from `new` to `old` on its own, because both configurations define the
-    same majorities."""
+    """Return whether the configurations `old` and `new` have the same votes and quorum rules.
+
+    Only then can a node safely roll back from `new` to `old` without the others' agreement.
+    """
     before, after = voting_rights(old), voting_rights(new)
     if before.quorum != after.quorum or _quorum_options(old.quorum) != _quorum_options(new.quorum):
         return False

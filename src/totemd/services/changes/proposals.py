@@ -1,4 +1,4 @@
-"""The queue of undecided changes that this node's clients have proposed."""
+"""The queue of configuration changes that local clients have requested and the cluster has not decided yet."""
 
 from collections import deque
 from dataclasses import dataclass, replace
@@ -9,10 +9,10 @@ from totemd.services.changes.api import Outcome, OutcomeDone
 
 PROPOSALS_MAX: Final = 16
 WAIT_S: Final = 10.0
-"""How long a proposal may wait in the queue."""
+"""How long a client's configuration change may wait to be proposed to the ring before the request fails."""
 
 DECIDE_S: Final = 40.0
-"""How long to wait for a decision on a sent proposal before telling the client that the outcome is unknown."""
+"""How long to wait for the decision on a proposed configuration change before reporting the outcome as unknown."""
 
 CLIENT_DISCONNECTED: Final = "the requesting client has disconnected"
 
@@ -33,8 +33,10 @@ class Proposal:
     uncertain: bool = False
     elsewhere: bool = False
     abandoned: bool = False
-    """Whether the requesting client has disconnected. The change is then not proposed again, and this node rejects it
-    if the ring delivers it."""
+    """Whether the client that requested this configuration change has disconnected.
+
+    The change is then not proposed again, and this node rejects it if the ring delivers it.
+    """
 
 
 class Proposals:
@@ -61,8 +63,10 @@ class Proposals:
             self._queue.append(Proposal(change, done, now + WAIT_S))
 
     def drop(self, ident: bytes) -> None:
-        """Abandon the proposal with the change id `ident`, because its client has disconnected. It is removed now if it
-        was never sent, and otherwise as soon as possible."""
+        """Cancel the configuration change with the id `ident`, because the requesting client has disconnected.
+
+        An unsent change is removed from the queue at once; one that was already multicast is marked for rejection.
+        """
         for proposal in list(self._queue):
             if proposal.change.ident == ident:
                 proposal.abandoned = True
@@ -70,9 +74,9 @@ class Proposals:
                     self.finish(proposal, Outcome(False, why=CLIENT_DISCONNECTED))
 
     def ring_changed(self) -> None:
-        """Note that the outcome of configuration changes proposed in the previous ring is unknown.
+        """After a membership change, mark the already multicast configuration changes as having an unknown outcome.
 
-        They are lost with that ring unless some node has stored them.
+        Such a change survives only if some node has stored it.
         """
         for proposal in self._queue:
             proposal.uncertain |= proposal.on_its_way
@@ -85,10 +89,11 @@ class Proposals:
         proposal.done(outcome)
 
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
-        """Report the outcome of a decided change to the local client that proposed it.
+        """Report the outcome of a configuration change to the local client that requested it.
 
-        `forgettable` means that too few nodes stored a rejection for it to be final. The outcome is then reported as
-        unknown if a member's disk (`remembered`) or a node outside this ring may still have the change.
+        Set `forgettable` if the change was rejected, but too few nodes have stored the rejection. The change could then
+        still be committed from a surviving copy, so the outcome is reported as unknown if a copy may exist. That is the
+        case if a member's disk may have one (`remembered`), or if the change was sent in an earlier ring.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:

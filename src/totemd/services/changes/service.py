@@ -51,7 +51,7 @@ from totemd.wire.changes import (
 
 TICK_S: Final = 0.5
 REPORT_REJECTION_AFTER_S: Final = 3.0
-"""Maximum delay before a client learns why its configuration change was rejected, if members are slow to store that."""
+"""How long to wait for all members to store the rejection of a configuration change before telling the client."""
 
 GONE: Final = "this node is no longer in the nodelist"
 _TICK: Final = "tick"
@@ -61,9 +61,9 @@ _SAFE: Final = (Propose, Commit, Withdraw, Confirm, Revert)
 class ReplicatedConfiguration:
     """The "changes" service (id 32), through which all nodes agree on each new version of the cluster configuration.
 
-    `stored` holds the previous incarnation's state files, at least "committed"; BadPacket is raised if they are
-    corrupt. `configuration` is the text of "committed" as parsed on this node. The node calls `retry_pending` when the
-    send queue has room again and after synchronization.
+    `stored` holds the contents of the state files by name, and must include "committed", the active configuration.
+    BadPacket is raised if they are corrupt. `configuration` is the active configuration in parsed form. The node calls
+    `retry_pending` when the send queue has room again and after synchronization.
     """
 
     service_id: ClassVar[int] = ServiceId.CHANGES
@@ -91,8 +91,8 @@ class ReplicatedConfiguration:
     def propose(self, change: Change, done: OutcomeDone) -> None:
         """Propose `change` as the cluster's next configuration version.
 
-        Its version, the version in its text and its proposer are filled in here; `base_version` must be the committed
-        version. `done` is called when the change is active here or rejected, possibly before this returns.
+        The change must be based on the committed version. This method fills in the new version number and the proposing
+        node. `done` is called when the change is active on this node or rejected, possibly before this returns.
         """
         try:
             numbered = self._with_next_version(change)
@@ -146,11 +146,10 @@ class ReplicatedConfiguration:
         return self._attempts.pending()
 
     def record_for(self, nodeid: NodeId) -> bytes:
-        """Return the committed configuration and its recent history, encoded for the outdated node `nodeid` to pass to
-        `catch_up`.
+        """Serialize the committed configuration and its recent history, to bring the outdated node `nodeid` up to date.
 
-        The only keys included are the encrypted ones of the committed change. A node that missed an earlier key change
-        needs those keys separately.
+        Cluster keys are included, encrypted, only if the latest change replaced them. A node that missed an earlier key
+        change must get the keys separately.
         """
         return encode_record(self._store.ledger, self._store.history)
 
@@ -174,9 +173,10 @@ class ReplicatedConfiguration:
         return record.active.version
 
     def _is_worth_adopting(self, record: Ledger, key_ring: bytes | None) -> bool:
-        """Return whether a fetched configuration justifies forming a new ring, although this node has the same version.
+        """Return whether to adopt a configuration fetched from another node although this node has the same version.
 
-        It does if it brings new keys, rules out or undoes an automatic rollback, or is not applied here yet.
+        Adopting forms a new ring, so it needs one of these reasons: the cluster keys are new, the version is not active
+        on this node, or only the other node knows that the version is safe from rollback.
         """
         own = self._store.ledger
         if own.active.ident != self._store.in_force or (
@@ -212,10 +212,10 @@ class ReplicatedConfiguration:
             self._store.end(record.active)
 
     def accept_keys(self) -> None:
-        """Accept packets encrypted with the new keys of a pending change that this node has voted for, because other
-        nodes may already use them.
+        """Start accepting packets encrypted with the new cluster keys of a pending configuration change.
 
-        The node calls this after startup and whenever it drops keys.
+        Once this node has voted for the change, other nodes may commit it and use those keys. The node calls this after
+        startup and whenever it drops keys.
         """
         accepted = self._store.ledger.accepted
         if accepted is None or accepted.change is None:
@@ -223,7 +223,9 @@ class ReplicatedConfiguration:
         try:
             key_ring = self._environment.open_box(accepted.change)
         except BadPacket as error:
-            self._host.log("err", f"the new keys of version {accepted.change.version} cannot be read: {error}")
+            self._host.log(
+                "err", f"the new keys of configuration version {accepted.change.version} cannot be read: {error}"
+            )
             return
         if key_ring is not None:
             self._environment.accept_keys(key_ring)
@@ -231,8 +233,10 @@ class ReplicatedConfiguration:
     # --- callbacks from the node
 
     def configuration_checked(self, ident: bytes, configuration: ParseResult) -> None:
-        """Handle the result of parsing a configuration text for the request with the id `ident`: the configuration, an
-        error text, or None if this node is not listed."""
+        """Receive the result of the asynchronous request `ident` to parse a configuration text.
+
+        The result is the parsed configuration, an error text, or None if this node is not in the text's nodelist.
+        """
         self._store.configuration_checked(ident, configuration)
         self._proceed()
 
@@ -253,7 +257,7 @@ class ReplicatedConfiguration:
         self.membership_changed(change)
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Do nothing: the members are passed to `sync_init`."""
+        """Do nothing: this service handles a new membership when synchronization starts."""
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
         self._ring = ring
@@ -282,7 +286,10 @@ class ReplicatedConfiguration:
         """Handle a message. Raise BadPacket if it is invalid."""
         decoded = decode_changes(function, message)
         if sender not in self._members:
-            raise BadPacket("changes sender is no member", f"node {sender}")
+            raise BadPacket(
+                "changes sender is no member",
+                f"node {sender} sent a configuration change message but is not in the ring",
+            )
         if decoded.ring != self._ring or self._store.gone:
             return
         self._dispatch(sender, decoded)
@@ -369,8 +376,10 @@ class ReplicatedConfiguration:
     # --- making progress
 
     def _proceed(self) -> None:
-        """Advance all pending work: unsent messages, dry runs, the current vote, proposals and confirmation. Reentrant
-        calls from callbacks are ignored."""
+        """Advance all pending work on configuration changes: sending, dry runs, voting, proposing and rollback.
+
+        Reentrant calls from callbacks are ignored.
+        """
         if self._proceeding or self._store.gone:
             return
         self._proceeding = True
@@ -395,8 +404,11 @@ class ReplicatedConfiguration:
         return not settled or bool(self._proposals) or self._checks.waiting or bool(self._outbox)
 
     def _next_proposal(self) -> None:
-        """Propose the next change: first one that an earlier ring left undecided, then a rollback, then this node's own
-        proposals."""
+        """Propose the next configuration change to the ring.
+
+        A change that an earlier ring left undecided goes first, then an automatic rollback, then local clients'
+        requests.
+        """
         if self._attempts.current is not None:
             self._expire_proposals(self._attempts.current)
             return
@@ -413,7 +425,7 @@ class ReplicatedConfiguration:
             first = self._proposals.first
 
     def _expire_proposals(self, attempt: Attempt) -> None:
-        """Fail the local clients' configuration changes that have timed out while `attempt` is still being voted on."""
+        """Fail local clients' configuration changes that have timed out waiting for the running two-phase commit."""
         missing = sorted(set(attempt.voters) - attempt.prepared)
         waits = f"version {attempt.subject.version} is waiting for node {', '.join(map(str, missing))}"
         # By then the reasons for the rejection are known, although not all members have stored it.
@@ -431,8 +443,9 @@ class ReplicatedConfiguration:
         return self._host.nodeid == holders[0] and not self._environment.obstacle()
 
     def _advance_proposal(self, proposal: Proposal) -> bool:
-        """Multicast the first queued configuration change, fail it, or let it wait. Return True if it left the
-        queue.
+        """Process the first queued configuration change: multicast it if possible, or fail it if it cannot proceed.
+
+        Return True if it has been removed from the queue.
         """
         now, ledger, change = self._host.now, self._store.ledger, proposal.change
         in_doubt = self._synchronization.in_doubt
@@ -472,7 +485,7 @@ class ReplicatedConfiguration:
         return False
 
     def _with_next_version(self, change: Change) -> Change:
-        """Return the change numbered as the next version. May raise ConfigError or ValueError."""
+        """Return a copy of `change` with the next configuration version number. May raise ConfigError or ValueError."""
         version = self._synchronization.highest + 1
         return replace(change, version=version, text=with_version(change.text, version), proposer=self._host.nodeid)
 
@@ -483,7 +496,9 @@ class ReplicatedConfiguration:
         return True
 
     def _finish_decided_proposals(self) -> None:
-        """After synchronization, finish the proposals whose outcome is now in the history."""
+        """After synchronization, answer the local clients whose configuration changes turn out to be decided
+        already.
+        """
         for proposal in self._proposals.all():
             entry = self._store.history.outcome(proposal.change.ident)
             if entry is not None:

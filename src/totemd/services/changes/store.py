@@ -1,7 +1,8 @@
-"""One node's configuration versions: the active one, those on disk, and their parsed forms.
+"""Storage, parsing and activation of the cluster's configuration versions on one node.
 
-Durable data is written in order. Writes that only have to succeed eventually (a commit that other nodes know too) are
-retried until they do. Writes that must complete before they are announced (an accepted change) report their result.
+State files are written in order. The write of a committed change is retried until it succeeds, since other nodes have
+the change too. The write of this node's vote reports its result instead, because the vote may be sent only once it is
+on disk.
 """
 
 from collections.abc import Callable, Mapping
@@ -55,7 +56,9 @@ class ChangeStore:
             self.history.add(entry_of(ledger.current, "committed"))
         self.in_force = ledger.active.ident
         self._on_disk = [ledger]
-        """Snapshots of the configuration state: first the one known to be on disk, then those still being written."""
+        """Snapshots of this node's record of configuration versions: the one on disk, then those still being
+        written.
+        """
         self.gone = False
         """Whether this node has been removed from the cluster."""
         self._host = host
@@ -107,13 +110,13 @@ class ChangeStore:
             then(meaning)
 
     def meaning(self, change: Change | None) -> Configuration | None:
-        """Return a change's configuration if it has already been parsed."""
+        """Return the parsed form of the configuration text in `change`, or None if it has not been parsed yet."""
         return None if change is None else self._parsed.get(change.ident)
 
     # Persistence
 
     def store(self, name: str, data: bytes, done: Callable[[str | None], None] | None = None) -> None:
-        """Write a file. Without `done`, a failed write is retried until it succeeds."""
+        """Write a state file and pass the result to the callback `done`. With no callback, retry until it succeeds."""
         ticket = next(self._write_ids).to_bytes(8, "big")
         self._storing[ticket] = self._retry_on_error if done is None else done
         self._environment.store(name, data, ticket)
@@ -142,7 +145,9 @@ class ChangeStore:
             self._write_error = error
             self._host.set_timer(_STORE, STORE_AGAIN_S, self.store_all)
         elif self._write_error and not self._storing:
-            self._host.log("notice", "the configuration state has now been stored")
+            self._host.log(
+                "notice", "the configuration state has now been stored on disk, after earlier write failures"
+            )
             self._write_error = ""
 
     def accept(self, accepted: Accepted, done: Callable[[str | None], None]) -> None:
@@ -187,7 +192,10 @@ class ChangeStore:
     # Activation
 
     def commit(self, change: Change, configuration: Configuration | None, key_ring: bytes | None) -> None:
-        """Commit and activate `change`. `configuration` is None if this node is no longer listed."""
+        """Store and activate a committed configuration change.
+
+        `configuration` is its parsed text, or None if the change removes this node, which then stops.
+        """
         before = self.ledger
         if before.reverted:
             self.history.add(entry_of(before.current, "rolled-back"))
@@ -243,15 +251,17 @@ class ChangeStore:
         return old is not None and new is not None and can_go_back(old, new)
 
     def revert(self) -> None:
-        """Revert to the previous version until there is quorum again."""
+        """Roll back to the previous configuration on this node, provisionally, because the new one has no quorum."""
         self.ledger = replace(self.ledger, reverted=True)
         self.history.add(entry_of(self.ledger.current, "reverted"))
         self.store_all()
         self.enforce(None)
 
     def enforce(self, key_ring: bytes | None) -> None:
-        """Apply the active configuration version, and any new keys, to the running node and its files, unless that is
-        already done. The version's text must already be parsed."""
+        """Switch the running node and its files to the current configuration and to any new keys, if not yet done.
+
+        The version's text must already be parsed.
+        """
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:
             return

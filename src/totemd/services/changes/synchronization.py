@@ -33,8 +33,10 @@ from totemd.wire.changes import (
 
 @dataclass(slots=True, eq=False)
 class InDoubt:
-    """A configuration change that an earlier ring left undecided and may have committed. Of the members that have it,
-    the one with the lowest id proposes it again."""
+    """A configuration change whose two-phase commit was interrupted by a membership change.
+
+    The lowest-numbered member that has a copy proposes the change again.
+    """
 
     ident: bytes
     firm: bool
@@ -50,7 +52,7 @@ class _SyncState:
     states: dict[NodeId, State] = field(default_factory=dict)
     state_sent: bool = False
     accepted: Accepted | None = None
-    """This node's stored vote on the next configuration version, as reported in its STATE message."""
+    """This node's vote on a pending configuration change, as announced to the members during synchronization."""
     record_sent: bool = False
     conclusion: Conclusion | None = None
     target: Ledger | None = None
@@ -144,7 +146,7 @@ class Synchronization:
         sync.target, sync.entries = target, entries
 
     def finish(self) -> None:
-        """Activate the agreed version, now that all members are ready."""
+        """Activate the configuration version that the members have agreed on during synchronization."""
         sync, self._sync = self._sync, None
         if sync is None or sync.conclusion is None:
             return
@@ -154,7 +156,8 @@ class Synchronization:
             self._host.log(
                 "err",
                 f"the members had different contents for configuration version {conclusion.version}, created in "
-                "partitions that both had quorum; all members now use one of them: check the history",
+                "partitions that both had quorum; all members now use one of them: check the history "
+                "(totemctl cluster config history)",
             )
         if self._store.gone:
             return
@@ -176,7 +179,8 @@ class Synchronization:
             return
         self._host.log(
             "notice",
-            f"configuration version {target.current.version} was received from another member, replacing {before}",
+            f"configuration version {target.current.version} was received from another member, replacing "
+            f"version {before}",
         )
         try:
             key_ring = self._environment.open_box(target.current)
@@ -193,7 +197,10 @@ class Synchronization:
         return sync.conclusion
 
     def _parse_target(self, sync: _SyncState, conclusion: Conclusion) -> None:
-        """Parse the configuration that becomes active when synchronization ends. Stop the node if it is not listed."""
+        """Parse the configuration that becomes active when synchronization ends.
+
+        Stop this node if that configuration's nodelist omits it.
+        """
         if self._host.nodeid not in conclusion.lacking:
             ledger = self._store.ledger
         elif sync.target is not None:

@@ -1,4 +1,4 @@
-"""The configuration map, whose typed keys a node's clients and daemon share, and the statistics map."""
+"""The cmap service: a typed key/value store shared by a node's daemon and clients, and a map of statistics."""
 
 from totemd.services.cmap.live import LiveKeys
 from totemd.services.cmap.service import Cmap

@@ -6,17 +6,19 @@ from typing import Final
 from totemd.config.model import CmapEntry
 
 POLL_S: Final = 1.5
-"""Polling interval for tracked cmap keys whose values are otherwise computed only when read."""
+"""Interval at which computed cmap keys are refreshed while a client tracks them for changes."""
 
 
 class LiveKeys:
-    """A set of cmap keys under one prefix whose values are computed when read. `read` returns those whose value may
-    have changed."""
+    """A set of cmap keys under one prefix whose values are computed when read.
+
+    The callback `read` returns the current values; it may omit unchanged keys.
+    """
 
     def __init__(self, prefix: str, read: Callable[[], Mapping[str, CmapEntry]]) -> None:
         self.prefix = prefix
         self.read = read
 
     def concern(self, prefix: str) -> bool:
-        """Return whether any of these keys may start with `prefix`."""
+        """Return whether a cmap lookup for `prefix` could match any key in this set of computed keys."""
         return prefix.startswith(self.prefix) or self.prefix.startswith(prefix)

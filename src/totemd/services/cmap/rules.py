@@ -43,8 +43,11 @@ _READ_ONLY_KEYS: Final = frozenset(
 )
 
 _ADMINISTRATIVE_PREFIXES: Final = ("uidgid.", "quorum.device.")
-"""Prefixes of the keys that confer privileges: they grant access, or tell corosync-qdevice (run as root) what to
-connect to and run (heuristics.exec_NAME)."""
+"""Prefixes of the cmap keys that would let a client gain privileges by writing them.
+
+These keys grant access to the daemon, or tell corosync-qdevice, which runs as root, where to connect and which programs
+to run.
+"""
 
 _VOTING_KEYS: Final = frozenset(("quorum.expected_votes", "quorum.two_node", "quorum.cancel_wait_for_all"))
 
@@ -69,7 +72,10 @@ def is_read_only(key: str) -> bool:
 
 
 def is_administrative(key: str) -> bool:
-    """Return whether the key confers privileges: it names a file to write or a program to run, or grants access."""
+    """Return whether writing the cmap key could give a client privileges.
+
+    Such keys grant access, or name a file to write or a program to run.
+    """
     return key.startswith(_ADMINISTRATIVE_PREFIXES) or names_log_file(key)
 
 
@@ -79,7 +85,7 @@ def decides_quorum(key: str) -> bool:
 
 
 def is_public(key: str) -> bool:
-    """Return whether read-only users may see the key: the daemon publishes it, or it is a known directive.
+    """Return whether read-only users may see a cmap key: only daemon status and known corosync.conf options qualify.
 
     Other keys may be secrets of other programs, or secrets under a misspelled name.
     """
@@ -90,7 +96,10 @@ def is_public(key: str) -> bool:
 
 
 def check_key(key: str) -> None:
-    """Raise NAME_TOO_LONG (corosync's code for any bad name) unless the key is 3 to 255 of `A-Za-z0-9._-/:`."""
+    """Check that a cmap key name has 3 to 255 characters from `A-Za-z0-9._-/:`.
+
+    Otherwise raise ServiceError with NAME_TOO_LONG, corosync's code for any invalid name.
+    """
     if not CMAP_KEY_MIN <= len(key) <= CMAP_KEY_MAX:
         raise ServiceError(
             Code.NAME_TOO_LONG, f"a key name must have {CMAP_KEY_MIN} to {CMAP_KEY_MAX} characters, not {len(key)}"
@@ -99,7 +108,7 @@ def check_key(key: str) -> None:
 
 
 def why_missing(key: str) -> str:
-    """Return the error text for a missing key, mentioning it if the name is invalid."""
+    """Return the error text for a cmap key that does not exist. If the key's name is invalid, the text says why."""
     try:
         check_key(key)
     except ServiceError as error:
@@ -123,13 +132,13 @@ def checked(entry: CmapEntry) -> CmapEntry:
     if entry.type in _INTEGER_BITS:
         low, high = _range(entry.type)
         if type(value) is not int or not low <= value <= high:
-            raise _invalid_value(entry, f"a whole number from {low} to {high}")
+            raise _invalid_value(entry, f"the cmap value must be a whole number from {low} to {high}")
         return entry
     if entry.type is CmapType.STRING:
         return _checked_string(entry)
     if entry.type is CmapType.BINARY:
         if not isinstance(value, bytes) or len(value) > CMAP_VALUE_MAX:
-            raise _invalid_value(entry, f"at most {CMAP_VALUE_MAX} bytes")
+            raise _invalid_value(entry, f"the cmap value must be at most {CMAP_VALUE_MAX} bytes")
         return entry
     return _checked_float(entry)
 
@@ -137,30 +146,30 @@ def checked(entry: CmapEntry) -> CmapEntry:
 def _checked_string(entry: CmapEntry) -> CmapEntry:
     value = entry.value
     if not isinstance(value, str) or "\0" in value:
-        raise _invalid_value(entry, "text without NUL")
+        raise _invalid_value(entry, "the cmap value must be text without NUL")
     try:
         size = len(value.encode("utf-8"))
     except UnicodeEncodeError:
-        raise _invalid_value(entry, "text that can be encoded as UTF-8") from None
+        raise _invalid_value(entry, "the cmap value must be text that can be encoded as UTF-8") from None
     if size > CMAP_VALUE_MAX:
-        raise _invalid_value(entry, f"text of at most {CMAP_VALUE_MAX} bytes")
+        raise _invalid_value(entry, f"the cmap value must be text of at most {CMAP_VALUE_MAX} bytes, not {size}")
     return entry
 
 
 def _checked_float(entry: CmapEntry) -> CmapEntry:
     if type(entry.value) not in (int, float):
-        raise _invalid_value(entry, "a number")
+        raise _invalid_value(entry, "the cmap value must be a number")
     try:
         number = float(entry.value)
         if entry.type is CmapType.FLOAT:
             number = _FLOAT.unpack(_FLOAT.pack(number))[0]
     except OverflowError:
-        raise _invalid_value(entry, "a number that the type can hold") from None
+        raise _invalid_value(entry, "the cmap value must be a number within the floating-point type's range") from None
     return CmapEntry(entry.type, number)
 
 
 def _invalid_value(entry: CmapEntry, wanted: str) -> ServiceError:
-    return ServiceError(Code.INVALID_PARAM, f"a value of type {entry.type.name} must be {wanted}")
+    return ServiceError(Code.INVALID_PARAM, f"invalid value of type {entry.type.name}: {wanted}")
 
 
 def _range(kind: CmapType) -> tuple[int, int]:
@@ -169,7 +178,7 @@ def _range(kind: CmapType) -> tuple[int, int]:
 
 
 def adjusted(entry: CmapEntry, step: int) -> CmapEntry:
-    """Return the entry plus `step`, wrapped to the type's width. Raise INVALID_PARAM if it is not an integer."""
+    """Return an integer cmap entry incremented by `step`, wrapping on overflow. Raise INVALID_PARAM for other types."""
     if entry.type not in _INTEGER_BITS or not isinstance(entry.value, int):
         raise ServiceError(Code.INVALID_PARAM, f"cannot increment or decrement a key of type {entry.type.name}")
     low, high = _range(entry.type)
@@ -197,7 +206,7 @@ def size_of(key: str, entry: CmapEntry) -> int:
 
 
 def change_of(key: str, old: CmapEntry | None, new: CmapEntry | None) -> CmapChanged | None:
-    """Return the change event from `old` to `new`; None if they are equal."""
+    """Return the event for a cmap key whose value changes from `old` to `new`; None if the values are equal."""
     if old == new:
         return None
     kind = TrackKind.ADD if old is None else TrackKind.DELETE if new is None else TrackKind.MODIFY

@@ -1,10 +1,9 @@
-"""The cmap service: the map for clients and the daemon, and the exchange of config_version (chapter "Services").
+"""The cmap service: the key/value map of a node, and the check of config_version between nodes (chapter "Services").
 
-In each synchronization round every node announces its totem.config_version. A node with an older configuration than
-another member may not know all members, so it leaves. It decides this once, in its first round with other nodes.
-corosync nodes also decide in their first round, but leave whenever the versions differ, even if theirs is newer; in
-totemd only the older side leaves, so a node with a newer configuration can join safely. In both, a joining node never
-stops nodes that are already running.
+Every node announces its totem.config_version during synchronization. When a node first meets other nodes, it shuts down
+if one of them has a newer version, because its own nodelist may be incomplete. A corosync node shuts down whenever the
+versions differ, whereas a totemd node with a newer configuration may join. In both, a joining node never stops nodes
+that are already running.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -25,7 +24,7 @@ from totemd.wire import cmap as wire
 from totemd.wire.cmap import CmapReason
 
 _CONFIGURATION_PREFIXES: Final = ("logging.", "totem.", "nodelist.", "quorum.", "uidgid.config.", "nozzle.")
-"""Prefixes of keys from the configuration file. A reload deletes those that the new file lacks."""
+"""Prefixes of the cmap keys that mirror corosync.conf. A reload deletes such keys if the file no longer has them."""
 
 _DAEMON_PREFIXES: Final = ("runtime.", "internal_configuration.", "config.")
 """Prefixes of keys that the configuration file cannot set."""
@@ -53,7 +52,7 @@ class Cmap:
         self._trackers = Trackers()
         self._live: list[LiveKeys] = []
         self.statistics = Statistics(host)
-        """The statistics map (map 1)."""
+        """The read-only map of the stats.* keys (CMAP_MAP_STATS in libcmap)."""
         self._file_keys: frozenset[str] = frozenset()
         self._members: tuple[NodeId, ...] = ()
         self._versions: dict[NodeId, int] = {}
@@ -62,8 +61,7 @@ class Cmap:
         self._version_unsent = False
         """Whether a new config_version still has to be multicast."""
         self._checked = False
-        """Whether this node has already compared its config_version with other nodes', which it does only in its first
-        synchronization with them."""
+        """Whether the one-time comparison of this node's config_version with other members' has been done."""
 
     # requests of clients
 
@@ -122,10 +120,11 @@ class Cmap:
         return self._store.walk(prefix)
 
     def track(self, listener: Listener, key: str, kinds: TrackKind = ALL_KINDS, *, prefix: bool = False) -> int:
-        """Push `CmapChanged` events for a key, or for all keys with that prefix. Return a handle for `untrack`.
+        """Subscribe a client to changes of a cmap key, and return a handle for unsubscribing.
 
-        An invalid key name or an empty set of kinds is accepted, but never produces an event. ServiceError:
-        INVALID_PARAM (unknown kind), NO_RESOURCES.
+        If `prefix` is true, all keys that start with `key` are tracked. `kinds` selects additions, modifications or
+        deletions. An invalid key name or empty `kinds` is accepted, but never produces an event. ServiceError:
+        INVALID_PARAM (unknown bit in `kinds`), NO_RESOURCES (too many subscriptions).
         """
         self._refresh_live(key)
         handle = self._trackers.add(listener, key, kinds, prefix)
@@ -160,7 +159,7 @@ class Cmap:
     # for the daemon itself
 
     def add_live(self, keys: LiveKeys) -> None:
-        """Register keys that are updated only when read. Trackers are notified within 1.5 s."""
+        """Register cmap keys whose values are computed when read. Clients that track them see changes within 1.5 s."""
         self._live.append(keys)
         self._write(keys)
 
@@ -196,7 +195,9 @@ class Cmap:
             self._changed(change)
 
     def replace_configuration(self, entries: Mapping[str, CmapEntry]) -> None:
-        """Atomically replace the configuration file's keys. On a ServiceError, nothing changes.
+        """Atomically replace the cmap keys that come from corosync.conf with `entries`.
+
+        On a ServiceError, nothing changes.
 
         Keys in the file's sections that the new file lacks are deleted, even if a client set them. Keys that belong to
         the daemon (such as runtime.*) are left alone, even if the file has them. Trackers are notified once all changes
@@ -332,7 +333,7 @@ class Cmap:
         elif own and version < own:
             self._host.log(
                 "warning",
-                f"this node's configuration has config_version {own}, the others' at most {version}: "
+                f"this node's configuration has config_version {own}, but the other members have at most {version}: "
                 "copy the newer configuration file to them, then reload",
             )
 

@@ -23,7 +23,7 @@ _TIMER: Final = "statistics"
 
 
 class Source(Protocol):
-    """A provider of the keys under one prefix."""
+    """A part of the daemon that supplies the statistics keys under one prefix, and their values."""
 
     def names(self) -> Iterable[str]:
         """Return all keys in ASCII order. Generate them lazily: many clients may be iterating at once."""
@@ -36,8 +36,10 @@ class Source(Protocol):
 
 
 class Statistics:
-    """The cmap service's statistics map (map 1). It accepts the same requests as the configuration map, but its keys
-    are read-only and computed on demand."""
+    """The cmap service's map of the stats.* keys.
+
+    It accepts the same requests as the configuration map, but its keys are read-only and computed on demand.
+    """
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -47,7 +49,10 @@ class Statistics:
         self._polled: dict[int, _Polled] = {}
 
     def add_source(self, prefix: str, source: Source, *, cleared_by: str) -> None:
-        """Register `source` for the keys under `prefix`. Setting stats.clear.`cleared_by` (or .all) clears it."""
+        """Register `source` as the provider of the statistics keys under `prefix`.
+
+        Clients reset its counters by setting the key stats.clear.<cleared_by> or stats.clear.all.
+        """
         self._sources = dict(sorted([*self._sources.items(), (prefix, source)], key=itemgetter(0)))
         for word in (cleared_by, "all"):
             self._clears[word] = (*self._clears.get(word, ()), source)
@@ -58,7 +63,7 @@ class Statistics:
         """Return the key's current value. ServiceError: NOT_EXIST."""
         entry = self._find(key)
         if entry is None:
-            raise ServiceError(Code.NOT_EXIST, f"there is no key {key}")
+            raise ServiceError(Code.NOT_EXIST, f"there is no key {key} in the statistics map")
         return entry
 
     def set(self, key: str, entry: CmapEntry) -> None:
@@ -70,7 +75,7 @@ class Statistics:
             source.clear()
 
     def check_writable(self, key: str) -> None:
-        """Raise the ServiceError that `set` would raise for this key, if any."""
+        """Raise ServiceError unless `key` is one of the stats.clear.* keys, the only writable statistics keys."""
         self._cleared_by(key)
 
     def _cleared_by(self, key: str) -> str:
@@ -86,7 +91,7 @@ class Statistics:
         return known
 
     def delete(self, key: str) -> None:
-        """Always raise ServiceError: NOT_SUPPORTED for stats.clear keys, otherwise ACCESS."""
+        """Refuse to delete a statistics key. ServiceError: NOT_SUPPORTED for stats.clear.* keys, otherwise ACCESS."""
         if key.startswith(CLEAR_PREFIX):
             raise ServiceError(Code.NOT_SUPPORTED, f"{key} cannot be deleted; setting it clears statistics")
         raise ServiceError(Code.ACCESS, f"{key} is read-only")
@@ -108,12 +113,16 @@ class Statistics:
         return list(self.walk(prefix))
 
     def track(self, listener: Listener, key: str, kinds: TrackKind = ALL_KINDS, *, prefix: bool = False) -> int:
-        """Push `CmapChanged` events: for a key's value at most every 1.5 s, for a prefix as keys come and go.
+        """Subscribe a client to changes of a statistics key or key prefix, and return a handle for unsubscribing.
 
-        ServiceError: NOT_SUPPORTED (a prefix without both ADD and DELETE), INVALID_PARAM (unknown kind), NO_RESOURCES.
+        A single key's value is polled every 1.5 s. For a prefix, only added and deleted keys are reported.
+        ServiceError: NOT_SUPPORTED (`kinds` lacks ADD or DELETE for a prefix), INVALID_PARAM (unknown bit in `kinds`),
+        NO_RESOURCES (too many subscriptions).
         """
         if prefix and (TrackKind.ADD not in kinds or TrackKind.DELETE not in kinds):
-            raise ServiceError(Code.NOT_SUPPORTED, "a statistics prefix can only be tracked for ADD and DELETE")
+            raise ServiceError(
+                Code.NOT_SUPPORTED, "tracking statistics keys by prefix requires both the ADD and DELETE flags"
+            )
         handle = self._trackers.add(listener, key, kinds, prefix)
         if not prefix:
             if not self._polled:
@@ -134,7 +143,7 @@ class Statistics:
     # for the daemon itself
 
     def came(self, keys: Iterable[str]) -> None:
-        """Notify the clients that track a key prefix of statistics keys that have just been added."""
+        """Report newly added statistics `keys` to the clients that track a matching prefix."""
         if self._trackers:
             for key in keys:
                 entry = self._find(key)
@@ -142,7 +151,7 @@ class Statistics:
                     self._trackers.notify_prefix_trackers(CmapChanged(TrackKind.ADD, key, entry, None))
 
     def goes(self, keys: Iterable[str]) -> None:
-        """Notify the clients that track a key prefix of statistics keys that are about to be removed."""
+        """Report the removal of statistics `keys` to the clients that track a matching prefix. Call before removing."""
         if self._trackers:
             for key in keys:
                 entry = self._find(key)

@@ -9,7 +9,7 @@ from totemd.services.cmap.tracking import CmapChanged, TrackKind
 
 
 class Store:
-    """A sorted map without validation: callers check names and values."""
+    """The cmap's keys and values, sorted by key. Callers must validate names and values."""
 
     def __init__(self) -> None:
         self._entries: dict[str, CmapEntry] = {}

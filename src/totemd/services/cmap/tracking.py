@@ -12,7 +12,7 @@ from totemd.services.base import Listener
 
 
 class TrackKind(IntFlag):
-    """Kinds of changes, with the bits of cmap_track_add(3)."""
+    """The kinds of cmap key change that a client can track, with the flag values of cmap_track_add(3)."""
 
     DELETE = 1
     MODIFY = 2
@@ -24,7 +24,7 @@ ALL_KINDS = TrackKind.DELETE | TrackKind.MODIFY | TrackKind.ADD
 
 @record
 class CmapChanged:
-    """A key was added (`old` is None), modified or deleted (`new` is None); `kind` is exactly one kind."""
+    """The event for an added, modified or deleted cmap key. `old` is None if added, and `new` is None if deleted."""
 
     kind: TrackKind
     key: str
@@ -50,7 +50,7 @@ class _Tracker:
 
 
 class Trackers:
-    """All trackers, by handle. They are notified in order of registration."""
+    """The clients' subscriptions to cmap key changes, by handle. They are notified in order of registration."""
 
     def __init__(self) -> None:
         self._trackers: dict[int, _Tracker] = {}
@@ -99,13 +99,13 @@ class Trackers:
                 tracker.listener.push(change)
 
     def notify_prefix_trackers(self, change: CmapChanged) -> None:
-        """Push the change to the matching prefix trackers."""
+        """Send a cmap change event to the clients that track a prefix of the changed key."""
         for tracker in list(self._trackers.values()):
             if tracker.prefix and tracker.wants(change):
                 tracker.listener.push(change)
 
     def notify_tracker(self, handle: int, change: CmapChanged) -> None:
-        """Push the change to one tracker, if it exists and matches."""
+        """Send a cmap change event to the subscription `handle`, if that exists and covers the change."""
         tracker = self._trackers.get(handle)
         if tracker is not None and tracker.wants(change):
             tracker.listener.push(change)

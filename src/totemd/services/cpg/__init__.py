@@ -16,7 +16,7 @@ from totemd.services.cpg.service import Cpg
 from totemd.wire.cpg import CpgFragment, CpgReason
 
 TotemConfigurationChanged = TotemMembershipChanged
-"""Alias kept for compatibility with the first release."""
+"""The former name of `TotemMembershipChanged`, kept for compatibility with the first release."""
 
 __all__ = [
     "Cpg",

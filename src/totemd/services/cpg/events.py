@@ -64,8 +64,11 @@ class CpgPartialDelivered:
 
 @record
 class CpgMembershipChanged:
-    """Event: a process group's membership has changed. `members` is ascending. A process that left appears only in
-    `left`, even in the event sent to that process itself."""
+    """Event: a process group's membership has changed.
+
+    `members` is sorted by node id and pid. A process that left appears only in `left`, even in the event sent to that
+    process itself.
+    """
 
     group: bytes
     members: tuple[CpgMember, ...]
@@ -75,7 +78,7 @@ class CpgMembershipChanged:
 
 @record
 class TotemMembershipChanged:
-    """A new ring of nodes, after synchronization: every group's membership is up to date."""
+    """The event that tells cpg clients the members of a new ring. It is sent after all groups have been updated."""
 
     ring: RingId
     members: tuple[NodeId, ...]

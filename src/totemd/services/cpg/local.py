@@ -1,4 +1,4 @@
-"""This node's group processes: the (group, pid) that each listener represents, and its join state.
+"""Tracks which local clients are in which process groups, and how far each join or leave has progressed.
 
     UNJOINED -> JOIN_STARTED -> JOIN_COMPLETED -> LEAVE_STARTED -> UNJOINED
              join()      own join delivered  leave()    own leave delivered
@@ -41,9 +41,9 @@ class LocalProcess:
 
     def __init__(self, endpoint: Listener, group: bytes, pid: int, initial_configuration: bool) -> None:
         self.endpoint: Listener | None = endpoint
-        """The client's listener; None after it has disconnected."""
+        """The receiver of this client's cpg events; None after the client has disconnected."""
         self.push_run: TakeRun | None = getattr(endpoint, "push_run", None)
-        """The listener's method for batch delivery, if it has one."""
+        """The callback that delivers a batch of cpg messages to this client; None if it takes them only one by one."""
         self.group = group
         self.pid = pid
         self.state = EndpointState.JOIN_STARTED
@@ -54,9 +54,11 @@ class LocalProcess:
         """Whether the group's membership has changed since this process sent the first fragment of a fragmented
         message. It must then start that message again."""
         self.unsent_leave: CpgReason | None = None
-        """The cpg reason code of this process's leave message, while that waits to be sent; otherwise None."""
+        """The reason code for this process's departure from its group, if the leave message is still unsent; else
+        None.
+        """
         self.head = b""
-        """The cached message header for a payload of `head_size` bytes."""
+        """The encoded header of this process's last multicast, reused while the payload size stays the same."""
         self.head_size = -1
 
     @property
@@ -65,16 +67,14 @@ class LocalProcess:
 
 
 class LocalProcesses:
-    """All local processes, indexed by listener identity, by (group, pid), and by the group they receive from."""
+    """The cpg group members on this node, indexed by client, by (group, pid) and by group."""
 
     def __init__(self) -> None:
         self.by_endpoint: dict[int, LocalProcess] = {}
-        """The local group members, keyed by `id()` of their client's listener.
-
-        This index and `hearing`, the receivers by group, are public for speed. Callers must not modify them.
-        """
+        """The local group members, keyed by `id()` of their client's listener. Public for speed; do not modify."""
         self._by_key: dict[tuple[bytes, int], LocalProcess] = {}
         self.hearing: dict[bytes, tuple[LocalProcess, ...]] = {}
+        """The local processes that receive each group's messages, by group name. Public for speed; do not modify."""
 
     def __len__(self) -> int:
         return len(self._by_key)
@@ -88,15 +88,17 @@ class LocalProcesses:
         return self._by_key.get((group, pid))
 
     def hearers(self, group: bytes) -> tuple[LocalProcess, ...]:
-        """Return the group's local receivers: connected processes whose join has been delivered."""
+        """Return the local processes that receive messages to `group`: those that have joined and are still
+        connected.
+        """
         return self.hearing.get(group, ())
 
     def listeners(self) -> list[Listener]:
-        """Return the connected listeners that have started to join, in join order."""
+        """Return the event receivers of all connected clients that are in a group or joining one, in join order."""
         return [process.endpoint for process in self._by_key.values() if process.endpoint is not None]
 
     def joined(self) -> list[LocalProcess]:
-        """Return the processes whose join has been delivered, in join order."""
+        """Return the local processes whose group join the ring has delivered, in join order."""
         return [process for process in self._by_key.values() if process.joined]
 
     def add(self, process: LocalProcess) -> None:
@@ -106,7 +108,10 @@ class LocalProcesses:
         self._by_key[process.key] = process
 
     def complete_join(self, process: LocalProcess) -> None:
-        """Mark the process's join as delivered. If it has started to leave meanwhile, it keeps leaving."""
+        """Start delivering group messages to a local process, now that the ring has delivered its join message.
+
+        A leave that the process has requested meanwhile stays in progress.
+        """
         process.joined = True
         if process.state is EndpointState.JOIN_STARTED:
             process.state = EndpointState.JOIN_COMPLETED
@@ -114,7 +119,7 @@ class LocalProcesses:
             self.hearing[process.group] = (*self.hearers(process.group), process)
 
     def detach(self, endpoint: Listener) -> LocalProcess | None:
-        """Stop delivering to a disconnected client. Return its process, if it had one."""
+        """Stop delivering to a disconnected client. Return its group membership, or None if it was in no group."""
         process = self.by_endpoint.pop(id(endpoint), None)
         if process is not None:
             process.endpoint = None
@@ -122,7 +127,7 @@ class LocalProcesses:
         return process
 
     def retire(self, process: LocalProcess) -> None:
-        """Remove a process that has left its group, so that its listener may join again."""
+        """Forget a local process that has left its group, so that the client may join a group again."""
         self._stop_delivery(process)
         del self._by_key[process.key]
         process.state = EndpointState.UNJOINED

@@ -17,7 +17,7 @@ def _sort_key(member: CpgMember) -> tuple[NodeId, int]:
 
 
 class _Group:
-    """One group's members, ascending, and how many of them each node has."""
+    """The member processes of one cpg group, sorted by node id and pid, with a count of members per node."""
 
     __slots__ = ("counts", "known", "members")
 
@@ -28,7 +28,7 @@ class _Group:
 
 
 class ProcessTable:
-    """A set of (group, nodeid, pid) triples, with the orderings that the service needs."""
+    """The cluster-wide table of cpg group members, as a set of (group, nodeid, pid) triples."""
 
     def __init__(self) -> None:
         self._groups: dict[bytes, _Group] = {}
@@ -73,9 +73,14 @@ class ProcessTable:
         if (name, nodeid, pid) in self:
             return False
         if self.count_of(nodeid) >= CPG_PROCESSES_PER_NODE_MAX:
-            raise BadPacket("cpg too many processes", f"node {nodeid}")
+            raise BadPacket(
+                "cpg too many processes",
+                f"node {nodeid} has reached the limit of {CPG_PROCESSES_PER_NODE_MAX} group members",
+            )
         if self._total >= CPG_PROCESSES_MAX:
-            raise BadPacket("cpg too many processes", "in the cluster")
+            raise BadPacket(
+                "cpg too many processes", f"the limit of {CPG_PROCESSES_MAX} group members in the cluster is reached"
+            )
         group = self._groups.setdefault(name, _Group())
         group.known.add((nodeid, pid))
         insort(group.members, CpgMember(nodeid, pid), key=_sort_key)

@@ -18,8 +18,10 @@ class Round:
         self._announced: dict[NodeId, set[tuple[bytes, int]]] = {}
 
     def next_join_list(self, local: LocalProcesses) -> JoinList | None:
-        """Return the next batch of local processes to announce during synchronization; None when all are sent. The same
-        batch is returned until `sent` is called."""
+        """Return the next batch of local group members to announce during synchronization; None when all are sent.
+
+        The same batch is returned until `sent` is called.
+        """
         # Skip disconnected clients; check before every message, since a client may die between two. Still announce
         # processes that are merely leaving: their earlier messages are still queued, and all nodes would drop them.
         unsent = local.joined() if self._unsent is None else self._unsent
@@ -28,22 +30,28 @@ class Round:
         return JoinList(tuple(JoinListEntry(process.pid, process.group) for process in chunk)) if chunk else None
 
     def sent(self, joins: JoinList) -> None:
-        """Record that the list from the last `next_join_list` has been queued."""
+        """Mark the local group members in `joins` as announced to the ring in this synchronization."""
         assert self._unsent is not None
         del self._unsent[: len(joins.entries)]
 
     def announce(self, sender: NodeId, joins: JoinList) -> None:
-        """Record a member's processes, ignoring non-members. Raise BadPacket if there are too many."""
+        """Record the group processes that node `sender` announces during synchronization.
+
+        Ignore a sender outside the ring. Raise BadPacket if the limit of processes per node is exceeded.
+        """
         if sender not in self._members:
             return
         announced = self._announced.setdefault(sender, set())
         for entry in joins.entries:
             if len(announced) >= CPG_PROCESSES_PER_NODE_MAX and (entry.group, entry.pid) not in announced:
-                raise BadPacket("cpg too many processes", f"node {sender}")
+                raise BadPacket(
+                    "cpg too many processes",
+                    f"node {sender} announced more than {CPG_PROCESSES_PER_NODE_MAX} group members",
+                )
             announced.add((entry.group, entry.pid))
 
     def announcers(self) -> list[NodeId]:
-        """Return the nodes that have announced processes, ascending."""
+        """Return the sorted ids of the nodes that have announced their group processes in this synchronization."""
         return sorted(self._announced)
 
     def announced_by(self, nodeid: NodeId) -> set[tuple[bytes, int]]:

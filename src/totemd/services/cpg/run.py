@@ -13,7 +13,7 @@ from totemd.services.cpg.events import CpgDelivered
 from totemd.wire.cpg import MCAST_OVERHEAD, is_mcast, read_mcast_head
 
 HEADS_MAX: Final = 1024
-"""Size of the header cache, which needs one entry per sending process and message size."""
+"""Maximum number of cached cpg message headers. Each combination of sending process and message size needs one."""
 
 
 class McastHead:
@@ -27,10 +27,9 @@ class McastHead:
         self.size = size
         """The payload size in bytes."""
         self.encoded = b""
+        """The cached encoding of this cpg message header for libcpg clients."""
         self.mapped = b""
-        """This header as encoded for clients of totemd's own socket, cached. `encoded` is the same for libcpg
-        clients.
-        """
+        """The cached encoding of this cpg message header for clients of totemd's native socket."""
 
 
 class McastHeads:
@@ -43,7 +42,10 @@ class McastHeads:
         self._last_bytes = b""
 
     def read(self, sender: NodeId, bodies: list[bytes]) -> list[McastHead] | None:
-        """Return the decoded headers of cpg messages; None unless all are valid, unfragmented client multicasts."""
+        """Decode the headers of a batch of cpg messages.
+
+        Return None if any message is not a valid, unfragmented client multicast.
+        """
         head, head_bytes = self._last, self._last_bytes
         if sender != self._last_sender:
             head = None

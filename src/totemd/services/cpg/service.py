@@ -85,11 +85,14 @@ class Cpg:
         self._round: Round | None = None
         self._heads = McastHeads()
         self._on_all_left: Callable[[], None] | None = None
-        """Callback for when no local process is left; set when the node starts to shut down."""
+        """The callback that continues the daemon's shutdown once all local clients have left their groups.
+
+        None until shutdown starts.
+        """
         self._observers: dict[bytes, Callable[[set[NodeId]], None]] = {}
 
     def observe(self, group: bytes, observer: Callable[[set[NodeId]], None]) -> None:
-        """Call `observer` with the nodes that have a process in `group`, after each change of the group."""
+        """Register a callback for membership changes of `group`. It gets the ids of the nodes with a process in it."""
         self._observers[group] = observer
 
     # requests
@@ -100,11 +103,13 @@ class Cpg:
         self._connected[id(endpoint)] = endpoint
 
     def join(self, endpoint: Listener, group: bytes, pid: int, *, initial_configuration: bool = False) -> None:
-        """Start joining a group. A `CpgMembershipChanged` with the process in `joined` signals completion.
+        """Start joining a client to a process group. The client gets a group membership event when the join completes.
 
-        With `initial_configuration`, a `TotemMembershipChanged` follows it. ServiceError: NAME_TOO_LONG; INVALID_PARAM
-        (pid); EXIST (the process is in the group, or the listener is in a group); BUSY (the listener is still leaving);
-        TRY_AGAIN (the process is still leaving, queue full, synchronizing); NO_RESOURCES (too many processes).
+        With `initial_configuration`, it then also gets the current ring membership.
+
+        ServiceError: NAME_TOO_LONG (group name); INVALID_PARAM (pid); EXIST (the pid is in this group, or the client is
+        in any group); BUSY (the client is still leaving a group); TRY_AGAIN (the pid is still leaving this group, the
+        send queue is full, or the ring is synchronizing); NO_RESOURCES (too many processes).
         """
         if len(group) > CPG_NAME_MAX:
             raise ServiceError(
@@ -123,7 +128,7 @@ class Cpg:
         if other is not None or (group, self._host.nodeid, pid) in self._table:
             raise ServiceError(Code.TRY_AGAIN, f"process {pid} of this node is still leaving the group")
         if self._on_all_left is not None:
-            raise ServiceError(Code.TRY_AGAIN, "the daemon is stopping")
+            raise ServiceError(Code.TRY_AGAIN, "cannot join the group: the daemon is stopping")
         if len(self._local) >= CPG_PROCESSES_PER_NODE_MAX or len(self._table) >= CPG_PROCESSES_MAX:
             raise ServiceError(
                 Code.NO_RESOURCES,
@@ -134,10 +139,10 @@ class Cpg:
         self._local.add(LocalProcess(endpoint, group, pid, initial_configuration))
 
     def leave(self, endpoint: Listener, *, while_joining: bool = False) -> None:
-        """Start leaving the group. A final `CpgMembershipChanged` with the process in `left` signals completion.
+        """Start removing a client from its process group. The client gets a last membership event when it has left.
 
-        A leave that cannot be queued now is sent later. ServiceError: NOT_EXIST (not joined, or already leaving); BUSY
-        (the join is still in progress and `while_joining`, which queues the leave after it, is not set).
+        If the leave message cannot be queued now, it is sent later. Leaving before the join has completed requires
+        `while_joining`. ServiceError: NOT_EXIST (not joined, or already leaving); BUSY (still joining).
         """
         process = self._local.of(endpoint)
         if process is None or process.state is EndpointState.LEAVE_STARTED:
@@ -154,8 +159,10 @@ class Cpg:
             self._begin_leave(process, CpgReason.PROC_DOWN)
 
     def dismiss(self, gone: Callable[[], None]) -> bool:
-        """Disconnect all clients for shutdown. Return False if there are no local processes; otherwise return True and
-        call `gone` when they have left their groups."""
+        """Disconnect all cpg clients because the daemon is stopping, and return whether any must still leave a group.
+
+        If so, the callback `gone` is called once all have left.
+        """
         for endpoint in (*self._connected.values(), *self._local.listeners()):
             self.disconnect(endpoint)
         self._on_all_left = gone
@@ -182,10 +189,10 @@ class Cpg:
             self.multicast(endpoint, data)
 
     def multicast_all(self, endpoint: Listener, data: Sequence[Buffer], *, fill: bool = True) -> int:
-        """Send messages of at most CPG_DATA_MAX bytes each, in agreed order. Return how many were queued.
+        """Multicast several messages to a client's group in agreed order, and return how many were queued.
 
-        Messages are queued from the first on. Without `fill`, stop when the queue is nearly full. To learn why a
-        message was not queued, pass it to `multicast`.
+        Each may have up to CPG_DATA_MAX bytes. Queueing stops at the first message that does not fit. If `fill` is
+        false, part of the send queue is left free. To learn why a message was not queued, pass it to `multicast`.
         """
         process = self._local.by_endpoint.get(id(endpoint))
         if process is None or process.state not in _SENDING_STATES:
@@ -202,10 +209,10 @@ class Cpg:
     def partial_multicast(
         self, endpoint: Listener, fragment: bytes, kind: CpgFragment, total: int, *, safe: bool = False
     ) -> None:
-        """Send a fragment of a message of `total` bytes to the listener's group; `safe` is as for `multicast`.
+        """Multicast one fragment of a large message to a client's group. `total` is the whole message's size in bytes.
 
-        ServiceError: as for `multicast`; INVALID_PARAM (total); INTERRUPT (the membership has changed since the first
-        fragment, so start again).
+        `safe` requests safe delivery. ServiceError: those of `multicast`; INVALID_PARAM (invalid `total`); INTERRUPT
+        (the membership has changed since the first fragment, so the whole message must be sent again).
         """
         process = self._sending_process(endpoint)
         if len(fragment) > CPG_DATA_MAX:
@@ -227,7 +234,7 @@ class Cpg:
             process.interrupted = False
 
     def state(self, endpoint: Listener) -> EndpointState:
-        """Return the listener's join state."""
+        """Return whether a client is outside any group, joining one, a member, or leaving."""
         process = self._local.of(endpoint)
         return EndpointState.UNJOINED if process is None else process.state
 
@@ -257,9 +264,9 @@ class Cpg:
 
     def _multicast(self, message: bytes, *, safe: bool = False) -> None:
         if self._host.sync_in_progress:
-            raise ServiceError(Code.TRY_AGAIN, "the ring is synchronizing")
+            raise ServiceError(Code.TRY_AGAIN, "cannot send to the group while the ring is synchronizing; try again")
         if not self._host.multicast(message, safe=safe):
-            raise ServiceError(Code.TRY_AGAIN, "the send queue is full")
+            raise ServiceError(Code.TRY_AGAIN, "cannot send to the group: the send queue is full; try again")
 
     def _begin_leave(self, process: LocalProcess, reason: CpgReason) -> None:
         process.state = EndpointState.LEAVE_STARTED
@@ -311,7 +318,7 @@ class Cpg:
         return heads[0] if heads else None
 
     def receive_known(self, sender: NodeId, head: McastHead, message: bytes) -> None:
-        """Deliver a client multicast to the local group members, given its header as already decoded by `head_of`."""
+        """Deliver a cpg multicast whose header is already decoded to the group's local members."""
         self._deliver_run(sender, head.group, [head], [message])
 
     def who_hears(self, sender: NodeId, group: bytes) -> list[Listener] | None:
@@ -389,7 +396,9 @@ class Cpg:
                 process.endpoint.push(event)
 
     def whispered(self, sender: NodeId, pid: int, group: bytes, data: bytes) -> None:
-        """Deliver an unordered unicast to the group's local processes."""
+        """Deliver a cpg message that was sent only to this node, outside the total order, to the group's local
+        members.
+        """
         hearers = self._local.hearers(group)
         if hearers and self._accepts_sender(sender, group):
             event = CpgWhispered(group, sender, pid, data)
@@ -422,7 +431,10 @@ class Cpg:
 
     def _receive_down_list(self, sender: NodeId, message: bytes) -> None:
         down = wire.decode_down_list(message)
-        self._host.log("debug", f"cpg: node {sender} lost {len(down.left)} of {down.old_members} members")
+        self._host.log(
+            "debug",
+            f"cpg: node {sender} reports that it lost {len(down.left)} of {down.old_members} members of its last ring",
+        )
 
     def _receive_down_list_old(self, sender: NodeId, message: bytes) -> None:
         wire.decode_down_list_old(message)

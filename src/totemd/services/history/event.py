@@ -26,7 +26,9 @@ _KIND: Final = re.compile(r"[a-z][a-z_]{0,39}")
 
 
 class EventKind(StrEnum):
-    """The event kinds that this version records. Clients and other nodes see the values: never change them.
+    """The kinds of event that are recorded in the cluster history.
+
+    Clients and other nodes see the values: never change them.
 
     Later versions may add kinds.
     """
@@ -52,7 +54,7 @@ class EventKind(StrEnum):
 
 @record
 class HistoryEvent:
-    """The `number`-th event that `node` has recorded."""
+    """One event in the cluster history, identified by the recording `node` and that node's sequence `number`."""
 
     node: NodeId
     number: int
@@ -60,14 +62,17 @@ class HistoryEvent:
     """Seconds since 1970, by the recording node's clock."""
     kind: str
     nodes: tuple[NodeId, ...]
-    """The nodes that the event concerns; empty for the whole ring."""
+    """The ids of the nodes that the event is about. Empty if it is about the whole ring."""
     text: str
     details: Mapping[str, object]
-    """Structured, JSON-compatible data about the cause."""
+    """Machine-readable details of the event, such as its cause, as JSON-compatible data."""
 
 
 def encode_event(event: HistoryEvent) -> bytes:
-    """Encode an event without its node and number, which are stored separately. Omit details that are too large."""
+    """Serialize a history event, omitting its details if they are too large.
+
+    The recording node's id and the event's sequence number are not included: the caller stores them.
+    """
     head = [round(event.time, 3), event.kind, event.nodes, event.text[:TEXT_MAX]]
     data: bytes = msgpack.packb([*head, event.details])
     return data if len(data) <= HISTORY_EVENT_BYTES_MAX else msgpack.packb([*head, {}])
@@ -87,7 +92,9 @@ def decode_event(node: NodeId, number: int, data: object) -> HistoryEvent:
         raise
     except Exception as error:
         # msgpack raises many exception types, and missing or mistyped fields raise the usual built-in ones.
-        raise BadPacket("bad event of the history", f"{type(error).__name__}: {error}"[:200]) from None
+        raise BadPacket(
+            "bad event of the history", f"cannot decode the event: {type(error).__name__}: {error}"[:200]
+        ) from None
     return HistoryEvent(node, number, float(time), kind, tuple(nodes), text, details)
 
 

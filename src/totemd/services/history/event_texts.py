@@ -7,7 +7,7 @@ from totemd.ids import NodeId
 from totemd.totem.causes import Departure
 
 SHOWN_MAX: Final = 40
-"""Maximum number of nodes named in a list."""
+"""Maximum number of node ids that a history event's text lists; the rest appear as "and N more" at the end."""
 
 _DEPARTURE_TEXTS: Final = {
     Departure.LEFT: ("left cleanly", "left cleanly"),
@@ -48,9 +48,10 @@ def membership_text(
     cuts: Collection[tuple[NodeId, NodeId]],
     cause: str,
 ) -> str:
-    """Describe who left and how, who joined, and the current members; if none changed, why a new ring formed.
+    """Return the history text for a membership change: which nodes left and why, which joined, and the new members.
 
-    `cuts` are the broken links, as (sender, receiver) pairs.
+    If the members are unchanged, the text gives the `cause` of the new ring. `cuts` are the broken links, as (sender,
+    receiver) pairs.
     """
     back = set(joined) & left.keys()
     # Do not describe a node that has already returned as unreachable.
@@ -79,7 +80,7 @@ def _departures(left: Mapping[NodeId, Departure], cuts: Collection[tuple[NodeId,
 
 
 def _cut_off(nodeid: NodeId, cuts: Collection[tuple[NodeId, NodeId]]) -> str:
-    """Describe from which nodes a node is cut off, and in which direction."""
+    """Return a sentence that names the peers to which node `nodeid` has broken links, and the failing directions."""
     unheard = {sender for sender, receiver in cuts if receiver == nodeid}
     unreached = {receiver for sender, receiver in cuts if sender == nodeid}
     ways = []

@@ -25,13 +25,15 @@ PIECE_BYTES: Final = 8 * 1024
 """Maximum total size of the history events in one message. A single larger event is sent alone."""
 
 STATE_TIMEOUT_S: Final = 5.0
-"""How long to wait for all members to announce which history events they have (STATE), before sending missing events
-anyway."""
+"""How long a new ring waits for all members to announce which history events they have.
+
+After that, missing events are sent to those that have announced.
+"""
 
 _STATE_TIMER: Final = "patience"
 
 LatestNumbers: TypeAlias = dict[NodeId, int]
-"""The number of the latest event that a member has, per originating node."""
+"""A map from node id to the sequence number of the latest history event known from that node."""
 
 
 class Function(IntEnum):
@@ -43,18 +45,19 @@ class Store(Protocol):
     """The operations on the local history that replication between members needs."""
 
     def lasts(self) -> LatestNumbers:
-        """Return, for each originating node, the number of its latest event that this node has."""
+        """Return a map from node id to the sequence number of the latest history event stored here from that node."""
 
     def after(self, node: NodeId, number: int) -> Iterable[Entry]:
-        """Return the events recorded by `node` with numbers above `number`, including own events stored but not yet
-        sent.
+        """Return the history events of `node` whose sequence numbers exceed `number`.
+
+        For the local node, this includes events that are on disk but not yet replicated.
         """
 
     def take(self, node: NodeId, entries: Iterable[Entry]) -> None:
-        """Append received events that originated on `node`. They must follow the last one stored locally."""
+        """Append received history events to the local copy of `node`'s log. They must follow that log's last event."""
 
     def settle(self) -> None:
-        """Treat this node's stored events as replicated. Called when no other member supports the event history."""
+        """Mark this node's stored history events as needing no replication, because no other member keeps a history."""
 
 
 class Exchange:
@@ -69,19 +72,21 @@ class Exchange:
         self._ring = NO_RING
         self._members: tuple[NodeId, ...] = ()
         self._transitional: tuple[NodeId, ...] = ()
-        """The members that come from the same ring as this node."""
+        """The members of the last transitional configuration: those that were in this node's previous ring too."""
         self._positions: dict[NodeId, LatestNumbers] = {}
-        """Each member's position in the history: the number of the latest event that it has from each node. Members
-        with equal positions share one object."""
-        self._announces_for: tuple[NodeId, ...] = ()
-        """The members whose latest event numbers this node still has to announce in the new ring.
+        """For each member, which history events it has: a map from recording node to latest sequence number.
 
-        When partitions merge, one node announces for all members of its partition if they have the same events.
+        Members with equal maps share one object.
+        """
+        self._announces_for: tuple[NodeId, ...] = ()
+        """The members on whose behalf this node must tell the new ring which history events they have.
+
+        When partitions merge, one node speaks for its whole partition if all nodes in it have the same events.
         """
         self._common: LatestNumbers = {}
-        """The latest event number per originating node, if this node announces them for its whole former partition."""
+        """The history that all members of this node's previous ring share, as the latest event number per node."""
         self._sending = False
-        """Whether an EVENTS message from this node is waiting for delivery."""
+        """Whether this node has multicast history events that the ring has not delivered yet."""
         self._awaiting_states = False
 
     def membership_changed(self, change: RingMembership) -> None:
@@ -115,7 +120,7 @@ class Exchange:
         self.go_on()
 
     def go_on(self) -> bool:
-        """Send the next pending message, if any. Return False if the send queue is full."""
+        """Multicast the next history replication message, if one is due. Return False if the send queue is full."""
         if self._host.sync_in_progress or self._sending:
             return True
         if not any(self._replicates(member) for member in self._members if member != self._host.nodeid):
@@ -194,9 +199,9 @@ class Exchange:
         return list({id(lasts): lasts for lasts in self._positions.values()}.values())
 
     def _share_equal_positions(self) -> None:
-        """Deduplicate the members' tables of latest event numbers, so that equal tables can be compared by identity.
+        """Make members that have the same history events share one table of latest event numbers.
 
-        Comparing them by value is slow with many nodes.
+        The tables can then be compared by identity; comparing them by value is slow with many nodes.
         """
         distinct: list[LatestNumbers] = []
         for member, lasts in self._positions.items():
@@ -209,8 +214,10 @@ class Exchange:
     # Choosing what to send
 
     def _next_chunk(self) -> tuple[NodeId, int, list[Entry]] | None:
-        """Return the next chunk of history events that this member must send, as (originating node, number of the event
-        before the chunk, events); None if there is nothing to send."""
+        """Return the next batch of history events that this node must multicast, or None if there is none.
+
+        The result is (id of the recording node, sequence number preceding the batch, events).
+        """
         me, positions = self._host.nodeid, self._positions
         if me not in positions or (self._awaiting_states and not all(map(self._has_announced, self._members))):
             return None
@@ -231,8 +238,10 @@ class Exchange:
         return member in self._positions or not self._takes_part(member)
 
     def _sender_of(self, node: NodeId, last: int) -> NodeId:
-        """Return the member that must send the events of `node` up to number `last`: that node itself if it has them,
-        otherwise the member with the lowest id that does."""
+        """Choose the member that sends the history events recorded by `node` to the members that lack them.
+
+        The sender must have the events up to sequence number `last`. `node` itself is preferred, then the lowest id.
+        """
         having = [member for member, lasts in self._positions.items() if lasts.get(node, 0) == last]
         return node if node in having else min(having)
 

@@ -1,4 +1,4 @@
-"""The bounded log of one node's events. It is identical on all nodes that have received all of them."""
+"""The size-limited log of the history events that one node has recorded. Every node keeps a replica of it."""
 
 from collections import deque
 from collections.abc import Iterable, Iterator
@@ -18,7 +18,7 @@ ENTRY_OVERHEAD: Final = 16
 
 @record
 class Entry:
-    """An encoded event, with the fields that queries filter on."""
+    """A serialized history event, with its number, time and kind kept decoded for filtering."""
 
     number: int
     time: float
@@ -27,7 +27,7 @@ class Entry:
 
     @property
     def size_bytes(self) -> int:
-        """The size that counts towards the log's limit."""
+        """The event's size in bytes including storage overhead, as counted against the history's size limit."""
         return len(self.data) + ENTRY_OVERHEAD
 
 
@@ -52,7 +52,7 @@ class NodeLog:
             self._bytes -= self._entries.popleft().size_bytes
 
     def after(self, number: int) -> Iterator[Entry]:
-        """Return the retained events after `number`."""
+        """Return the events in this log whose sequence numbers exceed `number`."""
         return (entry for entry in self._entries if entry.number > number)
 
     def events(self) -> Iterator[HistoryEvent]:
@@ -60,7 +60,7 @@ class NodeLog:
         return (decode_event(self.node, entry.number, entry.data) for entry in self._entries)
 
     def to_bytes(self) -> bytes:
-        """Serialize the log for `read`."""
+        """Serialize this log's events for a state file."""
         return pack(self._entries)
 
     def read(self, data: object) -> None:
@@ -85,12 +85,15 @@ def pack(entries: Iterable[Entry]) -> bytes:
 
 
 def make_entry(event: HistoryEvent, data: bytes) -> Entry:
-    """Return the entry for `event`, whose encoding is `data`."""
+    """Build a history log entry from `event` and its serialized form, `data`."""
     return Entry(event.number, event.time, event.kind, data)
 
 
 def entry_of(node: NodeId, item: Any) -> Entry:
-    """Decode a [number, bytes] item from a message or a file. Raise BadPacket if it is invalid."""
+    """Build a history log entry from a received or stored [sequence number, serialized event] pair.
+
+    Raise BadPacket if it is invalid.
+    """
     if type(item) is not list or len(item) != 2 or type(item[0]) is not int or not 0 < item[0] < 2**63:
         raise BadPacket(
             "bad event of the history", "invalid history entry: expected an event number and an encoded event"

@@ -20,7 +20,7 @@ KNOWN_MAX: Final = 256
 _TIMER: Final = "repetitions"
 
 Note: TypeAlias = Callable[[int], None]
-"""Callback that records an event, given the number of occurrences since the last record."""
+"""Callback that writes a repeating event to the history. It gets the number of occurrences since the last write."""
 
 
 class _Repeated:
@@ -41,8 +41,11 @@ class EventRateLimiter:
         self._known: dict[object, _Repeated] = {}
 
     def record_occurrence(self, what: object, note: Note) -> None:
-        """Record an occurrence of the event `what` by calling `note`. If the event has occurred often recently, the
-        call is deferred, and only the latest `note` is called."""
+        """Write an event to the history by calling `note`, subject to rate limiting.
+
+        `what` is a key that identifies repeats of the same event. Frequent repeats are combined into one delayed call
+        of the latest `note`.
+        """
         now = self._host.now
         repeated = self._known.get(what)
         if repeated is None or (repeated.latest is None and now - repeated.noted_at > RATE_LIMIT_INTERVAL_S):
@@ -65,7 +68,7 @@ class EventRateLimiter:
             )
 
     def _record_deferred(self) -> None:
-        """Record the deferred events that are due."""
+        """Write to the history the events that rate limiting held back and whose delay has now passed."""
         now = self._host.now
         for repeated in self._known.values():
             if repeated.latest is not None and now >= repeated.noted_at + RATE_LIMIT_INTERVAL_S:

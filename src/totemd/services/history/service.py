@@ -1,8 +1,7 @@
 """The "history" service (35): each node records its events, keeps them across restarts, and replicates them.
 
-    note -> own file -> exchange -> the logs of all members -> clients that query or watch
-
-An event is sent to other nodes only once it is on disk, or the next incarnation could reuse its number.
+A new event is written to the local disk first, and then multicast to all members, where clients can query or watch it.
+In the opposite order, a restarted daemon could reuse the event's sequence number.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -23,10 +22,10 @@ STORE_OTHERS_DELAY_S: Final = 30.0
 _OTHERS: Final = "others"
 
 UNSHARED_MAX: Final = 1000
-"""Maximum number of events queued while the disk hangs."""
+"""Maximum number of this node's history events that may wait for replication, for example while the disk hangs."""
 
 FOUND_BYTES_MAX: Final = 512 * 1024
-"""Maximum total size of the events in one reply."""
+"""Maximum total size in bytes of the events in the reply to one history query."""
 
 
 def own_file(nodeid: NodeId) -> str:
@@ -35,12 +34,17 @@ def own_file(nodeid: NodeId) -> str:
 
 
 def others_file(nodeid: NodeId) -> str:
-    """Return the name of the file with other nodes' events. It is written lazily, as they can be resent."""
+    """Return the name of the state file that holds this node's copy of the other nodes' history events.
+
+    Writes to it are delayed, because lost events can be fetched again.
+    """
     return f"history_{nodeid}_others"
 
 
 class History:
-    """One node's replica of the history. `note` adds to it; `find` and `watch` read it."""
+    """The service that records this node's cluster events, replicates them, and answers queries about all nodes'
+    events.
+    """
 
     service_id: ClassVar[int] = ServiceId.HISTORY
 
@@ -50,20 +54,22 @@ class History:
         self.unix_time = unix_time
         self.logs: dict[NodeId, NodeLog] = {}
         self._unreplicated: list[Entry] = []
-        """This node's events that have not been replicated yet, oldest first.
+        """This node's history events that the other members have not received yet, oldest first.
 
-        Their numbers are provisional: after a disk loss, other nodes may hold events of this node with those numbers.
+        They may still be renumbered: if this node has lost its disk, others may hold older events with the same
+        sequence numbers.
         """
         self._noted = 0
-        """Number of events recorded since startup. `_stored` counts those whose disk write has completed or failed."""
+        """Number of history events that this node has recorded since startup."""
         self._stored = 0
+        """Number of history events recorded since startup whose disk write has finished, successfully or not."""
         self._settled = 0
         """Number of events recorded since startup that have been replicated or discarded."""
         self._others_dirty = False
         """Whether some events from other nodes are not on this disk yet."""
         self._listeners: list[Listener] = []
         self.on_stored: Callable[[str | None], None] = lambda error: None
-        """Callback for each write of this node's events, with None or the error."""
+        """Callback after each disk write of this node's history events. It gets None on success, or the error text."""
         self.own = self.logs[host.nodeid] = NodeLog(host.nodeid)
         self._read()
         self.exchange = Exchange(host, self, takes_part)
@@ -79,7 +85,11 @@ class History:
         *,
         at: float | None = None,
     ) -> None:
-        """Record an event that occurred now, or at time `at`. `nodes` are those concerned; empty for the whole ring."""
+        """Add an event to the cluster history.
+
+        `nodes` are the nodes that it is about; leave it empty for the whole ring. `at` is its Unix time, by default
+        now.
+        """
         me, number = self._host.nodeid, self.own.last + len(self._unreplicated) + 1
         time = max(0.0, self.unix_time() if at is None else at)
         about, data = tuple(sorted(nodes)), _to_json_map(details or {})
@@ -196,7 +206,7 @@ class History:
         return [*log.after(0), *self._numbered(self._unreplicated)] if log is self.own else log.after(0)
 
     def _numbered(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Number this node's unreplicated events consecutively after its last replicated event."""
+        """Return `entries` with consecutive sequence numbers that follow this node's last replicated history event."""
         return (
             Entry(number, entry.time, entry.kind, entry.data) for number, entry in enumerate(entries, self.own.last + 1)
         )

@@ -1,1 +1,1 @@
-"""The votequorum service, built on pure functions for the quorum arithmetic and the message rules."""
+"""The votequorum service, which decides from the members' votes whether this node has quorum."""

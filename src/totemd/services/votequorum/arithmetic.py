@@ -1,4 +1,4 @@
-"""Quorum arithmetic: pure functions from one electorate to the next; votequorum(5) and protocol/, chapter "Services".
+"""Quorum arithmetic: pure functions on a node's quorum state; see votequorum(5) and protocol/, chapter "Services".
 
 Let E be the expected votes and S the sum of all nodes' votes. Quorum is E/2 + 1 (integer division), or a majority of
 the votes present if that is more. Without options, and with the same E >= S on every node, two partitions can never be
@@ -59,7 +59,10 @@ from totemd.wire.votequorum import (
 
 @record
 class Tally:
-    """The votes and nodes present, including a quorum device that has cast its vote, and the highest expected votes."""
+    """A partition's vote count: votes present, nodes present, and the highest expected votes of any member.
+
+    A quorum device that has cast its vote counts as a node.
+    """
 
     votes: int
     nodes: int
@@ -95,8 +98,7 @@ def calculate_quorum(electorate: Electorate, *, allow_decrease: bool, max_expect
 
 
 def _without_vote(electorate: Electorate) -> int:
-    """Return the number of members that have no vote. Nodes that join a managed cluster become members before they get
-    one."""
+    """Return the number of members with zero votes, such as nodes that are still joining the cluster."""
     return sum(voter.votes == 0 for voter in electorate.present())
 
 
@@ -158,7 +160,7 @@ def _with_verdict(electorate: Electorate, quorate: bool) -> Electorate:
 
 
 def with_own_verdict_flags(electorate: Electorate) -> Electorate:
-    """Return the quorum state with this node's NODEINFO flags updated to match `quorate` and `waiting_for_all`."""
+    """Return the quorum state with the "quorate" and "waiting for all" bits of this node's flags brought up to date."""
     flags = (NODE_QUORATE if electorate.quorate else 0) | (NODE_WAITING_FOR_ALL if electorate.waiting_for_all else 0)
     if electorate.own.flags & (NODE_QUORATE | NODE_WAITING_FOR_ALL) == flags:
         return electorate
@@ -178,9 +180,10 @@ def _wins_tie(electorate: Electorate, count: Tally) -> bool:
 
 
 def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
-    """Return whether a partition keeps its quorum while auto_tie_breaker is suspended by differing configurations.
+    """Return whether an already quorate partition keeps quorum while auto_tie_breaker is suspended.
 
-    It does if it has at least half of the expected votes and has lost no member since it was last quorate.
+    The option is suspended while the nodes' configurations differ. The partition keeps quorum if it has at least half
+    of the expected votes and has lost no member.
     """
     if not (electorate.quorate and electorate.unsure_of_ties) or 2 * count.votes < electorate.own.expected_votes:
         return False
@@ -245,8 +248,10 @@ def may_give_device(electorate: Electorate, votes: int) -> bool:
 
 
 def may_have_votes(electorate: Electorate, changed: Voter) -> bool:
-    """Return whether the operator may give a node the votes of `changed`: the members must still be able to reach
-    quorum, and the total must fit in the 32 bits that peers use."""
+    """Return whether an operator may change a node's votes. `changed` is the node's entry with the new votes.
+
+    The members must still be able to reach quorum, and the total votes must fit in 32 bits.
+    """
     then = electorate.with_voter(changed)
     quorum = calculate_quorum(then, allow_decrease=True)
     return tally(then).votes // 2 <= quorum <= tally(then).votes <= U32_MAX

@@ -29,7 +29,7 @@ TIMER: Final = "votequorum.device"
 _ALL_FLAGS: Final = NODE_QDEVICE_REGISTERED | NODE_QDEVICE_ALIVE | NODE_QDEVICE_CAST_VOTE | NODE_QDEVICE_MASTER_WINS
 
 Answer = Callable[[ServiceError | None], None]
-"""Called once when a registration has been delivered: with None, or with the error."""
+"""Callback for the result of registering a quorum device: None on success, otherwise the error."""
 
 
 class Owner(Protocol):
@@ -53,7 +53,7 @@ class QuorumDevice:
         self._host = host
         self._owner = owner
         self.name = b""
-        """The device's name, known to all nodes once one has registered it; empty before that."""
+        """The quorum device's name, shared by all nodes. Empty until some node has registered the device."""
         self.ring = NO_RING
         """The ring id that the device's polls must carry."""
         self.holds_sync = False
@@ -62,8 +62,11 @@ class QuorumDevice:
 
     @property
     def can_operate(self) -> bool:
-        """Whether the configuration allows a device. As in corosync, an unconfigured device may register without votes,
-        unless an incompatible option is set."""
+        """Whether the configuration allows a quorum device to register.
+
+        As in corosync, a device that is not configured may register too, with zero votes, unless an incompatible option
+        such as two_node is set.
+        """
         settings = self._owner.electorate.settings
         if settings.device_model is not None:
             return True
@@ -84,7 +87,9 @@ class QuorumDevice:
         return self._owner.electorate.own.flags
 
     def register(self, name: bytes, answer: Answer) -> None:
-        """Register the device on all nodes and call `answer`, immediately if it is already registered here.
+        """Register the quorum device, announce it to all members, and pass the result to the callback `answer`.
+
+        If the device is already registered on this node, `answer` is called at once.
 
         ServiceError: ACCESS (the configuration forbids a device), EXIST (registered under another name), TRY_AGAIN (a
         registration is in progress), INVALID_PARAM (invalid name), NO_RESOURCES (the send queue is full).
@@ -112,7 +117,10 @@ class QuorumDevice:
         self._multicast(encode_qdevice_reg(QdeviceReg(QDEVICE_UNREGISTER, name)))
 
     def update(self, old_name: bytes, new_name: bytes) -> None:
-        """Rename the device on all nodes. ServiceError: as for `unregister`."""
+        """Rename the quorum device on all nodes.
+
+        ServiceError: NOT_EXIST (none registered), INVALID_PARAM (bad name).
+        """
         self._require_registered()
         self._require_name(old_name)
         self._check_name(new_name)
@@ -166,7 +174,10 @@ class QuorumDevice:
             self.name = change.new_name
 
     def enter_configuration(self, ring: RingId) -> None:
-        """Enter a new ring. A live device must poll again within device_sync_timeout_s."""
+        """Record a new ring's id, and make synchronization wait for an active quorum device to vote on that ring.
+
+        The wait is limited by quorum.device.sync_timeout.
+        """
         self.ring = ring
         both = NODE_QDEVICE_REGISTERED | NODE_QDEVICE_ALIVE
         self.holds_sync = self._flags & both == both
@@ -197,7 +208,11 @@ class QuorumDevice:
 
     def _require_allowed(self) -> None:
         if not self.can_operate:
-            raise ServiceError(Code.ACCESS, "the options in section quorum do not allow a quorum device")
+            raise ServiceError(
+                Code.ACCESS,
+                "the options in section quorum do not allow a quorum device: it is incompatible with two_node, "
+                "last_man_standing, allow_downscale and auto_tie_breaker",
+            )
 
     def _require_registered(self) -> None:
         if not self.registered:
@@ -205,7 +220,9 @@ class QuorumDevice:
 
     def _require_name(self, name: bytes) -> None:
         if name != self.name:
-            raise ServiceError(Code.INVALID_PARAM, "the registered quorum device has another name")
+            raise ServiceError(
+                Code.INVALID_PARAM, "the name in the request does not match the registered quorum device"
+            )
 
     @staticmethod
     def _check_name(name: bytes) -> None:
@@ -218,4 +235,6 @@ class QuorumDevice:
 
     def _multicast(self, message: bytes) -> None:
         if not self._host.multicast(message):
-            raise ServiceError(Code.NO_RESOURCES, "the send queue is full")
+            raise ServiceError(
+                Code.NO_RESOURCES, "cannot send the quorum device request: the send queue is full; try again"
+            )

@@ -1,7 +1,7 @@
-"""The immutable state that the quorum arithmetic works on.
+"""The immutable data types for a node's quorum state.
 
-An `Electorate` is one node's view: each node's votes, the current configuration, and what it remembers of earlier ones.
-The functions in `arithmetic` and `rules` take one and return the next, without modifying it.
+An `Electorate` holds all that one node knows: each node's votes, and the current and earlier memberships. The quorum
+calculations take one such state and return a new one.
 """
 
 from enum import IntEnum
@@ -15,7 +15,7 @@ from totemd.wire.votequorum import NODE_FIRST, NODE_QUORATE, NODE_WAITING_FOR_AL
 
 
 class VoterState(IntEnum):
-    """A node's quorum state, numbered as in corosync's client protocol."""
+    """A node's membership state in votequorum (member, dead or leaving), numbered as in corosync's client protocol."""
 
     MEMBER = 1
     DEAD = 2
@@ -24,7 +24,7 @@ class VoterState(IntEnum):
 
 @record
 class Voter:
-    """A node that has been seen at some point. Its votes count while its state is MEMBER."""
+    """The votes, flags and state of one current or former member. Only the votes of current members count."""
 
     nodeid: NodeId
     state: VoterState
@@ -32,13 +32,17 @@ class Voter:
     expected_votes: int
     flags: int
     device_votes: int = 0
-    """The number of votes that this voter's configuration gives the quorum device. A reduction takes effect only after
-    all listed nodes have confirmed the new configuration."""
+    """The quorum device's votes according to this voter's corosync.conf.
+
+    A reduction takes effect only once all nodes in the nodelist have the new configuration.
+    """
 
 
 class Voters(tuple[Voter, ...]):
-    """The known nodes and their votes, ascending by id. Totals are cached, because with 32 nodes computing them is most
-    of the per-message work."""
+    """The vote records of all known nodes, sorted by node id.
+
+    Totals are cached, because computing them would dominate message handling in a cluster of 32 nodes.
+    """
 
     @cached_property
     def by_id(self) -> dict[NodeId, Voter]:
@@ -47,7 +51,7 @@ class Voters(tuple[Voter, ...]):
 
     @cached_property
     def present(self) -> list[Voter]:
-        """The voters in state MEMBER."""
+        """The vote records of the nodes that are currently members."""
         return [voter for voter in self if voter.state is VoterState.MEMBER]
 
     @cached_property
@@ -62,7 +66,7 @@ class Voters(tuple[Voter, ...]):
 
     @cached_property
     def device_votes(self) -> int:
-        """The most votes that any member gives the quorum device."""
+        """The highest number of quorum device votes configured on any member."""
         return max((voter.device_votes for voter in self.present), default=0)
 
 
@@ -81,34 +85,38 @@ class Electorate:
     previous: tuple[NodeId, ...]
     """The members of the last synchronized ring before the current one."""
     synchronizing: bool = False
-    """Whether some members' NODEINFO for this configuration may still be missing."""
+    """Whether a new ring is still synchronizing, so that some members may not have announced their votes yet."""
     quorum: int = 0
-    """The votes needed for quorum. Not truncated to 8 bits as in corosync 3.1.7, where 256 becomes 0."""
+    """The number of votes needed for quorum. Unlike corosync 3.1.7, totemd does not truncate it to 8 bits."""
     quorate: bool = False
     waiting_for_all: bool = False
     """Whether wait_for_all is blocking quorum, because not all nodes have been present at once since startup or since
     quorum was lost."""
     expected_barrier: int = 0
-    """The lower bound for allow_downscale: expected_votes as configured, or as later set by the operator."""
+    """The expected votes below which allow_downscale may not go (ev_barrier), as configured or set by an operator."""
     tracked_expected: int = 0
-    """expected_votes_tracking: the highest expected_votes ever seen, kept on disk; 0 without tracking."""
+    """The highest expected votes ever seen, which expected_votes_tracking keeps on disk; 0 if that option is off."""
     passing: int = 0
-    """A temporary value of expected votes, which expected_votes_tracking must not persist; 0 if there is none.
+    """The expected votes currently in effect if that value is only temporary; otherwise 0.
 
-    It comes from an operator's time-limited override, or from nodelists that differ between nodes.
+    A temporary value comes from an operator's time-limited override or from differing nodelists. The option
+    expected_votes_tracking must not store it on disk.
     """
     last_quorate: tuple[NodeId, ...] = ()
-    """The members when this node was last quorate, which the tie breaker must remember."""
+    """The ring's members when this node last had quorum. auto_tie_breaker uses them to find the absent nodes."""
     lowest: NodeId = 0
+    """The lowest member id when this node was last in a majority, for auto_tie_breaker; 0 if it never was."""
     highest: NodeId = 0
-    """The lowest and highest member ids when this node last saw a majority, for auto_tie_breaker; 0 if it never has."""
+    """The highest member id when this node was last in a majority, for auto_tie_breaker; 0 if it never was."""
     last_man_standing: bool = False
     """Whether last_man_standing is in effect. It is disabled once a node with more than one vote is seen."""
     device_vote: int = 0
-    """The votes that the quorum device casts for this node: from this node's file, or as set at run time."""
+    """The number of votes that the quorum device adds when it votes for this node, as configured or set at run time."""
     agreed: bool = True
-    """Whether all listed nodes have the same nodelist and quorum options as this node. Otherwise the options that relax
-    quorum are disabled."""
+    """Whether all configured nodes have the same nodelist and quorum options as this node.
+
+    While they do not, two_node and auto_tie_breaker are disabled.
+    """
     broke_ties: bool = False
     """Whether auto_tie_breaker was enabled the last time that all nodes had the same nodelist and quorum options."""
 
@@ -119,19 +127,22 @@ class Electorate:
 
     @property
     def tie_breaker(self) -> TieBreaker:
-        """The tie breaker in effect."""
+        """The auto_tie_breaker mode in effect. It is NONE while the nodes' configurations differ."""
         return self.settings.tie_breaker if self.agreed else TieBreaker.NONE
 
     @property
     def unsure_of_ties(self) -> bool:
-        """Whether other listed nodes may be applying auto_tie_breaker with different votes or options, because the
-        nodes' configurations differ."""
+        """Whether the nodes' configurations differ while auto_tie_breaker is, or recently was, enabled.
+
+        Other nodes may then break a tie differently from this one.
+        """
         return not self.agreed and (self.settings.breaks_ties or self.broke_ties)
 
     @property
     def half_may_win_elsewhere(self) -> bool:
-        """Whether the absent nodes may have quorum elsewhere, by winning a tie (auto_tie_breaker) under the previous
-        nodelist."""
+        """Whether the absent nodes could have quorum through auto_tie_breaker, if they still use the previous
+        nodelist.
+        """
         if self.settings.wait_for_all or not self.unsure_of_ties:
             return False
         return not any(voter.flags & NODE_QUORATE for voter in self.present())
@@ -146,33 +157,35 @@ class Electorate:
 
     @property
     def own(self) -> Voter:
-        """This node's own entry."""
+        """This node's own votes, expected votes and flags."""
         return self.voters.by_id[self.own_nodeid]
 
     def voter(self, nodeid: NodeId) -> Voter | None:
-        """Return the entry of `nodeid`; None if it has never been seen."""
+        """Return the votes, flags and state of node `nodeid`; None if it has never been a member."""
         return self.voters.by_id.get(nodeid)
 
     @property
     def device_votes(self) -> int:
-        """The quorum device's share of the expected votes: the highest value configured on any member.
+        """The quorum device's votes as counted in the expected votes: the highest value configured on any member.
 
-        The highest counts because the device may vote for that member alone.
+        The highest is used because the device might vote only for the member with that value.
         """
         return max(self.own.device_votes, self.voters.device_votes)
 
     def with_device_votes(self, votes: int) -> "Electorate":
-        """Return a copy in which every node gives the quorum device `votes`."""
+        """Return a copy of the quorum state with the quorum device's votes set to `votes` for every node."""
         voters = Voters(replace(voter, device_votes=votes) for voter in self.voters)
         return replace(self, voters=voters, device_vote=votes)
 
     def present(self) -> list[Voter]:
-        """Return the voters in state MEMBER, ascending."""
+        """Return the vote records of the current members, sorted by node id."""
         return self.voters.present
 
     def with_voter(self, changed: Voter) -> "Electorate":
-        """Return a copy with the voter `changed` added or replaced. If the voter table is full, the first dead node is
-        evicted; if none is dead, nothing changes."""
+        """Return a copy of the quorum state in which one node's vote record, `changed`, is added or replaced.
+
+        If the table of nodes is full, a dead node is evicted. If none is dead, the state is returned unchanged.
+        """
         others = [voter for voter in self.voters if voter.nodeid != changed.nodeid]
         if len(others) >= PROCESSOR_COUNT_MAX:
             dead = next((voter for voter in others if voter.state is VoterState.DEAD), None)
@@ -192,13 +205,18 @@ class Electorate:
         return self.with_voter(own)
 
     def with_own_flags(self, *, set_: int = 0, clear: int = 0) -> "Electorate":
-        """Return a copy with bits of this node's flags set and cleared."""
+        """Return a copy of the quorum state with the bits `set_` set and the bits `clear` cleared in this node's
+        flags.
+        """
         own = self.own
         return self.with_voter(replace(own, flags=own.flags & ~clear | set_))
 
 
 def first_electorate(settings: QuorumSettings, own_nodeid: NodeId, tracked_expected: int = 0) -> Electorate:
-    """Return a node's quorum state at startup. `tracked_expected` is from the ev_tracking file (0: none)."""
+    """Return a node's quorum state at startup.
+
+    `tracked_expected` is the value that expected_votes_tracking has stored on disk, or 0 if there is none.
+    """
     expected = max(settings.expected_votes, tracked_expected) if settings.expected_votes_tracking else 0
     own = Voter(
         nodeid=own_nodeid,

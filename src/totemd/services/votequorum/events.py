@@ -8,8 +8,11 @@ from totemd.services.votequorum.electorate import VoterState
 
 
 class InfoFlag(IntFlag):
-    """Flags of `NodeInfoReply`, numbered as in corosync's client protocol. The first six describe this node's options
-    and quorate state, the last four the queried node's quorum device."""
+    """The flags in a votequorum_getinfo reply, numbered as in corosync.
+
+    The QDEVICE flags describe the queried node's quorum device; the others describe the local node's options and
+    quorum.
+    """
 
     TWO_NODE = 1
     QUORATE = 2
@@ -32,7 +35,7 @@ FLAG_WORDS: tuple[tuple[InfoFlag, str], ...] = (
     (InfoFlag.ALLOW_DOWNSCALE, "AllowDownscale"),
     (InfoFlag.QDEVICE_REGISTERED, "Qdevice"),
 )
-"""The flag names that status prints, in order."""
+"""The display name of each votequorum flag, in the order in which status output lists them."""
 
 
 @record
@@ -46,7 +49,10 @@ class NodeVotes:
 
 @record
 class QuorumChanged:
-    """Event: the quorate state and all known nodes, ascending. Sent after each synchronization and on each change."""
+    """The event that tells votequorum clients whether this node is quorate, and the state of every known node.
+
+    It is sent after each synchronization and whenever quorum changes. The nodes are sorted by id.
+    """
 
     quorate: bool
     nodes: tuple[NodeVotes, ...]
@@ -61,7 +67,7 @@ class ExpectedVotesChanged:
 
 @record
 class NodelistChanged:
-    """Event: the members of a new ring, ascending. Sent before that ring's `QuorumChanged`."""
+    """The event that tells votequorum clients a new ring's sorted members. It precedes that ring's quorum event."""
 
     ring: RingId
     nodes: tuple[NodeId, ...]
@@ -69,7 +75,7 @@ class NodelistChanged:
 
 @record
 class NodeInfoReply:
-    """Votes and quorum as this node sees them, with the state of one queried node."""
+    """The reply to votequorum_getinfo: one node's state and votes, and the cluster's total votes and quorum."""
 
     nodeid: NodeId
     state: VoterState

@@ -25,10 +25,12 @@ configuration."""
 
 TIMER: Final = "votequorum.forced"
 _RESTORE_RETRY_S: Final = 2.0
-"""Interval at which the message that restores the configured expected votes is repeated, in case it is lost in a
-membership change."""
+"""Retry interval for the message that ends an override of the expected votes. A membership change may lose it."""
 _STAGGER_S: Final = 0.2
-"""Delay between the members' timers for ending an expected votes override, so that usually only one sends the reset."""
+"""The offset between successive members' expiry timers for an override of the expected votes.
+
+Staggering the timers means that usually only one member multicasts the end of the override.
+"""
 
 
 @record
@@ -40,11 +42,11 @@ class Forced:
     configured: int
     seconds_left: float
     timed: bool = True
-    """False if the override has no time limit; `seconds_left` is then 0."""
+    """Whether the operator's override of the expected votes has a time limit. If not, `seconds_left` is 0."""
 
 
 class Owner(Protocol):
-    """The operations that forcing the expected votes needs from the votequorum service."""
+    """The votequorum service's operations that are needed to manage an operator's override of the expected votes."""
 
     @property
     def electorate(self) -> Electorate: ...
@@ -53,12 +55,16 @@ class Owner(Protocol):
         """Return the message that resets all members to the configured expected votes."""
 
     def expects_as_configured(self) -> None:
-        """Recompute quorum, allowing it to decrease, after an expected votes override has ended without a
-        RECONFIGURE.
+        """Recompute quorum after the configured expected votes have made an operator's override unnecessary.
+
+        The number of votes needed may decrease.
         """
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
-        """Multicast the result of `build` when the queue has room, replacing any unsent message of this kind."""
+        """Multicast the message that `build()` returns, as soon as the send queue has room.
+
+        It replaces any unsent message with the same `kind` label.
+        """
 
 
 class ForcedExpectation:
@@ -73,13 +79,16 @@ class ForcedExpectation:
         self._original_members: frozenset[NodeId] = frozenset()
         """The members at the time when an operator overrode the expected votes, used to detect returning nodes."""
         self._echoes: dict[NodeId, int] = {}
-        """The expected votes override that each node has just sent, kept to recognize and ignore its duplicate.
+        """The value of the expected votes override that each node has just sent, by node id.
 
-        The sender repeats each override as an ordinary RECONFIGURE, which corosync members understand.
+        Every override is sent a second time in a format that corosync understands. This record lets totemd ignore that
+        second message.
         """
         self._announced_left_s: int | None = None
-        """The shortest remaining time of forced expected votes that any member has announced during this
-        synchronization, in seconds."""
+        """The seconds left of an expected votes override, as announced by members during synchronization.
+
+        The lowest announced value is kept; None if there was no announcement.
+        """
 
     @property
     def now(self) -> Forced | None:
@@ -92,8 +101,10 @@ class ForcedExpectation:
 
     @property
     def reported(self) -> Forced | None:
-        """The override of the expected votes to show in status: a time-limited one, or a value that an operator lowered
-        without a time limit. None if there is neither."""
+        """The operator's current override of the expected votes, for status output; None if there is none.
+
+        Besides time-limited overrides, this includes expected votes that were lowered without a time limit.
+        """
         if self._until is not None:
             return self.now
         electorate = self._owner.electorate
@@ -117,17 +128,19 @@ class ForcedExpectation:
         return self._echoes.pop(sender, None) == votes
 
     def expected_votes_set(self, votes: int) -> None:
-        """End a timed override, because a RECONFIGURE has set the expected votes without a time limit."""
+        """End any time-limited override of the expected votes, because they have now been set permanently to
+        `votes`.
+        """
         self._end(f"they were set to {votes}")
         if (forced := self.reported) is not None:
             text = f"expected votes forced to {forced.votes} instead of {forced.configured}, without a time limit"
             self._host.log("warning", f"{text}; nodes outside this partition may also have quorum")
 
     def forced(self, sender: NodeId, votes: int, seconds: int) -> None:
-        """Start the expiry timer of an expected votes override that node `sender` has multicast.
+        """Handle a delivered override of the expected votes by starting its expiry timer.
 
-        The value is already applied. If it equals the configured one, any override ends instead. If `votes` is 0, the
-        sender only announces the remaining time of an existing override.
+        The caller has already applied `votes`. If that equals the configured value, the current override ends instead.
+        `votes` of 0 is special: the message then only reports the `seconds` left of an existing override.
         """
         seconds = min(seconds, FORCED_S_MAX)
         electorate = self._owner.electorate
@@ -170,7 +183,10 @@ class ForcedExpectation:
             self._owner.expects_as_configured()
 
     def outlives(self, configured: int) -> bool:
-        """Return whether the expected votes would remain forced if the configured value changed to `configured`."""
+        """Return whether the operator's override of the expected votes is still needed after a configuration change.
+
+        `configured` is the expected votes in the new configuration.
+        """
         if self._until is None:
             return False
         expected = self._owner.electorate.own.expected_votes

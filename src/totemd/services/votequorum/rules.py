@@ -31,17 +31,16 @@ from totemd.wire.votequorum import (
 )
 
 BY_FILES: Final = 0
-"""The node id in a RECONFIGURE whose expected votes come from the configuration files, not from an operator."""
+"""The placeholder node id that marks a change of expected votes as coming from corosync.conf, not from an operator."""
 
 
 def enter_configuration(
     electorate: Electorate, members: tuple[NodeId, ...], stayed: tuple[NodeId, ...] | None = None
 ) -> Electorate:
-    """Enter a configuration and mark all non-members dead.
+    """Return the quorum state for a new ring of `members`, with all other nodes marked as dead.
 
-    `stayed` are the members that come from this node's previous ring (None: all). Quorum is recalculated immediately,
-    so the next NODEINFO reflects only the nodes that stayed, and a node from a lost majority cannot pass its stale
-    quorum on to the nodes it meets.
+    `stayed` lists the members that were also in this node's previous ring; None means all. Quorum is recalculated at
+    once, so that a node that has lost its majority does not announce itself as quorate to the new ring.
     """
     here = {electorate.own_nodeid, *members}
     if stayed is not None and electorate.settings.tie_breaker is not TieBreaker.NONE:
@@ -71,7 +70,7 @@ def activate_configuration(electorate: Electorate) -> Electorate:
 
 
 def opens_window(electorate: Electorate) -> bool:
-    """Return whether the change to the current members restarts last_man_standing_window."""
+    """Return whether the latest membership change must restart the last_man_standing_window timer."""
     if not electorate.last_man_standing:
         return False
     somebody_left = bool(set(electorate.previous) - set(electorate.members))
@@ -83,7 +82,10 @@ def opens_window(electorate: Electorate) -> bool:
 
 
 def window_expired(electorate: Electorate) -> Electorate:
-    """Apply the end of last_man_standing_window: a quorate partition now expects only its own nodes."""
+    """Return the quorum state after last_man_standing_window has expired.
+
+    A quorate partition lowers its expected votes to the number of nodes present.
+    """
     if not (electorate.last_man_standing and electorate.quorate):
         return electorate
     return recalculate(electorate, allow_decrease=True, by_current_nodes=True)
@@ -130,9 +132,10 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
 
 
 def _adopt_expected(electorate: Electorate, expected_votes: int) -> Electorate:
-    """Adopt a quorate member's expected votes for this node, and for its records of the other inquorate members.
+    """Return the quorum state after this inquorate node has adopted the expected votes of a quorate member.
 
-    Without the latter, the result would depend on the order of the members' NODEINFO messages.
+    The value is also recorded for the other inquorate members, so that the result does not depend on the order in which
+    members announce their votes.
     """
     if not electorate.settings.expected_votes_tracking:
         for voter in electorate.present():
@@ -177,8 +180,10 @@ def _expect(electorate: Electorate, votes: int, *, passing: bool = False) -> Ele
 
 
 def tracks_more(electorate: Electorate, votes: int) -> bool:
-    """Return whether expected_votes_tracking has kept this node's expected votes above both the requested `votes` and
-    the votes present."""
+    """Return whether expected_votes_tracking has prevented lowering this node's expected votes to `votes`.
+
+    That is the case if the expected votes exceed both `votes` and the votes present.
+    """
     present = sum(voter.votes for voter in electorate.present()) + electorate.device_votes
     return electorate.own.expected_votes > max(votes, present)
 
@@ -194,11 +199,11 @@ def _stop_waiting(electorate: Electorate) -> Electorate:
 def apply_listed(
     electorate: Electorate, settings: QuorumSettings, votes: Mapping[NodeId, int], *, keeps_expected: bool
 ) -> Electorate:
-    """Apply a replicated configuration, which all nodes activate at the same point in the total order.
+    """Return the quorum state after a new version of the replicated cluster configuration is activated.
 
-    Options are applied as in `apply_settings`. All listed nodes' `votes` and the expected votes change in one step, so
-    that quorum does not depend on the order of announcements. `keeps_expected` retains the current expected votes, for
-    example while they are forced.
+    All nodes call this at the same point in the total order. The quorum options, every node's `votes` and the expected
+    votes change in one step, so that quorum does not depend on the order of announcements. With `keeps_expected`, the
+    expected votes stay unchanged, for example during an operator's override.
     """
     electorate = apply_settings(electorate, settings).with_device_votes(configured_device_votes(settings))
     for voter in electorate.voters:
@@ -211,9 +216,8 @@ def apply_listed(
 def apply_settings(electorate: Electorate, settings: QuorumSettings) -> Electorate:
     """Return the quorum state with the options of a reloaded configuration.
 
-    A reload may change two_node, wait_for_all (which two_node may imply), the quorum device, and whether ties are
-    broken, which depends on the nodelist's votes. Votes and expected votes change through RECONFIGURE instead, at one
-    point in the total order.
+    A reload may change two_node, wait_for_all, the quorum device and whether auto_tie_breaker applies. Node votes and
+    expected votes are not changed here: they are multicast, so that all members change them at the same point.
     """
     old = electorate.settings
     merged = replace(

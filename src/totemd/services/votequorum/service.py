@@ -1,4 +1,4 @@
-"""The votequorum service (5): applies messages, synchronization and timers to the rules, and publishes the results."""
+"""The votequorum service (5): exchanges votes with the members, computes quorum, and notifies clients of changes."""
 
 from collections.abc import Callable, Collection, Mapping
 from struct import Struct
@@ -121,11 +121,11 @@ class VoteQuorum:
         listed: Mapping[NodeId, int] | None = None,
         unlisted_votes: Callable[[tuple[NodeId, ...]], int] = lambda members: 0,
     ) -> None:
-        """Create the service.
+        """Create the votequorum service.
 
-        `keys_changed` is called when `runtime_keys` may have changed. With a replicated configuration, `listed` has all
-        nodes' votes and is their only source. `unlisted_votes` returns the additional votes to expect for nodes that
-        the given members' files list and this node's file lacks.
+        `keys_changed` is called when the runtime.votequorum cmap keys may have changed. `listed` maps every node to its
+        votes if the configuration is replicated; votes that nodes announce are then ignored. `unlisted_votes(members)`
+        returns the votes of nodes that are in those members' nodelists but not in this node's.
         """
         self._host = host
         self._keys_changed = keys_changed
@@ -133,10 +133,12 @@ class VoteQuorum:
         self._listed = listed
         self._unlisted_votes = unlisted_votes
         self._unlisted = 0
-        """The votes of nodes that other members know but this node's file does not list. They are added to the
-        configured expected votes."""
+        """The total votes of nodes that are in other members' nodelists but not in this node's.
+
+        They are added to the configured expected votes.
+        """
         self._expected_in_flight: tuple[NodeId, int] | None = None
-        """This node's id and the expected votes in the RECONFIGURE that it has sent; None once that is delivered."""
+        """The change of expected votes that this node has multicast, as (own node id, votes); None once delivered."""
         self._quorum_changed = quorum_changed
         stored = host.load(EV_TRACKING_FILE)
         tracked_expected = None if stored is None else decode_ev_tracking(stored)
@@ -150,22 +152,29 @@ class VoteQuorum:
         self._announced_expected = 0
         """The expected votes that this node announced in this ring."""
         self._announced_quorate = False
-        """Whether this node announced itself as quorate, which makes inquorate members adopt its expected votes."""
+        """Whether this node told the current ring during synchronization that it was quorate.
+
+        If so, inquorate members adopt its expected votes.
+        """
         self._highest_announced = 0
         """The highest expected votes that any member has announced in this ring."""
         self._window_is_over = False
         self._lease_lapsed = False
-        """Whether quorum is suspended because too few members have renewed their time-limited votes for this node."""
+        """Whether this node has suspended its quorum because too few members have recently confirmed their votes."""
         self._granted: Collection[NodeId] | None = None
         self._withheld: Collection[NodeId] = ()
-        """The members whose votes do not count yet, because a node outside the ring may still hold a lease on them."""
+        """The members whose votes do not count yet, because they are still promised to a node that has left the
+        ring.
+        """
         self._formed: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
         """The latest ring and its members. It may still be synchronizing."""
         self._published = QuorumView(False, *self._formed)
-        """The last published quorum state."""
+        """The ring, members and quorum state last reported to clients."""
         self._unsent: dict[str, Callable[[], bytes]] = {}
-        """The messages that did not fit in the send queue, the latest of each kind. Each is a function that builds the
-        message when the queue has room."""
+        """The votequorum messages that wait for room in the send queue, at most one per kind.
+
+        Each is stored as a function, so that the message is built from current values when it is sent.
+        """
         self.device = QuorumDevice(host, self)
         self.forced = ForcedExpectation(host, self)
         if settings.expected_votes_tracking and self._electorate.tracked_expected != tracked_expected:
@@ -173,8 +182,9 @@ class VoteQuorum:
 
     @property
     def quorate(self) -> bool:
-        """Whether the members have enough votes for quorum, counting only votes on which this node has a valid
-        lease.
+        """Whether this node has quorum.
+
+        A member's vote counts only while its time-limited promise of that vote (lease) is valid.
         """
         return self._electorate.quorate and not self._lease_lapsed
 
@@ -192,11 +202,10 @@ class VoteQuorum:
         return alone.quorate and tally(alone).votes - electorate.own.votes >= alone.quorum
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Restrict quorum to the members in `granted`, which have leased their votes to this node; None means all
-        members.
+        """Set which members' votes count towards this node's quorum: those in `granted`, or all if it is None.
 
-        A lease is a member's time-limited promise not to vote in a ring without this node. The members in `withheld`
-        are still bound by such a promise to a node outside the ring.
+        A member grants its vote by promising, for a limited time, not to vote in a ring without this node. `withheld`
+        lists the members that are still bound by such a promise to a node outside the ring.
         """
         self._granted, self._withheld = granted, tuple(withheld)
         if self._update_lease_state():
@@ -206,7 +215,10 @@ class VoteQuorum:
                 self._publish_quorum_loss()
 
     def _update_lease_state(self) -> bool:
-        """Recompute whether the votes currently leased to this node suffice for quorum. Return True if that changed."""
+        """Recheck whether enough members have currently promised (leased) their votes to this node for quorum.
+
+        Return True if the answer has changed.
+        """
         granted, lapsed = self._granted, False
         if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):
             if 2 * self._electorate.quorum <= self._expected:
@@ -217,11 +229,15 @@ class VoteQuorum:
             return False
         self._lease_lapsed = lapsed
         if lapsed and self._published.quorate:
-            self._host.log("warning", "no quorum: the lease has lapsed, and other nodes may continue without this one")
+            self._host.log(
+                "warning",
+                "no quorum: the lease has lapsed (too few members have confirmed their votes in time), "
+                "and other nodes may continue without this one",
+            )
         return True
 
     def _publish_quorum_loss(self) -> None:
-        """Publish a loss of quorum during synchronization."""
+        """Tell clients at once that quorum is lost, without waiting for synchronization to finish."""
         if self._published.quorate:
             self._published = QuorumView(False, *self._formed)
             self._quorum_changed(self._published)
@@ -251,7 +267,7 @@ class VoteQuorum:
         return tuple(NodeVotes(voter.nodeid, voter.state, voter.votes) for voter in self._electorate.voters)
 
     def flags(self) -> tuple[str, ...]:
-        """Return the flag names that status prints, in order: 2Node Quorate WaitForAll and so on."""
+        """Return the names of the votequorum flags that are set, such as 2Node and Quorate, in display order."""
         flags = self.get_info().flags
         return tuple(word for flag, word in FLAG_WORDS if flags & flag)
 
@@ -266,20 +282,24 @@ class VoteQuorum:
         self._request(Reconfigure(self._host.nodeid, votes, RECONFIGURE_EXPECTED_VOTES))
 
     def force_expected(self, votes: int, seconds: int, *, yes: bool) -> None:
-        """Force the expected votes on all members for `seconds`, or until the absent nodes return.
+        """Override the expected votes on all members for `seconds`, or until the absent nodes return.
 
-        ServiceError: INVALID_PARAM (as for `set_expected`, or `seconds` out of range), ACCESS (fewer than configured,
-        which risks split brain, without `yes`), NO_RESOURCES (queue full).
+        A value below the configured one risks split brain, and must be confirmed with `yes`. ServiceError: ACCESS (not
+        confirmed), INVALID_PARAM (`votes` or `seconds` out of range), NO_RESOURCES (the send queue is full).
         """
         if not 1 <= seconds <= FORCED_S_MAX:
-            raise ServiceError(Code.INVALID_PARAM, f"invalid duration {seconds} s: expected 1 to {FORCED_S_MAX}")
+            raise ServiceError(
+                Code.INVALID_PARAM,
+                f"cannot force the expected votes: invalid duration {seconds} s: expected 1 to {FORCED_S_MAX} s",
+            )
         if votes > U32_MAX or not may_expect(self._electorate, votes):
             raise _cannot_expect(votes, self.get_info().total_votes)
         configured = self._expected
         if votes < configured and not yes:
             raise ServiceError(
                 Code.ACCESS,
-                f"{votes} expected votes are fewer than the {configured} configured: confirmation is required",
+                f"{votes} expected votes are fewer than the {configured} configured: confirmation is required, "
+                "because lowering them risks split brain",
             )
         self._request(Reconfigure(votes, seconds, RECONFIGURE_FORCED))
         # Repeat the value for corosync members. totemd members already have it by then.
@@ -339,10 +359,11 @@ class VoteQuorum:
         self._listeners = kept
 
     def reconfigure(self, settings: QuorumSettings, listed: Mapping[NodeId, int] | None = None) -> None:
-        """Apply the run-time settings of a reloaded configuration.
+        """Apply the quorum settings of a reloaded configuration.
 
-        Votes change through the total order. With `listed`, the votes of all nodes, they change immediately, because
-        all nodes make this call at the same point in the order.
+        Changed votes are normally multicast and take effect on delivery. With a replicated configuration, pass every
+        node's votes as `listed`. They then take effect at once, because all nodes make this call at the same point in
+        the total order.
         """
         before, expected = self._electorate.settings, self._expected
         self._reconfigured = True
@@ -383,8 +404,10 @@ class VoteQuorum:
 
     @property
     def keeps_device_votes(self) -> bool:
-        """Whether the quorum device still counts with more votes than this node's reloaded file gives it, because other
-        nodes may rely on the old votes."""
+        """Whether a reload has reduced the quorum device's votes, but the reduction is not in effect yet.
+
+        It is delayed while other nodes may rely on the old votes.
+        """
         return self._electorate.own.device_votes > configured_device_votes(self._electorate.settings)
 
     def _expects(self, electorate: Electorate) -> int:
@@ -393,8 +416,10 @@ class VoteQuorum:
         return settings.expected_votes + self._unlisted + max(0, electorate.device_votes - counted)
 
     def _expect_as_configured(self) -> None:
-        """Multicast a message that resets all members to the configured expected votes. While an operator forces the
-        expected votes, this is left until the override expires."""
+        """Multicast a message that resets the expected votes on all members to the configured value.
+
+        While an operator forces the expected votes, this is left until the override expires.
+        """
         if self.forced.now is None:
             self.send(_EXPECTED, self.configured_expected_message)
 
@@ -412,8 +437,10 @@ class VoteQuorum:
             self._expect_as_configured()
 
     def _expect_unlisted(self) -> None:
-        """Raise the expected votes to include nodes that other members know but this node's file does not list, so that
-        two halves cannot both find a majority."""
+        """Raise the expected votes to include nodes that are only in other members' nodelists.
+
+        This prevents two partitions with different nodelists from both having a majority.
+        """
         if self._electorate.own.expected_votes < self._expected:
             raised = replace(self._electorate, passing=self._expected).with_own(expected_votes=self._expected)
             self._adopt(recalculate(raised))
@@ -431,10 +458,9 @@ class VoteQuorum:
         self.announce(device=True)
 
     def set_agreed(self, agreed: bool) -> None:
-        """Record whether all listed nodes have the same nodelist and quorum options.
+        """Record whether all configured nodes have the same nodelist and quorum options.
 
-        Options that relax quorum are disabled as soon as the nodes differ, and enabled again only when all have
-        confirmed.
+        The options two_node and auto_tie_breaker are in effect only while they do.
         """
         before = self._electorate
         if agreed == before.agreed:
@@ -454,8 +480,11 @@ class VoteQuorum:
             ("two_node", before.settings.two_node),
         ):
             if configured:
-                text = "is in effect: all nodes have the same" if agreed else "is off until all nodes have the same"
-                self._host.log("notice" if agreed else "warning", f"{option} {text} nodelist and quorum options")
+                text = "in effect:" if agreed else "off until"
+                self._host.log(
+                    "notice" if agreed else "warning",
+                    f"{option} is {text} all nodes have the same nodelist and quorum options",
+                )
 
     def retry_pending(self) -> bool:
         """Send the messages that could not be queued. Return False if the queue is full; a timer then retries."""
@@ -486,7 +515,9 @@ class VoteQuorum:
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
         if sender not in self._electorate.members:
-            raise BadPacket("votequorum sender is no member", f"node {sender}")
+            raise BadPacket(
+                "votequorum sender is no member", f"node {sender} sent a votequorum message but is not in the ring"
+            )
         match function:
             case f if f == FUNCTION_NODEINFO:
                 self._nodeinfo_delivered(sender, decode_nodeinfo(message))
@@ -497,7 +528,7 @@ class VoteQuorum:
             case f if f == FUNCTION_QDEVICE_RECONFIGURE:
                 self.device.renamed(decode_qdevice_reconfigure(message))
             case _:
-                raise BadPacket("votequorum function unknown", f"{function} from node {sender}")
+                raise BadPacket("votequorum function unknown", f"node {sender} sent unknown message type {function}")
 
     def membership_changed(self, change: RingMembership) -> None:
         """Remember the new ring, which is needed only to report a loss of quorum before synchronization ends."""
@@ -550,8 +581,10 @@ class VoteQuorum:
             self.announce()
 
     def _expects_too_many(self) -> bool:
-        """Return whether the members expect too many votes after synchronization, because of a temporary value that no
-        longer applies. The configured value must then be restored."""
+        """Return whether an outdated temporary value has left the expected votes too high after synchronization.
+
+        The configured value must then be restored.
+        """
         electorate = self._electorate
         if electorate.settings.expected_votes_tracking and electorate.own.expected_votes < self._announced_expected:
             return True
@@ -561,10 +594,10 @@ class VoteQuorum:
         return apply_reconfigure(electorate, stated).quorum < electorate.quorum
 
     def _members_may_disagree(self) -> bool:
-        """Return whether members may disagree on the expected votes, because an operator set them in this node's
-        inquorate partition and other nodes have now joined.
+        """Return whether the members of a new ring may disagree on the expected votes.
 
-        Without a quorate member, no node adopts another's value, so the configured one must be restored.
+        This happens if an operator changed the value in this node's partition, which stayed inquorate, and other nodes
+        then joined. Nodes adopt expected votes only from quorate members, so the configured value must be restored.
         """
         electorate = self._electorate
         if self._announced_quorate or self.forced.now is not None or electorate.passing:
@@ -575,10 +608,10 @@ class VoteQuorum:
         return set_by_operator and not set(electorate.members) <= set(electorate.previous)
 
     def _last_man_standing_is_stale(self) -> bool:
-        """Return whether last_man_standing has left this node with a lower quorum than another member of the new ring.
+        """Return whether expected votes that last_man_standing lowered must be reset to the configured value.
 
-        If no member arrived with quorum, no node adopts another's expected votes, so the configured value must be
-        restored.
+        This is needed if only inquorate partitions have merged, and this node needs fewer votes for quorum than another
+        member.
         """
         electorate = self._electorate
         if not electorate.last_man_standing or self._announced_quorate or self.forced.now is not None:
@@ -620,8 +653,10 @@ class VoteQuorum:
         self.send("nodeinfo", lambda: self._own_nodeinfo(self._ring))
 
     def expects_as_configured(self) -> None:
-        """Reset the lower bound of the expected votes (ev_barrier) to the configured value and recompute quorum, after
-        an operator's override has ended on this node."""
+        """Recompute quorum after the configured expected votes have made an operator's override unnecessary.
+
+        Also reset the lower bound of the expected votes (ev_barrier) to the configured value.
+        """
         barrier = self._electorate.settings.expected_votes
         self._adopt(recalculate(replace(self._electorate, expected_barrier=barrier), allow_decrease=True))
 
@@ -631,7 +666,10 @@ class VoteQuorum:
         return encode_reconfigure(Reconfigure(BY_FILES, self._expected, RECONFIGURE_EXPECTED_VOTES))
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
-        """Multicast the result of `build` when the queue has room, replacing any unsent message of this kind."""
+        """Multicast the message that `build()` returns, as soon as the send queue has room.
+
+        It replaces any unsent message with the same `kind` label.
+        """
         self._unsent[kind] = build
         self.retry_pending()
 
@@ -639,7 +677,10 @@ class VoteQuorum:
 
     def _nodeinfo_delivered(self, sender: NodeId, info: NodeInfo) -> None:
         if info.nodeid not in (sender, DEVICE_NODEID):
-            raise BadPacket("votequorum nodeinfo for another node", f"{info.nodeid} from node {sender}")
+            raise BadPacket(
+                "votequorum nodeinfo for another node",
+                f"node {sender} announced the votes of node {info.nodeid} instead of its own",
+            )
         if self._listed is not None and info.nodeid != DEVICE_NODEID:
             # The message may have been queued before the configuration was activated, and so carry the old votes.
             info = replace(info, votes=self._listed.get(info.nodeid, 0))
@@ -657,7 +698,7 @@ class VoteQuorum:
 
     def _reconfigure_delivered(self, sender: NodeId, change: Reconfigure) -> None:
         if change.param == RECONFIGURE_EXPECTED_VOTES and change.value == 0:
-            raise BadPacket("votequorum expects no votes", f"from node {sender}")
+            raise BadPacket("votequorum expects no votes", f"node {sender} tried to set the expected votes to 0")
         if change.param == RECONFIGURE_EXPECTED_VOTES and self.forced.repeats(sender, change.value):
             # Ignore the repeat: another value may have been set in between, and must stay.
             return
@@ -720,8 +761,10 @@ class VoteQuorum:
             self._end_window()
 
     def _end_window(self) -> None:
-        """Lower the expected votes when last_man_standing_window expires, and tell the other members. Those that saw no
-        node leave have no timer of their own."""
+        """Lower the expected votes when last_man_standing_window expires, and tell the other members.
+
+        They must be told, because a member that saw no node leave has not started this timer.
+        """
         expected = self._electorate.own.expected_votes
         self._adopt(window_expired(self._electorate))
         if self._electorate.own.expected_votes < expected and len(self._electorate.members) > 1:
@@ -773,7 +816,9 @@ class VoteQuorum:
 
     def _request(self, change: Reconfigure) -> None:
         if not self._host.multicast(encode_reconfigure(change)):
-            raise ServiceError(Code.NO_RESOURCES, "the send queue is full")
+            raise ServiceError(
+                Code.NO_RESOURCES, "cannot send the votequorum request: the send queue is full; try again"
+            )
 
     def _retry(self) -> None:
         self.retry_pending()
