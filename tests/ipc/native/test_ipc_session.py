@@ -286,7 +286,10 @@ def test_ready_follows_try_again_once_and_only_for_those_who_got_it() -> None:
     waiting, other = world.client(), world.client()
     ident = waiting.joined(b"g")
     world.host.room = 0
-    assert waiting.refused("cpg_multicast", group=b"g", data=b"x") == ("try_again", "the send queue is full")
+    assert waiting.refused("cpg_multicast", group=b"g", data=b"x") == (
+        "try_again",
+        "cannot send to the group: the send queue is full; try again",
+    )
     assert waiting.refused("cpg_multicast", group=b"g", data=b"x")[0] == "try_again"
     world.host.room = 10
     world.services.queue_became_ready()
@@ -302,7 +305,10 @@ def test_ready_follows_synchronization() -> None:
     world = World()
     world.begin_ring(1)
     client = world.client()
-    assert client.refused("cpg_join", group=b"g") == ("try_again", "the ring is synchronizing")
+    assert client.refused("cpg_join", group=b"g") == (
+        "try_again",
+        "cannot send to the group while the ring is synchronizing; try again",
+    )
     world.finish_ring()
     assert client.take() == [{"event": "ready", "of": 0, "data": {}}]
 
