@@ -173,8 +173,8 @@ def test_a_symlink_is_followed_unless_another_user_owns_it(
     os.lchown(log_file, 64123, 64123)
     assert written(log_file, each_level, to_stderr=True) == before.splitlines()
     assert (
-        f"cannot open the log file {log_file}: the path is a symbolic link created by another user"
-        in capfd.readouterr().err
+        f"cannot open the log file {log_file}: the path is a symbolic link created by another user, "
+        "which is unsafe to follow" in capfd.readouterr().err
     )
 
 

@@ -32,7 +32,7 @@ def alerts(arguments: Namespace) -> int:
 
 
 def test(arguments: Namespace) -> int:
-    """Run `totemctl alerts test`."""
+    """Run `totemctl alerts test`, which sends a test alert to the handlers and prints their results."""
     try:
         with connect(arguments) as client:
             alert = sample_alert(client.welcome.cluster_name, client.welcome.nodeid, names_of(client.nodes()))
@@ -46,7 +46,9 @@ def test(arguments: Namespace) -> int:
         for line in outcome_lines(outcomes):
             print(line)
         if not outcomes:
-            raise CommandError("no alert handler can be run: see totemctl alerts")
+            raise CommandError(
+                "no alert handler can be run: see totemctl alerts for the installed handlers and their problems"
+            )
     return EXIT_ERROR if not outcomes or any(outcome.problem for outcome in outcomes) else EXIT_OK
 
 

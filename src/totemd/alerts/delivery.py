@@ -1,8 +1,8 @@
 """Delivery of alerts to the handlers, either through a separate socket-activated service or in this process.
 
-The monitor needs no privileges, but handlers may: most mail systems do not work in a service that cannot gain
-privileges. Hence there are two services (packaging/systemd/totemd-alerts*). Each connection carries one request,
-{"alert": ..., "only": a handler's name or null}, and one reply, {"outcomes": [...]} or {"error": ...}.
+The process that watches the cluster is unprivileged, but handlers may need to gain privileges, as most mail programs
+do. Hence there are two services (packaging/systemd/totemd-alerts*). Each connection carries one request, {"alert": ...,
+"only": a handler's name or null}, and one reply, {"outcomes": [...]} or {"error": ...}.
 """
 
 import json
@@ -71,7 +71,7 @@ async def hand_over(alert: Mapping[str, Any], only: str | None, socket: str) -> 
             raise OperatorError(str(reply["error"]))
         return tuple(Outcome(**outcome) for outcome in reply["outcomes"])
     except PermissionError:
-        raise MachineError(f"permission denied on {socket}: run it as root") from None
+        raise MachineError(f"permission denied on {socket}: run this command as root") from None
     except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
         why = getattr(error, "strerror", None) or "no reply"
         text = f"cannot reach the handler service at {socket} ({why}): systemctl enable --now totemd-alerts"

@@ -1,4 +1,7 @@
-"""The JSON object that alert handlers receive. User-chosen names reach a handler only through this object."""
+"""The JSON object that alert handlers receive on standard input.
+
+Untrusted text, such as node names, is passed only in this object, never in arguments or the environment.
+"""
 
 import time
 from collections.abc import Mapping
@@ -14,7 +17,7 @@ OTHERS_MAX: Final = 20
 
 
 def document(alert: Alert, status: Status, names: Mapping[int, str]) -> dict[str, Any]:
-    """Build the JSON object for an alert. `status` and `names` come from the node that sends it."""
+    """Build the JSON object that describes an alert to the handlers, using the local daemon's status and node names."""
     found = [with_daemon_unit(explanation) for explanation in alert.found]
     first, *others = found
     return {

@@ -22,7 +22,10 @@ from totemd.errors import MachineError, OperatorError, printable
 from totemd.ipc.native.access import ALERTS
 
 EVENTS: Final = 1000
-"""The number of recent history events that the monitor keeps to diagnose problems. `totemctl why` uses as many."""
+"""The number of recent history events that the monitor keeps to diagnose problems.
+
+`totemctl why` uses the same number.
+"""
 
 RECONNECT_S: Final = 5.0
 """The delay before the alert monitor reconnects to the daemon, or to the service that runs the handlers."""
@@ -180,7 +183,7 @@ class AlertMonitor:
         except FileNotFoundError:
             pass
         except (OSError, ValueError, LookupError, TypeError) as error:
-            self._log(f"cannot use {self._file}, alerts may be repeated: {error}")
+            self._log(f"cannot use the state file {self._file}, so alerts may be repeated: {error}")
 
     def _save(self) -> None:
         if self._policy is None:

@@ -24,7 +24,7 @@ def add_alerts(alerts: argparse.ArgumentParser, common: argparse.ArgumentParser)
         """\
 Exit status: 0 all handlers succeeded, 1 one failed, none exists, or error, 64 usage error, 130 interrupted.""",
     )
-    test.add_argument("program", metavar="PROGRAM", nargs="?", help="test only this handler")
+    test.add_argument("program", metavar="PROGRAM", nargs="?", help="name of the alert handler to test (default: all)")
     _add_delivery_options(test)
     follow = actions.add(
         "follow",
@@ -53,9 +53,13 @@ def _add_delivery_options(parser: argparse.ArgumentParser) -> None:
         "--programs-socket",
         metavar="PATH",
         default=SOCKET,
-        help=f"socket of the service that runs the handlers (default: {SOCKET})",
+        help=f"socket of the service that runs the alert handlers (default: {SOCKET})",
     )
-    parser.add_argument("--here", action="store_true", help="run the handlers from this process, as this user")
+    parser.add_argument(
+        "--here",
+        action="store_true",
+        help="run the alert handlers directly as the current user, not through their service",
+    )
 
 
 def _add_directory(parser: argparse.ArgumentParser, default: str = argparse.SUPPRESS) -> None:

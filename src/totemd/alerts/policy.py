@@ -1,9 +1,10 @@
-"""Alert policy: what deserves an alert, when, and which node sends it. No I/O; the caller passes in the time.
+"""The rules for which problems cause an alert, when, and which node sends it. No I/O; the caller passes in the time.
 
-All monitors in a partition see the same state and derive the same alerts at nearly the same moment. The one with the
-lowest node id (the "teller") sends them. If it disappears, another one resends the alerts younger than `TAKEOVER_S`,
-since a duplicate is better than a lost alert. The node that sent an alert also sends its resolution if it is still
-present, so each side of a partition resolves its own alerts.
+The alert monitors on all nodes of a partition derive the same alerts, and the one with the lowest node id sends them.
+If that node disappears, another resends the last minute's alerts, since a duplicate is better than a lost alert.
+
+The node that sent an alert also reports the problem's end, unless that node has left. So each side of a partition
+resolves its own alerts.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -26,23 +27,24 @@ LEFT_S: Final = 600.0
 """How long a node that left cleanly must be absent before an alert is sent. Most such nodes are just restarting."""
 
 START_S: Final = 60.0
-"""How long no new alerts are raised after the local daemon starts, because other nodes may still be starting."""
+"""How long new alerts are suppressed after the local daemon starts, because other nodes may still be starting."""
 
 JOIN_S: Final = 15.0
 """How long a newly started monitor watches the cluster before it may send alerts.
 
-In this time it learns which problems already exist, whose alerts other nodes have sent.
+The delay keeps it from repeating alerts that other nodes have already sent.
 """
 
 HOLD_DOWN_S: Final = 30.0
+"""How long a problem that occurred for the first time must be gone before its alert is resolved."""
 HOLD_DOWN_MAX_S: Final = 3600.0
-"""The maximum hold-down time: how long a problem must be gone before its alert is resolved.
+"""The upper limit on how long a problem must be gone before its alert is resolved.
 
-The hold-down time starts at `HOLD_DOWN_S` and doubles whenever the problem recurs within `REMEMBERED_S`, so that a
-flapping problem causes a single alert.
+The wait doubles each time the problem recurs, so that a flapping problem causes a single alert.
 """
 
 REMEMBERED_S: Final = 3600.0
+"""How long a problem is remembered after it has ended, so that its return counts as flapping."""
 
 TAKEOVER_S: Final = 60.0
 
@@ -62,7 +64,7 @@ LATEST_MAX: Final = 100
 Key: TypeAlias = tuple[str, NodeId]
 """The identity of a problem: its kind and the id of the affected node (0 for the whole cluster).
 
-All absences of a node have the same kind, whatever their cause, because the diagnosis may change later.
+A missing node always has the kind "absent", so that a revised diagnosis of the cause does not count as a new problem.
 """
 
 ABSENT: Final = "absent"
@@ -103,13 +105,13 @@ class EndedProblem:
 
     over_at: float
     steady_s: float
-    """The hold-down time in seconds that applies if this problem recurs.
+    """The quiet time in seconds that limits repeated alerts if this problem recurs.
 
-    A lasting problem must be gone for this long before its alert is resolved. A transient incident is not reported
-    again within this time.
+    The next alert is resolved only after the problem has been gone for this long. A momentary problem, such as a stall,
+    is not reported again within this time.
     """
     event_at: float = 0.0
-    """For a transient incident, the time of the last event that was reported. Only later events count as new."""
+    """The time of the last reported occurrence of a momentary problem, such as a stall. Only later ones are new."""
 
 
 _AlertAndSender: TypeAlias = tuple[Alert, NodeId | None]
@@ -165,8 +167,7 @@ class AlertPolicy:
         return bool(self._watching_since) and now >= self._watching_since + JOIN_S
 
     def next_check_s(self, now: float) -> float:
-        """Return the seconds until the cluster's state must be checked again with `look`, unless an event arrives
-        first."""
+        """Return the seconds until the alert monitor must check the cluster again if no event arrives."""
         ends = [trouble.gone_at + self._hold_down_s(trouble) for trouble in self._open.values() if trouble.gone_at]
         if not self.may_send_alerts(now):
             ends.append(self._watching_since + JOIN_S)
@@ -193,10 +194,10 @@ class AlertPolicy:
         return found
 
     def _incidents(self, events: Sequence[HistoryEvent], now: float) -> list[_Problem]:
-        """Return the transient incidents, such as a stall or a brief absence, that have not been reported yet.
+        """Return the short-lived problems, such as a stall or a brief absence, that have not been reported yet.
 
-        Incidents on a node whose absence already has an alert are skipped, except for failed writes to the replicated
-        file system.
+        Problems on a node that was already reported as absent are skipped. Failed writes to the replicated file system
+        are reported even then.
         """
         found = []
         absent = {
@@ -228,8 +229,8 @@ class AlertPolicy:
     def _new(self, found: Iterable[_Problem], now: float) -> list[_Problem]:
         """Return the unreported problems to combine into one alert, or an empty list if none has lasted long enough.
 
-        Problems whose alert would be due within SETTLE_S are included, so that related problems share an alert. A clean
-        shutdown has a longer delay (LEFT_S).
+        Problems that would be reported within the next few seconds are included, so that related problems share an
+        alert.
         """
         alerted = self._alerted_keys()
         new = [_Problem(each.what, each.keys - alerted) for each in found if not each.keys <= alerted]
@@ -283,7 +284,7 @@ class AlertPolicy:
         return max(self._past[key].steady_s if key in self._past else HOLD_DOWN_S for key in trouble.keys)
 
     def _resolution(self, trouble: OpenProblem, events: Sequence[HistoryEvent]) -> Explanation:
-        """Build the explanation for a resolved alert, using the causes reported by nodes that have returned."""
+        """Build the text that announces the end of a problem. If nodes have rejoined, it says why they were absent."""
         gone = {nodeid for problem_kind, nodeid in trouble.keys if problem_kind == ABSENT}
         # Include this node, because if it was isolated, it is the one that returned.
         back = [
@@ -303,8 +304,8 @@ class AlertPolicy:
     def set_monitors(self, nodes: Iterable[NodeId], now: float) -> tuple[Alert, ...]:
         """Record which nodes in this partition run an alert monitor, and return the alerts that this node must resend.
 
-        These are the recent alerts whose sender has disappeared. `nodes` includes this node. It is empty while the set
-        of monitors is unknown.
+        These are the recent alerts whose sender has disappeared. `nodes` lists the monitors, including this node's; an
+        empty list means that they are not known yet.
         """
         joins, self._monitors = not self._monitors, tuple(sorted(set(nodes)))
         if not self._monitors:
@@ -330,7 +331,7 @@ class AlertPolicy:
     def _assign_sender(self, alert: Alert, teller: NodeId | None, now: float) -> bool:
         """Choose and record the node that sends `alert`, and return whether that is this node.
 
-        The sender is the node `teller` if its monitor is still present, or else the monitor with the lowest node id.
+        `teller` is the preferred node. If it runs no alert monitor, the lowest node id that does is chosen.
         """
         if teller not in self._monitors:
             teller = self._monitors[0] if self._monitors else None
@@ -341,7 +342,7 @@ class AlertPolicy:
         return teller == self._me
 
     def _forget(self, now: float) -> None:
-        """Drop alerts older than TAKEOVER_S from the list kept for resending.
+        """Forget alerts older than a minute, which need not be resent if the node that sent them fails.
 
         Alerts without a known sender are kept, because they may never have been sent.
         """
@@ -372,7 +373,7 @@ class AlertPolicy:
 
 
 def _time(what: Explanation) -> float:
-    """Return the time of the latest history event that supports the explanation `what`."""
+    """Return the time of the newest history event in a diagnosed problem's evidence."""
     return what.evidence[-1].time
 
 

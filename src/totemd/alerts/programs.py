@@ -43,13 +43,13 @@ _NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
 
 @record
 class Program:
-    """A file in the handler directory."""
+    """A file in the alert handler directory, with the reason if it cannot be run."""
 
     name: str
     path: str
     """The handler's file path, with symbolic links resolved."""
     problem: str = ""
-    """The reason why the file is not run, or empty."""
+    """The reason why this alert handler is skipped, such as unsafe permissions; empty if it can be run."""
 
 
 @record
@@ -74,11 +74,13 @@ def programs(directory: Path = DIRECTORY, owner: int = 0) -> tuple[Program, ...]
         names = sorted(os.listdir(directory))
         problem = _permission_problem(directory.resolve(strict=True), owners)
     except FileNotFoundError:
-        raise OperatorError(f"{directory} does not exist: create it with install -d {directory}") from None
+        raise OperatorError(
+            f"the alert handler directory {directory} does not exist: create it with install -d {directory}"
+        ) from None
     except OSError as error:
         raise OperatorError(f"cannot read {directory}: {error.strerror}") from None
     if problem:
-        raise OperatorError(f"no handler in {directory} is run: {problem}")
+        raise OperatorError(f"no handler in {directory} is run, because the directory is unsafe: {problem}")
     found: list[Program] = []
     for name in names:
         program = _program(directory / name, owners)
@@ -159,7 +161,10 @@ async def _run(program: Program, document: bytes) -> Outcome:
 
 
 async def _finished(process: trio.Process, output: bytearray) -> str:
-    """Wait for the handler, killing it at the time or output limit. Return the error, or an empty string."""
+    """Wait for an alert handler to exit, killing it if it runs too long or prints too much.
+
+    Returns a description of its failure, or "" if it succeeded.
+    """
     stdout = process.stdout
     assert stdout is not None
 

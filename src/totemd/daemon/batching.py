@@ -1,7 +1,7 @@
-"""Batched reading of messages when several members send and the host is short of CPU time.
+"""Batched reading of ring messages, used when several members send and the host is short of CPU time.
 
-Waking up for a message costs several times as much as delivering one more. A daemon that wakes for every message takes
-the CPU from the clients that should read them, and they then fall behind by far more than the delay of a batch.
+Waking the daemon costs several times as much as delivering a message. Waking for every message would take CPU time from
+the clients, and delay them far more than batching does.
 """
 
 from collections.abc import Callable
@@ -9,18 +9,21 @@ from math import inf
 from typing import Final
 
 BATCH_S: Final = 0.05
-"""The longest that received ring messages wait in the socket while reads are batched. The token is always handled at
-once, with all messages before it.
+"""The longest time that received ring messages may wait in the socket while the daemon reads them in batches.
+
+The token never waits: it is handled at once, together with the messages that arrived before it.
 """
 
 SAMPLE_INTERVAL_S: Final = 0.01
+"""The shortest period over which the daemon's CPU wait time is measured."""
 CONTENTION_THRESHOLD: Final = 0.25
-"""The threshold for CPU contention: the fraction of time that the daemon spends waiting for a CPU, measured over at
-least SAMPLE_INTERVAL_S."""
+"""The fraction of time spent waiting for a CPU above which the daemon starts reading ring messages in batches."""
 
 BATCHING_DURATION_S: Final = 2.0
-"""How long messages are read in batches after CPU contention was detected. Batching removes the contention, so the need
-for it can be measured only while it is off."""
+"""How long messages are read in batches after CPU contention was detected.
+
+Batching hides the contention, so it must end before contention can be measured again.
+"""
 
 
 class Batching:
@@ -41,7 +44,10 @@ class Batching:
         """The time at which the next batch of messages must be read from the socket; inf while batching is off."""
 
     def look(self, now: float, *, busy: bool) -> None:
-        """Turn batching on or off. `busy` is true while the token rotates because several members send."""
+        """Turn batched reading of ring messages on if the ring is busy and the CPU is contended, and off otherwise.
+
+        `busy` is true while several members are sending.
+        """
         if busy and now >= self._sampled_at + SAMPLE_INTERVAL_S:
             waited_s = self._waited_s()
             if waited_s - self._waited_before_s > CONTENTION_THRESHOLD * (now - self._sampled_at):
@@ -56,6 +62,6 @@ class Batching:
             self.read_at = inf
 
     def all_read(self, now: float) -> None:
-        """Schedule the next batch of messages BATCH_S from now, because the socket has just been drained."""
+        """Schedule the next batched read of ring messages. Call this after reading the socket until it is empty."""
         if self.read_at != inf:
             self.read_at = now + BATCH_S

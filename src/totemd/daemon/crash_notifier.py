@@ -1,5 +1,6 @@
-"""The crash notifier: a separate process that sends the daemon's last will when the daemon dies (protocol/, chapter
-"Membership", section "The last will").
+"""The crash notifier: a separate process that tells the other nodes when the daemon dies.
+
+It sends a packet that the daemon has prepared (protocol/, chapter "Membership", section "The last will").
 
     python -I -S crash_notifier.py CHANNEL [DAEMON]
 
@@ -19,8 +20,10 @@ from errno import EADDRINUSE
 from marshal import loads
 
 MESSAGE_MAX = 1 << 18
-"""Maximum size in bytes of the last will that the daemon passes to the notifier: a datagram plus the addresses of all
-nodes."""
+"""Maximum size in bytes of a message from the daemon to its crash notifier process.
+
+The message holds the packet that announces a crash, and the addresses of all nodes.
+"""
 
 REPEATED_S = (0.0, 0.01, 0.05)
 """The times at which the last will (the crash notice to the other nodes) is sent, in seconds after the daemon's
@@ -32,7 +35,7 @@ daemon has started and no crash notice is needed."""
 
 
 def wait(channel: socket) -> bytes:
-    """Block until the daemon exits, and return the last crash notice that it stored here for the other nodes."""
+    """Block until the daemon exits, then return the latest crash announcement that it prepared for the other nodes."""
     will = b""
     while message := channel.recv(MESSAGE_MAX):
         will = message
@@ -108,7 +111,10 @@ def act_as_init(daemon: int) -> list[int]:
 
 
 def main(channel: str, daemon: str = "") -> int:
-    """Run the notifier and return its exit status. As PID 1, return the daemon's status in the shell's convention."""
+    """Run the crash notifier process and return its exit status.
+
+    As PID 1 of a container, return the daemon's exit status, or 128 plus the number of the signal that killed it.
+    """
     exit_statuses = act_as_init(int(daemon)) if daemon else [0]
     will = wait(socket(fileno=int(channel)))
     if will and send_last_will(will):

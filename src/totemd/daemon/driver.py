@@ -1,7 +1,7 @@
-"""The daemon's inner loop: everything between one epoll wait and the next.
+"""The daemon's inner event loop, which handles packets, timers and client requests while trio's tasks are idle.
 
-`loop` calls the driver in place of trio's own wait, and trio gets its turn as soon as it has work. Every token visit
-and message delivery passes through here, so this module is compiled and does not use tasks.
+It returns to trio as soon as a task is runnable. Every token and message passes through here, so for speed this module
+is compiled and uses no tasks.
 """
 
 import select
@@ -30,19 +30,19 @@ CLIENTS_TURN_S: Final = 0.0003
 
 
 DRAIN_GAP_S: Final = 0.0002
-"""The gap between two datagrams below which the loop reads the socket until it is empty, because more usually follow.
+"""The gap between two received datagrams below which they count as a burst.
 
-After an isolated datagram an extra read does not pay; the next iteration picks up anything new.
+During a burst the socket is read until it is empty. Otherwise it is read only once, which saves a system call.
 """
 
 FAST_PATH_STREAK_MIN: Final = 2
-"""How many similar messages must arrive in a row from one sender before the event loop switches to the C fast path."""
+"""How many similar messages must arrive in a row from one sender before the faster C extension takes over receiving."""
 
 
 class Driver:
     """The inner event loop of one node, which feeds it packets, timers and client requests.
 
-    Any other code that gives the node an input must call `pump` afterwards.
+    Other code that calls into the node must then call `pump`, which sends the resulting output.
     """
 
     def __init__(
@@ -79,17 +79,22 @@ class Driver:
         """Whether the node's next timer deadline must be recomputed. Any code that may have changed the deadline sets
         this."""
         self._deadline = 0.0
-        """The cached time of the node's next timer. A token can only postpone it, so it is recomputed when it
-        expires.
+        """The cached time at which the node's next timer expires.
+
+        It is not updated for each token: a token only postpones timers, so at worst the loop wakes early and recomputes
+        it.
         """
         self._served_last = -1
         """The file descriptor of the client that was served last, from which round-robin serving resumes."""
         self._read_at = 0.0
-        """The time at which messages were last read."""
+        """The time at which ring messages were last read from the socket."""
         self._streak = 0
-        """The number of consecutive fast-path messages from the same node on the data socket."""
+        """The number of similar ring messages received in a row from one node.
+
+        After a few, the C extension takes over.
+        """
         self._streak_sender: Sender = ""
-        """The node that sent the current series of consecutive fast-path messages."""
+        """The node that sent the latest series of similar ring messages, which the C extension can deliver faster."""
         take = library()
         self._fast_path: CFastPath | None = None
         if take is not None and isinstance(transport, Transport) and not busy_poll_s:
@@ -99,7 +104,9 @@ class Driver:
         self.trio_wanted = False
         """Whether a trio task has become runnable, so that `serve` must return control to trio."""
         self.trio_descriptor = -1
-        """The descriptor of trio's epoll if it is registered in `epoll`, else -1."""
+        """The file descriptor of trio's own epoll, which this loop polls to notice IO for trio's tasks; -1 if
+        unknown.
+        """
 
     def serve(self, timeout: float) -> None:
         """Handle packets, timers and client requests until a trio task is runnable, or for at most `timeout`
@@ -171,7 +178,7 @@ class Driver:
     def pump(self) -> None:
         """Flush pending output to clients and the network, and mark the cached timer deadline for recomputation.
 
-        Call this after each input to the node.
+        Call this after the node has handled a packet, timer or request.
         """
         node = self._node
         if node.ring.core.lending.wanted:
@@ -188,7 +195,10 @@ class Driver:
         self.deadline_stale = True
 
     def _read_batch(self, now: float) -> float:
-        """Read the batched messages if they are due, and return the time of the next batch."""
+        """Read the ring messages that have accumulated in the socket, if a batched read is due.
+
+        Returns the time of the next batched read, or inf if batching is off.
+        """
         batching = self._batching
         if batching is None:
             return inf
@@ -200,7 +210,10 @@ class Driver:
         return batching.read_at
 
     def _wait(self, timeout: float) -> Ready:
-        """Wait like `epoll.poll`, handling fast-path messages meanwhile if no other work is pending."""
+        """Wait up to `timeout` seconds for IO, and return the epoll events.
+
+        If no output is pending, the C extension does the waiting and delivers routine ring messages by itself.
+        """
         qb, fast_path, ready = self._qb, self._fast_path, None
         if fast_path is not None and not (self._output or qb.unannounced or qb.has_work or self._transport.unsent):
             ready = fast_path.wait(timeout, self._clock)
@@ -216,9 +229,10 @@ class Driver:
         return self._epoll.poll(timeout, EVENTS_MAX) if ready is None else ready
 
     def _handle(self, ready: list[tuple[int, int]], token: Datagram | None, now: float) -> bool:
-        """Handle the `ready` descriptors, a `token` that was already read, timers and some buffered client requests.
+        """Run one iteration of the event loop: handle received packets, expired timers and client requests.
 
-        Returns whether trio's epoll was among the ready descriptors.
+        `ready` holds the epoll events, and `token` a token that was already read, if any. Returns whether trio has IO
+        to handle.
         """
         transport, trio_ready = self._transport, False
         tokens, data = False, False
@@ -269,8 +283,10 @@ class Driver:
             self._streak = 0
 
     def _extend_streak(self, source: Sender) -> None:
-        """Count a fast-path message from `source`. The count of consecutive messages restarts when the sender
-        changes."""
+        """Count one more similar message from `source`, to decide when the C extension should take over receiving.
+
+        The count of consecutive messages restarts when the sender changes.
+        """
         self._streak = self._streak + 1 if source == self._streak_sender else 1
         self._streak_sender = source
 
@@ -289,7 +305,7 @@ class Driver:
             self.deadline_stale = True
 
     def _serve_clients(self, ready: list[tuple[int, int]]) -> None:
-        """Serve clients for up to CLIENTS_TURN_S, so that the token does not wait for all of them."""
+        """Serve clients for one short time slice, so that many busy clients cannot delay the token."""
         qb, clients, clock = self._qb, self._clients, self._clock
         end = clock() + CLIENTS_TURN_S
         if qb.busy:

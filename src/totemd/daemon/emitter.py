@@ -1,5 +1,4 @@
-"""Immediate execution of the actions that a node requests (its effects), so that the token and messages are sent
-without queueing."""
+"""Execution of the IO that the protocol state machine requests. Tokens and messages are sent without queueing."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -15,8 +14,7 @@ if TYPE_CHECKING:
 
 
 class Emitter:
-    """The object that carries out each action (effect) that a node requests through its `emit` callback, such as
-    sending a packet."""
+    """The executor of the IO actions (effects) that the protocol state machine requests, such as sending a packet."""
 
     def __init__(
         self,
@@ -25,9 +23,10 @@ class Emitter:
         perform: Callable[[NodeEffect], None],
         give_up: Callable[[str], None],
     ) -> None:
-        """Create an emitter that sends packets through `transport`, and queues effects in `held` during a disk write.
+        """Create the executor of the node's IO actions.
 
-        `perform` handles all effects other than packets. `give_up` is called with the reason for a fatal error.
+        Packets are sent through `transport`; all other actions go to the `perform` callback. `held` queues actions that
+        must wait for a disk write. `give_up` is called with the reason for a fatal error.
         """
         self._transport = transport
         self._held = held
@@ -37,7 +36,7 @@ class Emitter:
         """The node whose IO requests (effects) this object executes. It must be assigned before the node starts."""
 
     def emit(self, effect: NodeEffect) -> bool:
-        """Carry out an action (effect) of the node now, or queue it if earlier ones are waiting for a disk write.
+        """Carry out an IO action that the node requests, or queue it if earlier actions are waiting for a disk write.
 
         Returns whether a disk write is pending.
         """

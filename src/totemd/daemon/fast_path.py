@@ -1,10 +1,10 @@
-"""The C fast path (`lone`, from lone.c), if it is built: it sleeps in the loop's place and handles uniform messages.
+"""The interface to an optional C extension (lone.c) that delivers routine ring messages without running Python.
 
-While clients on other nodes send, nearly every wake-up brings one or more messages just like the previous one. The main
-cost is then not the work itself, but reloading Python's code and data into the CPU caches after other processes have
-run. So C code does everything that needs no node state: it compares the datagram, writes to the clients and keeps the
-datagram. It also forwards a token that only needs passing on, because senders wait for the token's rotation. The node
-is told about all of these together, before anything else happens.
+Under steady traffic, most messages have the same headers as the previous one, apart from sequence numbers. Their main
+cost is reloading Python into the CPU caches after each wake-up. So the C code waits for such messages and writes them
+to the clients itself. It also forwards tokens that need no other processing, because senders wait for the token.
+
+When the C code returns, the node's state is updated for all these packets before any other event is handled.
 """
 
 import os
@@ -30,14 +30,17 @@ from totemd.totem.ordering.fast_token import next_token
 from totemd.wire.packets import MCAST_NUMBERS_BEGIN
 
 TAKEN_MAX: Final = 40
-"""Maximum datagrams that the C code handles before it returns to update the node's state. The next event may have to
-wait for that update, and a small batch takes nearly as long as a large one."""
+"""Maximum datagrams that the C extension handles before it returns to Python to update the node's state.
+
+Larger batches are cheaper per datagram, but their update delays the next event for longer.
+"""
 SPREAD: Final = 16
-"""Jitter for the C code's batch size: each node uses TAKEN_MAX minus its node id modulo this value, so that the
-nodes do not all return to Python after the same message.
+"""The range over which the C extension's batch size varies with the node id.
+
+With equal batch sizes, all nodes would pause at the same message to update their state in Python.
 """
 CLIENTS_MAX: Final = 16
-"""Maximum number of local clients that the C code writes to."""
+"""Maximum number of local recipients of a message that the C extension can serve; with more, Python delivers it."""
 
 READING_S: Final = 0.001
 READINGS_MAX: Final = 8
@@ -58,7 +61,7 @@ _Take: TypeAlias = Callable[
 
 
 def library() -> _Take | None:
-    """Return the C fast path's `take` function, or None in a pure Python installation, where it is not built."""
+    """Return the entry point of the C extension for fast message delivery, or None if the extension is not built."""
     try:
         take: _Take = import_module("totemd.daemon.lone").take
     except ImportError:
@@ -67,9 +70,10 @@ def library() -> _Take | None:
 
 
 def _to_clock_time(monotonic_s: float, clock: Callable[[], float]) -> float:
-    """Convert a CLOCK_MONOTONIC time to the time scale of `clock`.
+    """Convert a CLOCK_MONOTONIC timestamp to the corresponding time on `clock`.
 
-    Both clocks are read again if a stall separates the two readings, because quorum leases count from the result.
+    The offset between the clocks is measured again if the process stalled during the measurement. Accuracy matters
+    because the result determines how long this node may claim quorum.
     """
     for _ in range(READINGS_MAX):
         before, system = clock(), time.monotonic()
@@ -93,15 +97,15 @@ class CFastPath:
         self._together_s = together_s
         self._taken_max = TAKEN_MAX - node.nodeid % SPREAD
         self.taken = 0
-        """The number of datagrams that the last `wait` handled, including the token."""
+        """The number of datagrams, including any token, that the C extension handled in its last call."""
         self.left: list[Datagram] = []
-        """Datagrams that the last `wait` read but did not handle. They must be passed to the node."""
+        """The datagrams that the C extension read in its last call but could not handle. Python must process them."""
 
     def wait(self, timeout: float, clock: Callable[[], float]) -> Ready | None:
-        """Wait up to `timeout` seconds in the C fast path, and return the epoll events that it did not handle.
+        """Let the C extension receive and deliver ring messages for up to `timeout` seconds.
 
-        Returns None, having done nothing, if the fast path is not usable now. Afterwards, some clients may still have
-        to be woken for messages that were written to them.
+        Returns the epoll events that it left for Python, or None if the extension cannot be used now. The caller must
+        then send any client notifications that are still pending.
         """
         self.taken = 0
         known = self._node.alike.next_template()
@@ -139,7 +143,7 @@ class CFastPath:
                 self._node.alike.record_delivered(known, datagrams[:before_token], at)
             self._transport.gone = sent
             if not self._node.pass_plain_token(received, token[3], at) or self._transport.gone:
-                raise AssertionError("the C fast path forwarded a token that the node would not have sent")
+                raise AssertionError("bug: the C fast path forwarded a token that the Python code would not have sent")
         if before_token < len(datagrams):
             self._node.alike.record_delivered(known, datagrams[before_token:], clock())
         if datagrams:
@@ -175,10 +179,11 @@ class CFastPath:
     def _recipients(
         self, known: DatagramTemplate, least: int
     ) -> list[tuple[QbSession, MemoryChannel, WritePosition]] | None:
-        """Return the local clients that receive messages like `known`, each with a buffer position that has `least`
-        free bytes.
+        """Return the local clients to which the C extension must deliver messages, each with its buffer's write
+        position.
 
-        Returns None if the C code cannot write to all of them, so that the normal path must be used.
+        `known` gives the messages' sender and process group. Returns None if any recipient must be served from Python,
+        for example because its buffer has fewer than `least` bytes free.
         """
         listeners = self._node.cpg.who_hears(known.sender, known.head.group)
         if listeners is None or len(listeners) > CLIENTS_MAX:

@@ -32,14 +32,17 @@ _SOCKET_OPTIONS: Final = {
     ),
 }
 _SOCKET_OPTIONS_LAST: Final = ((socket.SOL_SOCKET, socket.SO_BROADCAST), (socket.SOL_SOCKET, socket.SO_PRIORITY))
-"""Socket options that are copied to the crash notifier's sockets after all others, because setting the TOS changes the
-priority."""
+"""The socket options that must be set last when the crash notifier process recreates a ring socket.
+
+The order matters because setting IP_TOS overwrites SO_PRIORITY.
+"""
 
 
 @record
 class CrashNotice:
-    """The crash notice for one link: the datagrams to send to `targets` if the daemon dies, using the address and
-    socket options of `sender`.
+    """The datagrams that announce this daemon's crash on one link, with their destinations.
+
+    They are sent with the source address and options of the socket `sender`.
     """
 
     sender: socket.socket
@@ -48,14 +51,16 @@ class CrashNotice:
 
 
 class CrashNotifier:
-    """The daemon's handle on the crash notifier process. That process has no access to anything the daemon loads after
-    spawning it, such as keys."""
+    """The daemon's handle on the helper process that tells the other nodes if the daemon crashes.
+
+    That process has no access to anything the daemon loads after spawning it, such as keys.
+    """
 
     def __init__(self) -> None:
-        """Start the notifier.
+        """Start the helper process that tells the other nodes if the daemon crashes.
 
-        If this is PID 1 of a container, whose exit kills all other processes, this process becomes the notifier and the
-        call returns in its child.
+        In a container, no process outlives PID 1. A daemon that is PID 1 therefore forks: the parent becomes the
+        helper, and the daemon continues in the child.
         """
         self.hindrance: str | None = None
         """The reason why the notifier could not be started, if any."""
@@ -83,8 +88,10 @@ class CrashNotifier:
                 )
 
     def respawn(self) -> None:
-        """Start a new crash notifier after the old one has exited, which makes `channel` readable. Call `hand_over`
-        afterwards to give it the last will."""
+        """Start a new crash notifier process after the old one has exited.
+
+        The caller must then give it the crash announcement again, with `hand_over`.
+        """
         self.channel.close()
         if self._pid:
             os.waitpid(self._pid, 0)
@@ -94,7 +101,7 @@ class CrashNotifier:
     def hand_over(self, words: Sequence[CrashNotice], *, repeat: bool) -> None:
         """Give the crash notifier the datagrams to send when this process dies, replacing any earlier ones.
 
-        If `words` is empty, the notifier sends nothing.
+        An empty list cancels the announcement.
         """
         # On failure the notifier keeps its previous will, which may be stale but is better than none.
         with suppress(OSError):

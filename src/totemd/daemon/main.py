@@ -1,4 +1,4 @@
-"""The daemon, which drives a node on trio: datagrams, timers, clients, signals and disk IO."""
+"""The daemon's main class, which connects the protocol state machine to sockets, timers, signals and the disk."""
 
 import gc
 import os
@@ -73,15 +73,19 @@ STOP_MAX_S = 5.0
 """How long a shutdown requested by a signal may wait for the disk before the daemon gives up and exits."""
 
 PORT_S = 0.3
-"""How long to wait at startup for the ring's port. The previous daemon's crash notifier holds it for a few hundredths
-of a second."""
+"""How long to wait at startup for the ring's UDP port to become free.
+
+After a crash, a helper process of the previous daemon uses the port briefly to notify the other nodes.
+"""
 
 NOTIFIER_RESTART_S = 10.0
-"""Delay before a crash notifier that has exited is restarted."""
+"""Delay before restarting the helper process that announces daemon crashes, if that process has exited."""
 
 INTERFACE_CHECK_S = 60.0
-"""Interval for rechecking the network interfaces even if the kernel reports no change, because a UDP port that was in
-use may have become free."""
+"""Interval for rechecking the network interfaces when the kernel reports no change.
+
+The check also retries links whose UDP port was in use.
+"""
 
 LOG_REPEAT_S = 600.0
 """Interval for repeating the log line about a persistent problem, such as an unreachable address."""
@@ -114,7 +118,8 @@ class Daemon:
         """Open the ring's sockets, the client socket, the state directory and the keys. Raises MachineError or
         OperatorError.
 
-        `managed` is given in a managed cluster. Without a `keeper` (the crash notifier), no last will is sent.
+        `managed` is given only if the cluster replicates its own configuration. `keeper` is the optional helper process
+        that tells the other nodes if this daemon crashes.
         """
         if configuration.transport.knet is not None:
             # Imported here, like all knet code, so that other transports start without it.
@@ -151,9 +156,10 @@ class Daemon:
         self._writes_files = False
         self._held = HeldEffects(self._perform, self._write_ring_seq, stored_at_start(self._stored_ring_seq))
         self._emitter = Emitter(self._transport, self._held, self._perform, self._give_up)
-        self._first_up = self._address_up = True
-        """Whether the host has this node's address on the first link (`_first_up`), and on at least one link
-        (`_address_up`)."""
+        self._address_up = True
+        """Whether this node's address is up on at least one link."""
+        self._first_up = True
+        """Whether this node's address on the first link is up on this host."""
         self._stalls = Stalls(lambda text: logger.log("warning", "MAIN", text))
         self._pressure = Pressure()
         self._opened.callback(self._pressure.close)
@@ -249,7 +255,10 @@ class Daemon:
 
     def _renew_session(self) -> None:
         """Switch to a new encryption session id, so that packet counters are not reused after a VM snapshot restore or
-        a clone. An administrator's hook requests this."""
+        a clone.
+
+        This runs at an administrator's request.
+        """
         from totemd.daemon.net.encryption import new_session
 
         assert self._node.sealing is not None
@@ -261,8 +270,10 @@ class Daemon:
         self._node.sealing.renew(new_session())
 
     def _make_node(self) -> None:
-        """Create the node, its client servers and its event loop. The node's services may already emit effects
-        (requests for IO) during construction."""
+        """Create the protocol state machine (`Node`), the servers for local clients and the event loop.
+
+        The node may request IO, such as logging, even before its constructor returns.
+        """
         self._node = Node(
             self._configuration,
             stored_ring_seq=self._stored_ring_seq,
@@ -320,7 +331,10 @@ class Daemon:
             self._logger.log("info", "MAIN", hindrance)
 
     def _pump(self) -> None:
-        """Flush pending output to clients and the network. Call this after each input to the node."""
+        """Flush pending output to clients and the network.
+
+        Call this after the node has handled a packet, timer or request.
+        """
         self._driver.pump()
 
     def _statistics(self) -> dict[str, object]:
@@ -443,7 +457,7 @@ class Daemon:
         self._pump()
 
     async def _persist_files(self) -> None:
-        """Write the latest content of each file, one at a time, so that older content never overwrites newer."""
+        """Write the queued state files to disk. They are written one at a time, so old content never overwrites new."""
         while self._files:
             file, failure = next(iter(self._files.values())), None
             try:
@@ -479,8 +493,7 @@ class Daemon:
                 self._pump()
 
     def _take_configuration(self) -> None:
-        """Apply the node's active configuration to the daemon's logging and stall threshold, after a possible
-        change."""
+        """Update the daemon's log settings and its threshold for reporting stalls from the current configuration."""
         self._configuration = self._node.configuration
         self._set_stall_bound()
         self._configure_logs(self._configuration.logging)
@@ -519,7 +532,10 @@ class Daemon:
             self._logger.log(level, subsystem, text)
 
     async def _watch_interface(self) -> None:
-        """Track the node's address as it disappears and returns. Sockets are never rebound to a different address."""
+        """Watch the network interfaces, and tell the node when its IP address goes down or comes back.
+
+        Sockets are never rebound to a different address.
+        """
         with ExitStack() as opened:
             changes = None
             with suppress(OSError):

@@ -9,11 +9,11 @@ QUIET_S: Final = 10.0
 """Minimum interval between log lines about stalls."""
 
 SAMPLE_INTERVAL_S: Final = 2.0
-"""Interval for sampling how long the daemon has waited for host resources."""
+"""Interval for sampling how long the daemon has waited for CPU, memory and disk."""
 
 
 class Stalls:
-    """A counter and reporter of stalls. `bound_s` is the shortest delay that counts as a stall."""
+    """A counter and logger of event loop stalls. `bound_s` is the shortest delay that counts as a stall."""
 
     def __init__(self, log: Callable[[str], None]) -> None:
         self._log = log
@@ -21,8 +21,10 @@ class Stalls:
         """A callback for each logged stall. It receives the length in seconds and a description such as "was not
         scheduled"."""
         self.on_sample: Callable[[], None] = _do_nothing
-        """A callback that samples how long the daemon has waited for host resources. It runs every
-        `SAMPLE_INTERVAL_S` at the next loop iteration; the loop never wakes up just for it."""
+        """A callback that samples how long the daemon has waited for CPU, memory and disk.
+
+        It runs periodically, but only when the event loop is awake anyway.
+        """
         self.sample_at = 0.0
         self.bound_s = 1.0
         self.count = 0
@@ -31,7 +33,10 @@ class Stalls:
         self._quiet_until = 0.0
 
     def add(self, length_s: float, what: str) -> None:
-        """Record a stall of `length_s`. `what` completes a sentence that starts with "this process"."""
+        """Count an event loop stall of `length_s` seconds, and log it unless another was logged recently.
+
+        `what` describes the stall in the log, for example "was not scheduled".
+        """
         self.count += 1
         self.longest_s = max(self.longest_s, length_s)
         now = trio.current_time()
@@ -55,8 +60,8 @@ class Stalls:
 
 
 def _do_nothing() -> None:
-    """Do nothing; the default for `on_sample`."""
+    """Do nothing; this is the default callback for sampling host load."""
 
 
 def _ignore(length_s: float, what: str) -> None:
-    """Do nothing; the default for `on_stall`."""
+    """Do nothing; this is the default callback for event loop stalls."""

@@ -1,4 +1,7 @@
-"""Diagnosis of why a node is absent from the ring, from local evidence and, after it rejoins, from its own history."""
+"""Diagnosis of why a node is absent from the ring.
+
+It uses this node's observations and, once the absent node has rejoined, that node's own event log.
+"""
 
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -18,7 +21,11 @@ OVERLOAD_PERCENT: Final = 40.0
 
 @record
 class AbsenceTexts:
-    """The message texts for one cause of absence: singular, plural, the remedy, and what remains unknown."""
+    """The message texts for one cause of a node's absence from the ring.
+
+    They are a description for one node, one for several nodes, the suggested fix, and a note on what is still
+    uncertain.
+    """
 
     of_one: str
     of_several: str
@@ -87,19 +94,19 @@ _CAUSES: Final = {
     "cut_off": "cut",
     "quarantined": "quarantined",
 }
-"""A map from the way a member left, as recorded in the history, to the cause reported for its absence.
+"""A map from a departure reason in the event history (such as "no_daemon") to the diagnosed cause ("crash").
 
 The recorded values are defined in protocol/, chapter "History".
 """
 
 _OWN_EVENT_KINDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
-"""For each cause of absence, the event to look for in the absent node's own history once it has rejoined."""
+"""A map from the suspected cause of a node's absence to the kind of event in that node's own log that confirms it."""
 
 _OTHER_KEY: Final = "neighbour"
 _BROKEN_LINK_KINDS: Final = ("deaf", "unheard")
 _MISMATCH_KINDS: Final = ("nodelist", "transport")
 ABSENCE_WARNING_KINDS: Final = (_OTHER_KEY, QUARANTINE, *_BROKEN_LINK_KINDS, *_MISMATCH_KINDS)
-"""Warning kinds that explain why a node is absent."""
+"""The kinds of daemon warning that explain why a node is missing from the ring, such as a key mismatch."""
 
 
 @record
@@ -160,7 +167,7 @@ def _broken_link_text(warning: ClusterWarning, status: Status) -> str:
 
 
 def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple[HistoryEvent, str]]:
-    """Yield the events in which the node left the ring, newest first, each with the way it left."""
+    """Yield (history event, reason) for each time that the node left the ring, newest first."""
     for event in reversed(events):
         left = event.details.get("left")
         if event.kind != "membership" or not isinstance(left, dict) or event.node == nodeid:
@@ -190,9 +197,9 @@ def return_of(
 
 
 def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[HistoryEvent, ...]]:
-    """Return the reason why a node was absent, and the events that show it.
+    """Return a description of why a node was absent from the ring, and the history events that support it.
 
-    `own` holds the events that the node itself recorded. They take precedence over `cause`, which other nodes observed.
+    The node's own events (`own`) take precedence over what the other nodes suspected (`cause`).
     """
     # The node may have been started and stopped several times since.
     ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]

@@ -1,5 +1,6 @@
-"""Messages about nodes excluded for bad links (quarantine) and about a lapsed quorum lease, shared by `status`,
-`top`, `doctor` and `why`.
+"""Status messages about nodes excluded for bad links, and about quorum that is suspended until members confirm it.
+
+The totemctl commands `status`, `top`, `doctor` and `why` share them.
 """
 
 from collections.abc import Iterator
@@ -10,35 +11,38 @@ from totemd.client.records import QuarantinedNode, Status
 from totemd.services.history.event_texts import listed
 
 QUARANTINE: Final = "quarantine"
-"""The warning kind for a quarantined node. `Status.quarantined` has the same information in more detail."""
+"""The kind of daemon warning that reports a node as quarantined: temporarily excluded because of bad links."""
 
 
 def quarantine_text(node: QuarantinedNode) -> str:
-    """Return a sentence that says which node is quarantined, on what evidence, and when it may try to rejoin."""
+    """Return a sentence that says which node is excluded for bad links, why, and when it may try to rejoin."""
     return f"node {node.nodeid} is quarantined: {node.evidence}; {next_attempt_text(node)}"
 
 
 def next_attempt_text(node: QuarantinedNode) -> str:
-    """Say when a quarantined node may return."""
+    """Return a phrase that says when a node that was excluded for bad links may rejoin the ring."""
     if node.state == "waiting":
         return f"next attempt in {ceil(node.next_attempt_in_s)} s"
     return f"it is on probation, and returns when its links have been clean for {node.probation_s:g} s"
 
 
 def exclusion_text(status: Status) -> str:
-    """Return a sentence naming the nodes that have quarantined the local node, or "" if there are none."""
+    """Return a sentence naming the nodes that have excluded this node for bad links, or "" if there are none."""
     if not status.excluded_by:
         return ""
     return f"node {status.nodeid} is quarantined by {listed(status.excluded_by)}"
 
 
 def lease_text(status: Status) -> str:
-    """Return why this node has no quorum although enough votes are present (their leases are not valid), or ""."""
+    """Return a message if this node lacks quorum although enough votes are present, and "" otherwise.
+
+    That state arises when too few members have recently confirmed their votes to this node (the quorum lease).
+    """
     return "" if status.lease is None else status.lease.blocks_quorum
 
 
 def warning_texts(status: Status) -> Iterator[str]:
-    """Yield the texts of the daemon's warnings, replacing its brief quarantine warnings with detailed ones."""
+    """Yield the texts of the daemon's warnings, with added detail for nodes that are excluded for bad links."""
     yield from (warning.text for warning in status.warnings if warning.kind != QUARANTINE)
     yield from map(quarantine_text, status.quarantined)
     if status.excluded_by:

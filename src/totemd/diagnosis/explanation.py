@@ -1,8 +1,8 @@
-"""Diagnosis of the cluster's state: each problem, or the last change, as one sentence with evidence and a remedy.
+"""Diagnosis of the cluster's problems for `totemctl why`, each as one sentence with evidence and a suggested fix.
 
-`explain` is a pure function of one node's replies (`status`, `nodes`) and of the history. Causes that cannot be
-distinguished yet, such as a pulled cable and a power cut, are reported as undecided. When the affected node rejoins and
-shares the events it recorded, the explanation changes.
+The only inputs are one daemon's status, its list of nodes and the event history. Causes that cannot be distinguished
+yet, such as a pulled cable and a power cut, are reported as undecided. When the affected node rejoins and shares the
+events it recorded, the explanation changes.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -17,21 +17,19 @@ from totemd.record import record
 from totemd.services.history.event_texts import listed
 
 RECENT_S: Final = 600.0
-"""How long a stall or a token loss remains worth reporting."""
+"""How long after a daemon stall or a token loss the diagnosis still reports it."""
 
 _MAY_BE_LOST: Final = ("left", "crash", "silence", "unseen")
-"""The causes of absence for which the missing node may be permanently lost.
+"""The causes of a node's absence, such as a crash, after which it might never return.
 
 Only for these does the remedy suggest lowering the expected votes. With other causes, the node may be running in a
 quorate partition.
 """
 
 STALL_S: Final = 1.0
+"""The minimum length of a daemon stall that is reported even if no token was lost."""
 SHORT_STALL_S: Final = 0.5
-"""The minimum length of a daemon stall that is blamed for a token loss at the same time.
-
-A stall of STALL_S or more is reported even without a token loss.
-"""
+"""The minimum length of a daemon stall that is reported if it coincided with a token loss."""
 
 LOST_TOKEN_S: Final = 5.0
 """The maximum time between a daemon's stall and a token loss for the stall to be considered the cause."""
@@ -43,7 +41,7 @@ Only losses that re-formed the ring with no node joining or leaving are counted.
 """
 
 PAUSE_GRACE_S: Final = 10.0
-"""How long a node may stay paused beyond the duration given to `totemctl pause` before it is reported."""
+"""How long a node may overrun a pause announced with `totemctl pause` before it is reported as a problem."""
 
 _LOSS: Final = "loss"
 """The warning kind for packet loss."""
@@ -60,7 +58,10 @@ class Explanation:
     """The diagnosis of one cluster problem or recent change: its cause, description, remedy and evidence."""
 
     cause: str
-    """The machine-readable cause, such as "crash", "silence", "cut" or "key". More values may be added."""
+    """A machine-readable code for the cause, such as "crash", "cut" (broken link) or "key" (key mismatch).
+
+    More values may be added.
+    """
     sentence: str
     """The human-readable description. Nodes are named by id."""
     remedy: str
@@ -76,7 +77,7 @@ class Explanation:
 def explain(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> tuple[Explanation, ...]:
-    """Explain the cluster's current problems or, if there are none, its last change.
+    """Explain the cluster's current problems or, if it is healthy, the most recent change in its state.
 
     Return at least one explanation, the most important first. `events` are the latest history events, in order. `now`
     is the wall-clock time.
@@ -127,7 +128,7 @@ def _refusals(status: Status) -> Iterator[Explanation]:
 
 
 def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
-    """Explain the missing nodes, grouping those that left in the same way at the same time."""
+    """Yield explanations of why nodes are missing from the ring, grouping nodes that left together for one reason."""
     members = {member.nodeid for member in status.members}
     absences = [
         absence_of(node, status, events) for node in nodes if node.nodeid not in members and node.state != "leaving"
@@ -148,7 +149,10 @@ def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEve
 
 
 def _excluded(status: Status) -> Explanation:
-    """Explain that other nodes have quarantined this node, and refer the user to one of them for the evidence."""
+    """Build the explanation that other nodes have excluded this node for bad links.
+
+    It tells the user to run `totemctl why` on one of those nodes for details.
+    """
     there = f"node {status.excluded_by[0]}"
     remedy = (
         f"totemctl why on {there} shows the evidence and the next attempt; after the repair, "
@@ -191,7 +195,9 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
 
 
 def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanation]:
-    """Return the explanations in `found` with the loss of quorum reported first, along with its main cause."""
+    """Return the list of diagnosed problems, changed so that its first entry reports the loss of quorum and its
+    cause.
+    """
     votes = status.votes
     if lease := lease_text(status):
         remedy = "wait: quorum returns by itself when the votes are granted, or a new ring forms"
@@ -235,15 +241,18 @@ def _refused_files(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
 def _latest_of_each(
     events: Sequence[HistoryEvent], kinds: Collection[str], wanted: Collection[str]
 ) -> Iterator[HistoryEvent]:
-    """Yield each node's latest event among `kinds`, if that event's kind is in `wanted`."""
+    """Yield the history events that report a condition that still holds, such as a disk failure without a recovery.
+
+    For each node, the newest event of one of the `kinds` is examined. It is yielded if its kind is also in `wanted`.
+    """
     latest = {event.node: event for event in events if event.kind in kinds}
     yield from (event for event in latest.values() if event.kind in wanted)
 
 
 def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
-    """Explain links that are down while another link works.
+    """Yield an explanation for each redundant link that is down between nodes that still have another working link.
 
-    This node's links are taken from its warnings, and the other nodes' links from the history.
+    This node's link failures come from the daemon's warnings, and those of other nodes from the event history.
     """
     remedy = ABSENT["cut"].remedy
     for warning in status.warnings:
@@ -308,7 +317,7 @@ def _warning_evidence(warning: ClusterWarning, events: Sequence[HistoryEvent]) -
 
 
 def host_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:
-    """Explain recent unannounced stalls of overloaded or frozen hosts."""
+    """Yield an explanation for each node whose daemon stalled recently, unless `totemctl pause` announced the stall."""
     latest = {event.node: event for event in events if event.kind == "stalled" and event.time > now - RECENT_S}
     for event in latest.values():
         seconds = event.details.get("seconds", 0)
@@ -335,7 +344,10 @@ def paused(events: Sequence[HistoryEvent], time: float) -> set[NodeId]:
 
 
 def stalled(event: HistoryEvent) -> Explanation:
-    """Explain a daemon's "stalled" history event as caused by an overloaded host, or else by a frozen one."""
+    """Build the explanation for a daemon stall.
+
+    The cause is given as host overload if the event shows long resource waits, and as a frozen host otherwise.
+    """
     resource = overloaded_resource(event)
     if resource:
         sentence = f"the host of node {event.node} was overloaded, processes waited for {resource}: {event.text}"
@@ -361,7 +373,7 @@ def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explana
 
 
 def times(event: HistoryEvent) -> int:
-    """Return how many repetitions of the same incident a history event represents, at most 1000."""
+    """Return the repeat count of a history event that stands for several identical occurrences, capped at 1000."""
     count = event.details.get("times", 1)
     return min(count, 1000) if isinstance(count, int) else 1
 
@@ -382,7 +394,7 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explan
 
 
 def _last_change(events: Sequence[HistoryEvent]) -> Explanation:
-    """Describe the last change of a healthy cluster."""
+    """Describe the most recent event, such as a membership or configuration change, in a cluster without problems."""
     changes = [event for event in reversed(events) if event.kind in _CHANGE_KINDS]
     if not changes:
         return Explanation("nothing", "nothing is wrong, and the history shows no changes", "")

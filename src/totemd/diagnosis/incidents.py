@@ -1,6 +1,6 @@
-"""Transient incidents: problems that ended before anyone could look at them.
+"""Detection of short-lived problems that are already over, such as a node that crashed and rejoined.
 
-`totemctl why` shows such an incident only until the next change, but an alert reports it regardless.
+Alerts report them even if `totemctl why` has moved on to a newer event.
 """
 
 from collections.abc import Iterator, Sequence
@@ -11,7 +11,7 @@ from totemd.diagnosis.explanation import RECENT_S, Explanation, host_stalls, ret
 from totemd.ids import NodeId
 
 _NOTICED_S: Final = 60.0
-"""Time within which the other nodes notice that a node is cut off."""
+"""The longest time that the other nodes are assumed to need to notice that a node is unreachable."""
 
 
 def transient_incidents(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
@@ -24,7 +24,7 @@ def transient_incidents(events: Sequence[HistoryEvent], now: float) -> tuple[Exp
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
     """Report recent failed writes to the replicated file system, whose data was saved to a local file instead.
 
-    Only each node's latest case is reported, and only if the other nodes learned of it within the last RECENT_S.
+    Only each node's latest case is reported, and only if the other nodes learned of it within the last ten minutes.
     """
     latest = {event.node: event for event in events if event.kind == "file_rescued"}
     remedy = "compare the saved content with the shared file, and copy it back if it is still wanted"
@@ -36,7 +36,7 @@ def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ..
 
 
 def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
-    """Return the time at which the other nodes could first learn of `event`.
+    """Return the earliest time at which a history event recorded by one node could have reached the other nodes.
 
     This is the event's own time or, if its node was cut off then, the time at which that node rejoined.
     """
@@ -67,6 +67,6 @@ def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanatio
 
 
 def _left_cleanly(back: Explanation) -> bool:
-    """Return whether the absence that `back` explains began with a clean shutdown of the node."""
+    """Return whether a node that has rejoined had been shut down cleanly, judging by the diagnosis of its absence."""
     ways = [event.details.get("left") for event in back.evidence if event.kind == "membership"]
     return any(isinstance(left, dict) and back.nodes[0] in left.get("left", ()) for left in ways)

@@ -11,8 +11,10 @@ from totemd.host.addresses import AddressMonitor, machine_addresses, may_bind
 from totemd.host.service_manager import notify_service_manager, one_line
 
 POLL_INTERVAL_S: Final = 1.0
-"""Interval for looking up the node's address again while waiting for it. This happens even if the kernel reports no
-change, because the configuration file may have been corrected."""
+"""Interval for rechecking at startup whether the host has the node's configured IP address.
+
+Kernel notifications are not enough, because the administrator may correct the address in the configuration instead.
+"""
 
 BOOT_S: Final = 15.0
 """How long the daemon waits for its address before it reports readiness to systemd anyway, so that the host finishes
@@ -22,10 +24,10 @@ Found = TypeVar("Found")
 
 
 def wait_for_own_address(find: Callable[[], tuple[str, Found]], tell: Callable[[str], None]) -> Found:
-    """Block, without a timeout, until the node's address is configured on this host.
+    """Block, without a timeout, until the node's IP address is configured on this host.
 
-    `find` is polled for a pair: the numeric address, and the value to return once that address exists. `tell` logs
-    progress messages.
+    The `find` callback is called repeatedly and returns (address, result). Once that address exists, its result is
+    returned. The `tell` callback logs progress messages.
     """
     awaited = ""
     ready_at = time.monotonic() + BOOT_S

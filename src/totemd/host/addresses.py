@@ -23,7 +23,10 @@ NLM_F_REQUEST: Final = 1
 NLM_F_DUMP: Final = 0x300
 IFA_ADDRESS: Final = 1
 IFA_LOCAL: Final = 2
-"""The local address of a point-to-point interface, where IFA_ADDRESS holds the peer's."""
+"""The netlink attribute for an interface's local address.
+
+On point-to-point links, IFA_ADDRESS holds the peer's address instead.
+"""
 
 _HEADER: Final = struct.Struct("=IHHII")
 _MESSAGE: Final = struct.Struct("=BBBBI")
@@ -33,21 +36,22 @@ _ANSWER_SIZE_MAX: Final = 1 << 16
 """Receive buffer for one netlink datagram. The kernel fills at most half of it."""
 
 _TIMEOUT_S: Final = 1.0
-"""Timeout for the kernel's reply, which is normally immediate."""
+"""Timeout for the kernel's reply to a netlink address query, which is normally immediate."""
 
 RTMGRP_LINK: Final = 1
 RTMGRP_IPV4_IFADDR: Final = 0x10
 RTMGRP_IPV6_IFADDR: Final = 0x100
 
 NOTICES_MAX: Final = 1000
-"""Maximum number of notifications read in one call. The rest stay queued."""
+"""Maximum number of netlink notifications about interface changes that are read at once. The rest stay queued."""
 
 SIOCGIFFLAGS: Final = 0x8913
 SIOCGIFMTU: Final = 0x8921
 IFF_UP: Final = 1
 _IFREQ_FLAGS: Final = struct.Struct("16sH22x")
+"""The layout of struct ifreq for reading an interface's flags (netdevice(7))."""
 _IFREQ_MTU: Final = struct.Struct("16si20x")
-"""struct ifreq for the flags and the MTU of an interface (netdevice(7))."""
+"""The layout of struct ifreq for reading an interface's MTU (netdevice(7))."""
 
 LOOPBACK_INDEX: Final = 1
 
@@ -56,7 +60,7 @@ SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
 
 @record
 class Interface:
-    """An interface as the kernel sees it."""
+    """A network interface's name, flags and MTU."""
 
     name: str
     flags: int
@@ -80,7 +84,7 @@ class AddressMonitor:
         return self._socket.fileno()
 
     def forget(self) -> None:
-        """Discard pending notifications. The caller queries the current state instead."""
+        """Discard the queued netlink notifications. They serve only as a signal to query the interfaces again."""
         for _ in range(NOTICES_MAX):
             try:
                 self._socket.recv(_ANSWER_SIZE_MAX)
@@ -96,7 +100,7 @@ class AddressMonitor:
 
 
 def machine_addresses() -> list[str]:
-    """Return all numeric addresses of this host's interfaces, without scopes. Raises MachineError."""
+    """Return the IP addresses of all this host's interfaces, without IPv6 zone suffixes. Raises MachineError."""
     return [address for address, _ in machine_subnets()]
 
 
@@ -125,15 +129,15 @@ def may_bind(address: str) -> bool:
 
 
 def socket_address(address: str, port: int) -> SocketAddress:
-    """Return the argument of bind() for a numeric address of this host, which may have a zone."""
+    """Return the address tuple for binding to a local IP address, which may have an IPv6 zone such as "%eth0"."""
     return (without_zone(address), port, 0, scope_of(address)) if ":" in address else (address, port)
 
 
 def scope_of(address: str) -> int:
-    """Return the scope id of one of this host's addresses: 0, or the index of a link-local address's interface.
+    """Return the IPv6 scope id for binding to a local address: an interface index if it is link-local, otherwise 0.
 
-    A zone that names an existing interface takes precedence; otherwise the first interface with the address is used. If
-    there is none, return the loopback interface, so that the address is treated like any other missing address.
+    The interface is the one in the address's "%zone" suffix, if it exists, or else the first that has the address. If
+    no interface has it, the loopback index is returned, so that binding fails as for any missing address.
     """
     if not needs_zone(address):
         return 0
@@ -151,7 +155,8 @@ def _zone_index(address: str) -> int:
 def interfaces_with(address: str) -> list[int]:
     """Return the indexes of the interfaces that have the numeric `address`, in ascending order.
 
-    A zone that names an existing interface excludes the others. Raises OSError if the query fails.
+    If the address has a "%zone" suffix that names an existing interface, only that interface is considered. Raises
+    OSError if the query fails.
     """
     wanted = socket.inet_pton(socket.AF_INET6 if ":" in address else socket.AF_INET, without_zone(address))
     zone = _zone_index(address)

@@ -21,7 +21,7 @@ KEPT_BYTES: Final = 8 * MESSAGE_SIZE_MAX
 _TRIM_THRESHOLD: Final = -1
 _TOP_PAD: Final = -2
 _MMAP_THRESHOLD: Final = -3
-"""Parameter numbers from mallopt(3)."""
+"""The mallopt(3) parameter M_MMAP_THRESHOLD: the size from which allocations use mmap instead of the heap."""
 
 _USUAL_PAD_BYTES: Final = 128 * 1024
 
@@ -35,10 +35,10 @@ def keep_memory(kept_bytes: int = KEPT_BYTES) -> None:
 
 
 def reserve_huge_pages(size: int) -> None:
-    """Grow the heap by `size` and request huge pages for the new part.
+    """Grow the heap by `size` bytes, using huge pages so that large buffers cause fewer page faults.
 
-    Otherwise a file of half a megabyte causes more than a hundred page faults. `size` must be less than the amount that
-    `keep_memory` keeps. No memory is committed until it is used.
+    `size` must be below the allocator's trim threshold, which `keep_memory` sets. No memory is committed until it is
+    used.
     """
     with suppress(AttributeError):
         library = ctypes.CDLL(None)

@@ -1,4 +1,7 @@
-"""Self-signed certificates. Peers trust them by fingerprint, which they get from a ticket or a login."""
+"""Self-signed TLS certificates for joining nodes and for the web UI.
+
+Peers verify a certificate by its fingerprint, which is part of a join ticket or printed by `totemctl web login`.
+"""
 
 import os
 import ssl
@@ -22,7 +25,10 @@ FILE_SIZE_MAX: Final = 65536
 
 
 def open_certificate(state_dir: Path) -> tuple[ssl.SSLContext, bytes]:
-    """Return the join server's TLS context and its certificate's SHA-256. Blocks. Raises MachineError."""
+    """Return the TLS context for accepting joining nodes, and its certificate's SHA-256 fingerprint.
+
+    Blocks on disk IO. Raises MachineError if the certificate cannot be created or loaded.
+    """
     file = state_dir / CERTIFICATE_FILE
     found = own_certificate(file)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -32,7 +38,9 @@ def open_certificate(state_dir: Path) -> tuple[ssl.SSLContext, bytes]:
     try:
         context.load_cert_chain(file)
     except (ssl.SSLError, OSError) as error:
-        raise MachineError(f"{file} cannot be used: {error}; remove it to generate a new one") from error
+        raise MachineError(
+            f"the TLS certificate {file} cannot be used: {error}; remove it to generate a new one"
+        ) from error
     return context, found
 
 

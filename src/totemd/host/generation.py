@@ -15,7 +15,7 @@ from typing import Final
 DEVICE: Final = Path("/dev/vmclock0")
 
 _HEAD: Final = Struct("<II8xQQ")
-"""The page header: magic, size, disruption marker, flags."""
+"""The layout of the header of the hypervisor's vmclock page: magic number, size, disruption marker and flags."""
 _MAGIC: Final = 0x4B4C4356
 _HAS_GENERATION: Final = 1 << 8
 _MARKER_AT: Final = 16
@@ -26,7 +26,7 @@ _WORD: Final = 8
 class Generation:
     """The virtual machine's generation counter, which changes when the VM is cloned or restored from a snapshot.
 
-    If the hypervisor offers only vmclock's disruption marker, the value also changes on migration.
+    If the hypervisor has no such counter, a substitute is used that also changes on live migration.
     """
 
     def __init__(self, device: Path) -> None:
@@ -54,7 +54,7 @@ class Generation:
 
 
 def open_generation(device: Path | None = None) -> Generation | None:
-    """Return the generation counter, or None if the host has no vmclock device."""
+    """Return a detector of VM clones and snapshot restores, or None if the host has no vmclock device."""
     with suppress(OSError, ValueError):
         return Generation(device or DEVICE)
     return None

@@ -1,5 +1,7 @@
-"""The listening Unix socket for clients, whose path one daemon owns at a time. A socket left by a dead daemon is
-replaced."""
+"""The listening Unix socket for clients, locked so that only one daemon can use its path.
+
+A socket left by a dead daemon is replaced.
+"""
 
 import errno
 import fcntl
@@ -20,15 +22,17 @@ LOCK_SUFFIX: Final = ".lock"
 """The suffix appended to the socket's path to name its lock file."""
 
 STARTING_S: Final = 1.0
-"""How long to wait for a process that has locked the socket's directory to start listening. If it does not, it is
-assumed not to be a daemon."""
+"""How long to wait for another process that holds the socket directory's lock to start listening.
+
+If it listens in time, it is another daemon; otherwise its lock is ignored.
+"""
 
 
 class Listener:
-    """The listening socket at `path`, guarded by a lock file next to it that no other user may open.
+    """A listening Unix socket, with a lock file that keeps a second daemon from taking over its path.
 
-    The lock keeps other daemons from taking the path. It is released however its process ends, and unlike a check of
-    the path, it cannot be won by two daemons at once.
+    Unlike a check of whether the path exists, the lock is free of races, and it is released even after a crash. Other
+    users cannot open the lock file.
     """
 
     def __init__(self, path: Path, mode: int = 0o666) -> None:
@@ -75,7 +79,10 @@ def _lock(path: Path, flags: int) -> int | None:
 
 
 def _lock_file(path: Path, opened: ExitStack) -> bool:
-    """Take the lock file, which is removed on close. Return False if another daemon holds it."""
+    """Lock the socket's lock file, and arrange for its removal when the listener closes.
+
+    Return False if another daemon holds it.
+    """
     while (descriptor := _lock(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW)) is not None:
         opened.callback(os.close, descriptor)
         # The previous holder may have removed the file after we opened it.

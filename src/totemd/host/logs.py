@@ -27,8 +27,10 @@ LEVELS: Final = {
 LINES_QUEUED_MAX: Final = 10_000
 REPEATS_PER_PERIOD: Final = 10
 DIFFERENT_PER_PERIOD: Final = 2000
-"""Maximum number of distinct log lines per PERIOD_S; further ones are dropped. Non-members, whose addresses are logged,
-could otherwise fill the disk."""
+"""Maximum number of distinct log lines in ten seconds; further lines are dropped.
+
+Without a limit, packets from many unknown addresses could fill the disk with log lines.
+"""
 
 PERIOD_S: Final = 10.0
 
@@ -50,10 +52,9 @@ class Logger:
         self._thread.start()
 
     def configure(self, settings: LoggingSettings) -> None:
-        """Apply new settings.
+        """Apply new logging settings, starting with the next line that is written.
 
-        The thread opens the log file before writing the next line. A file that cannot be opened is reported in the
-        other logs and skipped.
+        A log file that cannot be opened is skipped, and the error goes to the other log destinations.
         """
         self._settings = settings
         levels = ("debug", "debug") if settings.debug else (settings.level, settings.logfile_level)
@@ -62,12 +63,12 @@ class Logger:
         self._by_subsystem = {name: _priorities(*own) for name, *own in settings.subsystems}
 
     def reopen(self) -> None:
-        """Make the thread reopen the log files before it writes the next line."""
+        """Have the log files reopened before the next line is written, as log rotation requires."""
         self._settings = replace(self._settings)
         self._put(time.time(), "notice", "MAIN", "log files were reopened")
 
     def log(self, level: str, subsystem: str, text: str) -> None:
-        """Queue one line. Beyond a few repeats in ten seconds, identical lines are only counted."""
+        """Queue one log line for writing. A line that repeats more than ten times in ten seconds is counted instead."""
         priority = LEVELS.get(level, syslog.LOG_INFO)
         if priority > max(self._by_subsystem.get(subsystem, self._thresholds)):
             return
@@ -87,7 +88,9 @@ class Logger:
             self._put(now, level, subsystem, text)
 
     def close(self) -> None:
-        """Flush the queue, waiting at most about a second for a stuck reader."""
+        """Write the queued log lines and stop the writer thread, giving up after about a second if the output
+        blocks.
+        """
         self._summarize(time.time())
         try:
             self._queue.put(None, timeout=0.5)
@@ -183,7 +186,7 @@ def _open_file(path: str, flags: int) -> int:
         if error.errno != errno.ELOOP:
             raise
     if os.lstat(path).st_uid not in (0, os.geteuid()):
-        raise OSError(errno.ELOOP, "the path is a symbolic link created by another user")
+        raise OSError(errno.ELOOP, "the path is a symbolic link created by another user, which is unsafe to follow")
     return os.open(path, flags, 0o666)
 
 
@@ -199,7 +202,10 @@ def leads_to_journal(descriptor: int | None) -> bool:
 
 
 def _descriptor(stream: TextIO | None) -> int | None:
-    """Return a stream's descriptor, or None if it was closed before startup and its number may have been reused."""
+    """Return the file descriptor of a stream such as stderr, or None if the stream is closed.
+
+    A closed stream's usual descriptor number may belong to another file by now.
+    """
     try:
         return None if stream is None else stream.fileno()
     except (OSError, ValueError):

@@ -1,9 +1,8 @@
-"""The event loop underneath trio: the daemon sleeps in one epoll and handles datagrams and requests immediately.
+"""Integration of the daemon's own epoll loop with trio, so that packets and requests need no task switch.
 
-trio calls its instruments before it sleeps. This instrument makes the `driver` sleep instead, in an epoll that holds
-the ring's sockets, the clients' sockets and trio's own epoll. Ring and client events are handled there without waking a
-task. trio gets its turn as soon as it has work: its epoll is readable, a timer is due, or a handler made a task
-runnable. Only the next deadline limits the sleep, so an idle daemon does not wake up.
+Whenever trio is about to sleep, a hook runs the daemon's loop instead. That loop waits on the ring's sockets, the
+clients' sockets and trio's own epoll. It returns as soon as trio has IO, a due timer or a runnable task. There is no
+periodic polling, so an idle daemon sleeps until its next timer.
 """
 
 import select
@@ -16,18 +15,19 @@ import trio
 from totemd.host.portability import Wakeup
 
 FALLBACK_POLL_S: Final = 0.005
-"""The longest that the daemon sleeps in its own epoll if trio's epoll descriptor cannot be found. It cannot see trio's
-IO events in that case, so it must return to trio regularly."""
+"""The interval at which the daemon's epoll loop returns to trio so that trio can check for IO.
+
+It applies only if trio's epoll descriptor could not be found, and so cannot be watched directly.
+"""
 
 
 class EventDriver(Protocol):
-    """The interface of the object that waits for and handles IO events while trio is idle: the daemon's `Driver`, or
-    its equivalent in another process."""
+    """The interface of an event loop that waits for and handles IO while trio's tasks are idle."""
 
     trio_wanted: bool
     """Whether a trio task has become runnable, so that `serve` must return control to trio."""
     trio_descriptor: int
-    """The file descriptor of trio's epoll if it is nested in this object's epoll, else -1."""
+    """The file descriptor of trio's own epoll, which this loop polls to notice IO for trio's tasks; -1 if unknown."""
 
     def serve(self, timeout: float) -> None:
         """Handle IO events until trio has work to do, or for at most `timeout` seconds."""
@@ -44,11 +44,17 @@ class Loop(trio.abc.Instrument):
         self._driver = driver
         self._epoll = epoll
         self._wakeup: Wakeup
-        """The descriptor used to wake trio, or to keep it from sleeping. It exists only while `run` is running."""
+        """The eventfd or pipe with which the daemon's epoll loop wakes trio.
+
+        It exists only while that loop is running.
+        """
         self._failure: BaseException | None = None
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled. Exceptions from handlers are re-raised here."""
+        """Run the daemon's epoll loop whenever trio is idle, until cancelled.
+
+        Exceptions in that loop are re-raised here.
+        """
         self._wakeup = Wakeup()
         try:
             async with trio.open_nursery() as nursery:
@@ -79,12 +85,11 @@ class Loop(trio.abc.Instrument):
     # Instrument hooks, called by trio
 
     def task_scheduled(self, task: trio.lowlevel.Task) -> None:
-        """Make the driver yield to trio, so that a task woken by a handler does not wait."""
+        """Tell the daemon's epoll loop to return to trio, because a trio task has become runnable."""
         self._driver.trio_wanted = True
 
     def before_io_wait(self, timeout: float) -> None:
-        """Let the driver wait for and handle events for up to `timeout` seconds, the time for which trio was about to
-        sleep."""
+        """Run the daemon's epoll loop for up to `timeout` seconds. trio calls this hook just before it would sleep."""
         if self._failure is not None:
             return
         try:
@@ -102,7 +107,7 @@ class Loop(trio.abc.Instrument):
 
 
 def watching_epoll(descriptor: int) -> int:
-    """Return the descriptor of this process's epoll that watches `descriptor`, found through proc(5), or -1."""
+    """Search /proc for the epoll instance that watches `descriptor`. Return the epoll's own descriptor, or -1."""
     try:
         entries = list(Path("/proc/self/fdinfo").iterdir())
     except OSError:

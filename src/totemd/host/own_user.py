@@ -1,4 +1,4 @@
-"""The daemon's own user, which it trusts like root."""
+"""Lookup of the daemon's service account, whose clients get the same access as root."""
 
 import os
 import pwd
@@ -8,10 +8,10 @@ SERVICE_USER: Final = "totemd"
 
 
 def own_uid() -> int:
-    """Return the uid of the daemon's user.
+    """Return the uid whose clients the daemon trusts like root, normally the uid that it runs as.
 
-    If the daemon runs as root, as when it replaces corosync, return the service user instead: that user owns the key
-    and runs the shared file store.
+    A daemon that runs as root returns the uid of the "totemd" account, if it exists. That account owns the key file and
+    runs the replicated file system.
     """
     uid = os.geteuid()
     if uid == 0:

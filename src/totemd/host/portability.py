@@ -68,12 +68,12 @@ def write_durably(descriptor: int, data: memoryview, offset: int) -> int:
 def set_attribute(file: Path | int, name: str, value: bytes) -> None:
     """Set an extended attribute. Raises OSError, with EOPNOTSUPP if this Python lacks `os.setxattr`."""
     if not hasattr(os, "setxattr"):
-        raise OSError(errno.EOPNOTSUPP, "this Python cannot set extended attributes")
+        raise OSError(errno.EOPNOTSUPP, "this Python cannot set extended attributes: it was built without os.setxattr")
     os.setxattr(file, name, value)
 
 
 class Wakeup:
-    """A descriptor that becomes readable on request: an eventfd, or else a pipe."""
+    """A file descriptor for waking an event loop: an eventfd, or a pipe where eventfd is unavailable."""
 
     def __init__(self) -> None:
         try:
@@ -85,7 +85,10 @@ class Wakeup:
 
     @property
     def is_eventfd(self) -> bool:
-        """Whether the descriptor is an eventfd, which the kernel can signal too."""
+        """Whether the wake-up descriptor is an eventfd rather than a pipe.
+
+        Only an eventfd can be signalled by the kernel.
+        """
         return self.descriptor == self._writing
 
     def set(self) -> None:

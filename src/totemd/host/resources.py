@@ -9,7 +9,7 @@ FREE_BYTES_MIN: Final = 256 * 1024
 """The free disk space below which the daemon reports that its state directory's disk is full."""
 
 LINES_SIZE: Final = 512
-"""Read size for the kernel's statistics files."""
+"""The number of bytes read from the kernel's scheduler and pressure statistics files."""
 
 _BOOT: Final = Path("/proc/sys/kernel/random/boot_id")
 _PRESSURE: Final = Path("/proc/pressure")
@@ -27,9 +27,9 @@ def read_boot_id() -> str:
 
 
 class Pressure:
-    """A meter for the time spent waiting for resources: for the CPU by this process, and for memory or disk by its
-    cgroup (or else by the whole host).
+    """A meter of the time spent waiting for CPU, memory and disk.
 
+    CPU waits are those of this process. Memory and disk waits are those of its cgroup or, failing that, the whole host.
     Figures that the kernel does not provide are omitted.
     """
 
@@ -48,11 +48,10 @@ class Pressure:
                 os.close(descriptor)
 
     def look(self) -> float:
-        """Return the mean time in seconds that the daemon waited for a CPU each time it was scheduled since the last
-        call.
+        """Return the daemon's mean scheduling latency since the last call, in seconds.
 
-        This also starts a new measurement interval. Call it regularly: `during` is accurate only for a period that
-        began soon after a call.
+        This also resets the baseline for measuring CPU, memory and disk waits. Call it regularly, so that old waits are
+        not attributed to a later stall.
         """
         waits = self._cpu_waits()
         self._before = self._waited_s(waits)
@@ -73,8 +72,10 @@ class Pressure:
         return {name: round(min(100.0, 100 * waited_s / length_s), 1) for name, waited_s in waited.items()}
 
     def _waited_s(self, waits: tuple[int, int] | None) -> dict[str, float]:
-        """Return the total seconds spent waiting for the CPU, memory and disk so far. `waits` holds the CPU figures
-        from `_cpu_waits`."""
+        """Return the total seconds spent waiting for the CPU, memory and disk so far.
+
+        The CPU figure comes from the scheduler statistics passed as `waits`.
+        """
         found = {}
         if waits is not None:
             # A stopped or frozen process accumulates no wait time, however busy the host is.
@@ -113,8 +114,10 @@ def _read(descriptor: int | None) -> bytes:
 
 
 def _own_cgroup() -> Path:
-    """Return the path of this process's cgroup. Its pressure files are needed because the service cannot see
-    /proc/pressure."""
+    """Return the directory of this process's cgroup.
+
+    Pressure statistics (PSI) are read from there, because the systemd sandbox hides /proc/pressure.
+    """
     with suppress(OSError):
         return _CGROUP_ROOT / _CGROUP.read_text().partition("0::/")[2].strip()
     return _CGROUP_ROOT

@@ -36,9 +36,9 @@ def raise_priority(settings: SystemSettings) -> str | None:
 
 
 def at_this_priority(action: Callable[[Argument], None]) -> Callable[[Argument], None]:
-    """Wrap `action` so that a worker thread runs it at the calling thread's priority, because the ring waits for it.
+    """Wrap `action` so that a worker thread runs it at the caller's real-time priority.
 
-    Worker threads start at normal priority and return to it afterwards.
+    This is for work that the ring has to wait for. The thread returns to normal priority afterwards.
     """
     try:
         policy, parameters = os.sched_getscheduler(0), os.sched_getparam(0)

@@ -8,7 +8,7 @@ These datagrams go to the socket named by NOTIFY_SOCKET:
 - STATUS= with a human-readable line for `systemctl status`;
 - WATCHDOG=1 from the event loop, at the rate that the manager requests.
 
-The daemon does not depend on them, and blocks only on the first and the last notification.
+Failures to send are ignored. Only the notifications at startup and shutdown may block, briefly.
 """
 
 import os
@@ -21,7 +21,7 @@ from typing import Final
 import trio
 
 NOTIFY_TIMEOUT_S: Final = 0.5
-"""How long startup and shutdown may block on a service manager that does not read."""
+"""The timeout for sending the startup or shutdown notification to systemd, in case its socket is full."""
 
 FIRST_RING_S: Final = 10.0
 """How long to wait for the first ring to form before sending READY=1 to systemd anyway, because the host must boot even
@@ -30,13 +30,13 @@ without a ring."""
 POLL_INTERVAL_S: Final = 0.01
 
 STATUS_PERIOD_S: Final = 2.0
-"""Update interval of the status line."""
+"""Interval for updating the status line that `systemctl status` shows."""
 
 WATCHDOG_SHARE: Final = 3
-"""The number of keep-alive notifications sent to systemd per watchdog period, chosen so that two may be late."""
+"""The minimum number of keep-alives sent to systemd per watchdog period, so that a late one does no harm."""
 
 STATUS_SIZE_MAX: Final = 1000
-"""Maximum length of the status line in characters."""
+"""Maximum length in characters of the status line that `systemctl status` shows."""
 
 
 def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) -> None:
@@ -53,9 +53,10 @@ def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) 
 
 
 async def notify_when_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> None:
-    """Wait until the daemon serves clients, has ended, or FIRST_RING_S has passed, then send READY=1 to systemd.
+    """Send READY=1 to systemd once the daemon can serve clients.
 
-    The wait is needed because corosync clients that systemd starts next do not retry their connection.
+    corosync clients that systemd starts next do not retry their connection, so an earlier notification would make them
+    fail. It is sent anyway after a timeout, or if the daemon stops first.
     """
     if not os.environ.get("NOTIFY_SOCKET"):
         return
@@ -99,5 +100,5 @@ async def send_watchdog_and_status(summary: Callable[[], str]) -> None:
 
 
 def one_line(text: str) -> str:
-    """Collapse `text` to one line. It contains configured names, and a newline would start another assignment."""
+    """Collapse `text` to one line for systemd's STATUS= field, where a newline would start a new sd_notify field."""
     return " ".join(text.split())[:STATUS_SIZE_MAX]

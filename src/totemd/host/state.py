@@ -21,7 +21,7 @@ _RING_SEQ = struct.Struct("=Q")
 
 
 class StateDirectory:
-    """One node's state files. Every MachineError names the file and a remedy."""
+    """The directory with one node's persistent state, such as its ring sequence number. Failures raise MachineError."""
 
     def __init__(self, path: Path, nodeid: NodeId) -> None:
         """Create the directory if needed."""
@@ -35,8 +35,7 @@ class StateDirectory:
     def load_ring_seq(self) -> int:
         """Return the ring sequence number that the daemon stored in its previous run, or 0 if there is none.
 
-        The number for this run (`stored_at_start`) is written immediately, so an unwritable disk is detected at
-        startup.
+        The file is updated immediately, so that an unwritable disk is detected at startup.
         """
         data = read_file(self._ring_file, STATE_FILE_BYTES_MAX)
         if data is None:
@@ -49,7 +48,9 @@ class StateDirectory:
         else:
             (seq,) = _RING_SEQ.unpack(data)
             if seq >= RING_SEQ_MAX:
-                raise MachineError(f"{self._ring_file} holds the impossible ring number {seq}; remove the file")
+                raise MachineError(
+                    f"{self._ring_file} holds the impossible ring number {seq}; remove the file and start again"
+                )
         self.store_ring_seq(stored_at_start(seq))
         return int(seq)
 

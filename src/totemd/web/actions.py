@@ -1,4 +1,4 @@
-"""The administrative actions that the web UI offers, each with its risk."""
+"""The totemctl commands that the web UI offers, each with a warning about its risks."""
 
 import argparse
 import re
@@ -74,14 +74,13 @@ _LOCAL_ACTIONS: Final = (
 
 
 _TERMINAL_ONLY: Final = ("totemctl cluster config edit", "totemctl cluster expected N")
-"""Commands that cannot be run from the web UI, because they are interactive or need a number."""
+"""Commands that the web UI shows but cannot run, because they are interactive or need an argument from the user."""
 
 
 def arguments_for(entry: object, nodeid: object) -> list[str] | None:
     """Return the totemctl arguments for the command `entry` chosen in the web UI, with `nodeid` filled in.
 
-    Return None if the command is not on the list of those that the web UI may run, or if it needs a node id and has
-    none.
+    Return None if the web UI may not run the command, or if a required node id is missing.
     """
     allowed = {command for command, _ in (*_CLUSTER_ACTIONS, *_REMOTE_ACTIONS, *_LOCAL_ACTIONS)}.difference(
         _TERMINAL_ONLY

@@ -92,13 +92,15 @@ class Agent:
                     "totemctl web login --act does not answer: check whether it is suspended"
                 ) from None
             except (trio.BrokenResourceError, trio.ClosedResourceError, trio.EndOfChannel):
-                raise ConnectionLost("totemctl web login --act has exited") from None
+                raise ConnectionLost(
+                    "totemctl web login --act has exited: run it again to use commands in the web UI"
+                ) from None
             except (ValueError, KeyError, TypeError) as error:
                 raise ConnectionLost(f"invalid reply from totemctl web login --act: {error}") from None
 
 
 def carry_out(request: Mapping[str, Any]) -> Mapping[str, object]:
-    """Run a command requested by the web server if it is on the allowlist, and return the reply."""
+    """Run a totemctl command chosen in the web UI, if it is allowed, and return a reply with its output."""
     words = arguments_for(request.get("command"), request.get("nodeid"))
     if words is None:
         return {"number": request.get("number"), "text": "The web UI is not allowed to run this command."}

@@ -1,7 +1,7 @@
 """The HTTP endpoints of the web UI.
 
-Pages served without authentication contain no data. /page.js fills them from /view/..., authenticating with the session
-secret.
+The HTML pages are empty shells and need no login. Their script fetches the content from /view/..., which requires the
+session secret.
 """
 
 import json
@@ -50,7 +50,10 @@ FAILED_LOGIN_DELAY_S: Final = 1.0
 
 
 class Application:
-    """The web application. `token` returns the hash of the token for /metrics, or "" if there is none."""
+    """The web UI's HTTP routes and their handlers.
+
+    The `token` callback returns the hash of the bearer token that protects /metrics, or "" if none is set.
+    """
 
     def __init__(
         self,
@@ -87,11 +90,14 @@ class Application:
             await trio.sleep(FAILED_LOGIN_DELAY_S)
             return PlainTextResponse("This link has expired or was already used.\n", 403)
         login = self._logins.find(session, trio.current_time())
-        self._log(f"{login.user if login else 'nobody'} has logged in")
+        self._log(f"{login.user if login else 'an unknown user'} has logged in")
         return JSONResponse({"session": session})
 
     async def _run(self, request: Request) -> Response:
-        """Handle POST /run: have the user's `totemctl web login --act` run a command, and return the output."""
+        """Handle POST /run: execute a totemctl command chosen in the web UI, and return its output.
+
+        The command runs in the user's own `totemctl web login --act` process.
+        """
         login = self._logins.find(_bearer_token(request), trio.current_time())
         if login is None:
             return PlainTextResponse(LOG_IN, 401)

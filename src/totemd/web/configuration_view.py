@@ -1,4 +1,4 @@
-"""The configuration view: the active text, how the file differs from it, and the history of changes."""
+"""The web UI's configuration page: the active configuration, local edits to corosync.conf, and earlier versions."""
 
 import trio
 
@@ -17,7 +17,7 @@ from totemd.web.view import Query, ViewResult, message_page, number
 
 
 async def configuration(source: Source, file: str, query: Query) -> ViewResult:
-    """Build the configuration view. `file` is the path to use if the daemon does not report one."""
+    """Build the web UI's configuration page. `file` is the path of corosync.conf if the daemon does not report one."""
     seen = await source.seen()
     status = seen.status
     wanted = number(query.get("version")) or None
@@ -45,7 +45,7 @@ async def configuration(source: Source, file: str, query: Query) -> ViewResult:
 
 
 async def _unmanaged_view(status: Status, file: str) -> ViewResult:
-    """Build the view for an unmanaged cluster, which has only a file and no earlier versions."""
+    """Build the configuration page for a manually configured cluster: just corosync.conf, with no version history."""
     file = status.configuration.file if status.configuration else file
     text, reason = await trio.to_thread.run_sync(_text_of, file)
     waiting = list(render.pending_restart_lines(status.configuration))

@@ -24,8 +24,7 @@ class ConnectionQuota:
         self._files_max = files_max
         self._connections_max = connections_max
         self._first_scan: dict[int, int] = {}
-        """A map from each connection's socket inode to the number of the first scan that found it, which shows its
-        age."""
+        """The age of each browser connection: a map from its socket's inode to the periodic scan that first saw it."""
         self._scans = 0
 
     def make(self) -> None:

@@ -1,4 +1,4 @@
-"""The view of the shared files, which shows only world-readable directories and files."""
+"""The web UI's page for browsing the replicated file system. It shows only world-readable directories and files."""
 
 from stat import S_IROTH, S_IXOTH
 from typing import Final
@@ -13,7 +13,7 @@ ENTRIES_SHOWN: Final = 1000
 
 
 async def files(query: Query) -> ViewResult:
-    """Build the page that shows a directory or file of the shared files.
+    """Build the page that shows a directory or file in the replicated file system.
 
     An error from totemd-files is shown as a message on that page, since the daemon itself may be fine.
     """

@@ -63,7 +63,10 @@ class Guard:
         return None
 
     def _is_ours(self, host: str) -> bool:
-        """Return whether `host` is one of our names, or an IP address, which DNS rebinding cannot exploit."""
+        """Return whether an HTTP Host header is one of this server's names or any IP address.
+
+        IP addresses are safe to accept because DNS rebinding needs a name.
+        """
         try:
             name = urlsplit(f"//{host}").hostname or ""
             if name in self._names:

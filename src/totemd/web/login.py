@@ -18,7 +18,7 @@ ANSWER_BYTES_MAX: Final = 65536
 
 
 def login(arguments: Namespace) -> int:
-    """Run `totemctl web login`."""
+    """Run `totemctl web login`, which prints a single-use login link for the web UI."""
     with _Service(arguments) as service:
         reply = service.ask(do="login", acts=arguments.act)
         if arguments.json:
@@ -41,7 +41,10 @@ def _print_link(reply: dict[str, Any]) -> None:
         )
     else:
         port, host = reply["port"], socket.gethostname()
-        print(f"To connect from another host, first run this there:\n  ssh -N -L {port}:127.0.0.1:{port} root@{host}")
+        print(
+            "To connect from another host, first open an SSH tunnel on that host:\n"
+            f"  ssh -N -L {port}:127.0.0.1:{port} root@{host}"
+        )
 
 
 def _act(service: "_Service", arguments: Namespace) -> None:
@@ -55,7 +58,7 @@ def _act(service: "_Service", arguments: Namespace) -> None:
 
 
 def token(arguments: Namespace) -> int:
-    """Run `totemctl web token`."""
+    """Run `totemctl web token`, which creates or installs the bearer token for /metrics."""
     given = None if arguments.token is None else read_secret(arguments.token, "Token", 1000).strip()
     with _Service(arguments) as service:
         reply = service.ask(do="token", token=given)
@@ -95,11 +98,13 @@ class _Service:
 
     def _failure(self, error: Exception) -> CommandError:
         if isinstance(error, FileNotFoundError | ConnectionRefusedError):
-            return CommandError("the web UI is not running on this host: systemctl enable --now totemd-web")
+            return CommandError(
+                "the web UI is not running on this host; start it with: systemctl enable --now totemd-web"
+            )
         if isinstance(error, PermissionError):
             return CommandError(
-                f"only root and the group {GROUP} may log in: usermod --append --groups {GROUP} YOU, as root, then log "
-                "in to this host again"
+                f"only root and the group {GROUP} may log in: have root run 'usermod --append --groups {GROUP} USER', "
+                "then log in to this host again"
             )
         return CommandError(f"the web UI does not answer at {self._path}: {error}")
 

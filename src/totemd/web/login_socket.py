@@ -1,7 +1,8 @@
 """The Unix socket over which `totemctl web login` and `token` talk to the web server.
 
 The socket file's permissions restrict access to root and the totemd-web group. A connection carries one request and one
-reply, each a JSON object on one line. An agent then keeps its connection open.
+reply, each a JSON object on one line. `totemctl web login --act` then stays connected, to receive commands from the web
+UI.
 """
 
 import json
@@ -22,10 +23,10 @@ REQUEST_TIMEOUT_S: Final = 5.0
 """How long a client may take to send its request."""
 
 Answer: TypeAlias = Callable[[str, Mapping[str, Any], Agent | None], Mapping[str, object]]
-"""The type of the callback that answers a request on the login socket, or raises TotemdError to reject it.
+"""The type of the web server's callback that answers `totemctl web login` and `totemctl web token`.
 
-It takes the user name, the request, and the connection for running commands if the client is `totemctl web login
---act`.
+Its arguments are the user name, the request and, with --act, the connection back to totemctl. It returns the reply, or
+raises TotemdError to reject the request.
 """
 
 

@@ -36,7 +36,7 @@ class Secrets:
     def __init__(self, valid_s: float) -> None:
         self._valid_s = valid_s
         self._issued: dict[bytes, IssuedSecret] = {}
-        """The issued secrets by hash, oldest first."""
+        """The issued login links or browser sessions, keyed by the hash of their secret, oldest first."""
 
     def give(self, user: str, now: float, agent: Agent | None = None) -> str:
         """Create and return a random secret that identifies a new login link or browser session of `user`."""

@@ -7,7 +7,7 @@ from totemd.web.paths import LOGIN_SOCKET, PORT, RUN, SOCKET_VARIABLE, STATE
 
 
 def add_commands(commands: Commands) -> None:
-    """Add all `totemctl web` commands, the interactive ones first."""
+    """Add the subcommands of `totemctl web` to the argument parser: login, token and serve."""
     own = common_options(default=False, daemon="the web UI", variable=SOCKET_VARIABLE, socket=LOGIN_SOCKET)
     login = commands.add(
         "login",
@@ -26,7 +26,9 @@ examples:
   totemctl web login --act""",
         common=own,
     )
-    login.add_argument("--act", action="store_true", help="run commands chosen in the web UI until Ctrl-C")
+    login.add_argument(
+        "--act", action="store_true", help="keep running until Ctrl-C, and execute the commands chosen in the web UI"
+    )
     token = commands.add(
         "token",
         "web.login:token",
@@ -81,5 +83,9 @@ examples:
         "--state-dir", metavar="DIR", default=STATE, type=Path, help=f"state directory (default: {STATE})"
     )
     serve.add_argument(
-        "--run-dir", metavar="DIR", default=RUN, type=Path, help=f"directory for the login socket (default: {RUN})"
+        "--run-dir",
+        metavar="DIR",
+        default=RUN,
+        type=Path,
+        help=f"directory for the socket that totemctl web login connects to (default: {RUN})",
     )

@@ -18,7 +18,7 @@ With more nodes the labels would overlap, so they are rotated to point outwards.
 """
 
 LETTER: Final = 9.0
-"""The typical width of a character at a font size of 14 pixels."""
+"""The typical width in pixels of one character of a node's label in the ring diagram, at a font size of 14."""
 
 NAME_MAX: Final = 16
 """The maximum length of a label, in characters."""

@@ -28,7 +28,10 @@ CONNECTIONS_MAX: Final = 128
 IDLE_S: Final = 5
 
 READ_TIMEOUT_S: Final = 120
-"""The HTTP server's read timeout, which also runs while a browser waits for a response."""
+"""The HTTP server's timeout for reading from a browser.
+
+It keeps counting while a response is being prepared, so it must exceed the duration of the slowest request.
+"""
 
 TOKEN_FILE: Final = "metrics_token.sha256"
 TOKEN_LENGTH_MIN: Final = 32
@@ -140,7 +143,7 @@ async def _run(
 
     def answer(user: str, request: Mapping[str, Any], agent: Agent | None) -> Mapping[str, object]:
         if request.get("do") == "token":
-            _log(f"{user} has changed the token for metrics")
+            _log(f"{user} has changed the access token for /metrics")
             return {"token": tokens.change(request.get("token"))}
         if request.get("do") != "login":
             raise CommandError("unknown request: restart totemd-web so that it runs the same version as totemctl")
@@ -202,7 +205,7 @@ class Tokens:
 
         if given is not None and (not isinstance(given, str) or len(given) < TOKEN_LENGTH_MIN or not given.isascii()):
             raise CommandError(
-                f"invalid token: expected at least {TOKEN_LENGTH_MIN} characters, as from totemctl web token"
+                f"invalid token: expected at least {TOKEN_LENGTH_MIN} characters; generate one with totemctl web token"
             )
         token = given or token_urlsafe(32)
         try:

@@ -18,7 +18,7 @@ from totemd.record import record
 T = TypeVar("T")
 
 EVENTS_MAX: Final = 1000
-"""The number of recent history events kept. The daemon returns no more than this per request."""
+"""The number of recent cluster events that the web UI keeps. It equals the daemon's limit for one history query."""
 
 CACHE_TTL_S: Final = 2.0
 """How long the web server caches the daemon's replies about status, nodes and metrics."""
@@ -41,7 +41,7 @@ class ClusterSnapshot:
     events: tuple[HistoryEvent, ...]
     """The history events, oldest first."""
     found: tuple[Explanation, ...]
-    """The current problems or the last change, as `totemctl why` reports them."""
+    """The diagnosis that `totemctl why` would print: the current problems or, if there are none, the latest change."""
 
 
 class QueryCache(Generic[T]):

@@ -37,8 +37,9 @@ DIAGNOSIS_KEPT_S: Final = 30.0
 _BAD: Final = frozenset(
     {"quorum_lost", "crashed", "configuration_refused", "link_down", "disk_failed", "stalled", "warning"}
 )
+"""The kinds of history event that the web UI highlights as bad news, such as lost quorum."""
 _GOOD: Final = frozenset({"quorum_gained", "link_up", "disk_works", "warning_over"})
-"""The event kinds that are shown as bad or good news."""
+"""The kinds of history event that the web UI highlights as good news, such as regained quorum."""
 
 
 class Views:
@@ -149,7 +150,7 @@ class Views:
         return time.time(), await trio.to_thread.run_sync(_diagnose, arguments)
 
     async def commands(self, query: Query) -> ViewResult:
-        """Build the list of cluster-wide actions and their risks."""
+        """Build the page that lists the cluster-wide totemctl commands and their risks."""
         return "commands.html", {"actions": actions.cluster_actions(self._parser)}
 
 
@@ -161,7 +162,7 @@ def colour(event: HistoryEvent) -> str:
 
 
 def _state(seen: ClusterSnapshot) -> str:
-    """Return the cluster's overall health: "good", "care" or "bad"."""
+    """Return the cluster's overall health: "good", "care" (warnings or missing nodes) or "bad" (no quorum)."""
     status = seen.status
     if not status.quorate and status.provider is not None:
         return "bad"
@@ -170,7 +171,7 @@ def _state(seen: ClusterSnapshot) -> str:
 
 
 def _grouped(lines: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
-    """Merge each unlabelled continuation line into the labelled line before it."""
+    """Merge (label, text) status lines for display: a line without a label is appended to the line before it."""
     found: list[tuple[str, str]] = []
     for name, text in lines:
         if name or not found:

@@ -173,7 +173,7 @@ async def test_failed_writes_are_retried_and_logged_once(world: World, nursery: 
     assert world.files.done == ["write kept"]
     logged = world.logged()
     assert logged.count("Read-only file system; retrying until the write succeeds") == 1
-    assert "the configuration has now been written" in logged
+    assert "the configuration has now been written to disk, after earlier attempts failed" in logged
     assert "the edited file is saved as f.edited" in logged
 
 
@@ -235,7 +235,7 @@ async def test_a_manual_edit_and_its_revert_are_each_logged_once(world: World, n
     await world.until(lambda: not world.keeper.state.edited)
     logged = world.logged()
     assert logged.count("f differs from version 1: this node keeps using the current version") == 1
-    assert logged.count("f matches the current version again") == 1
+    assert logged.count("f matches the cluster's current configuration again") == 1
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="root may write everywhere")

@@ -25,7 +25,10 @@ READ_SIZE: Final = 64 * 1024
 """Maximum bytes read from one client before the event loop returns to ring traffic."""
 
 FILES_READ_SIZE: Final = 128 * 1024
-"""Bytes read at once from the connection of the file store process, enough for one part of a large file."""
+"""The read size in bytes for the daemon's connection from totemd-files, the replicated file system's process.
+
+Large files are sent in chunks, and one read can take a whole chunk.
+"""
 
 DRAIN_TIMEOUT_S: Final = 2.0
 """How long a client that is being disconnected may take to read its remaining output."""
@@ -34,7 +37,7 @@ HELLO_TIMEOUT_S: Final = 10.0
 """Timeout for a new client's handshake (`hello`), so that idle peers cannot use up all connections."""
 
 DESCRIPTORS_RESERVED: Final = 64
-"""File descriptors reserved for the ring, the disk and the log."""
+"""The number of file descriptors that clients may not use up, kept for ring sockets, state files and logs."""
 
 _UCRED = struct.Struct("3i")
 
@@ -49,10 +52,11 @@ class Connection:
         self.wants_to_write = trio.Event()
         self.broken = False
         self.watched = False
-        """Whether the socket is registered in the epoll."""
+        """Whether the client's socket is registered in the daemon's epoll, so that its requests are read."""
         self.reading = trio.CancelScope()
-        """The cancel scope that ends reading from the client. Cancelling is needed because the client may never send
-        again."""
+        """The trio cancel scope around reading from this client, which lets the daemon disconnect even a silent
+        client.
+        """
 
     def flush(self) -> None:
         """Write as much of the client's pending output as its socket accepts without blocking."""
@@ -63,7 +67,10 @@ class Connection:
             self.reading.cancel()
 
     async def flush_all(self) -> None:
-        """Write all remaining output. Only one task may call this at a time."""
+        """Write all queued output to the client, waiting whenever its socket is full.
+
+        Only one task may call this at a time.
+        """
         while self.unwritten and not self.broken:
             await trio.lowlevel.wait_writable(self.socket)
             self.flush()
@@ -83,20 +90,19 @@ class Connection:
 
 
 class Clients:
-    """The server for all clients of totemd's own socket. It calls `pump` after every client input, to send the
-    resulting output."""
+    """The server for all clients of totemd's own Unix socket, as opposed to clients of corosync's libraries."""
 
     def __init__(self, node: Node, listener: Listener, pump: Callable[[], None], epoll: select.epoll) -> None:
-        """Create the server for the clients of `listener`.
+        """Create the server for the clients that connect to `listener`.
 
-        Each client that has sent its hello request is registered in `epoll`. The caller must call `ready` when `epoll`
-        reports such a client as readable.
+        After its handshake, a client's socket is added to `epoll`; the event loop must call `ready` when it is
+        readable. The `pump` callback runs after each client input, to send the resulting packets and replies.
         """
         self._node = node
         self._listener = listener.socket
         self._epoll = epoll
         self.by_descriptor: dict[int, Connection] = {}
-        """The connections that are registered in the epoll."""
+        """The client connections that the event loop is polling, by file descriptor."""
         self._unfinished: dict[Connection, None] = {}
         """The connections with buffered requests that have not been handled yet."""
         self._by_session: dict[object, Connection] = {}
@@ -146,7 +152,7 @@ class Clients:
         return bool(self._unfinished)
 
     def ready(self, descriptor: int, _events: int) -> None:
-        """Read one chunk from a client and handle some of its requests."""
+        """Read from a client whose socket is readable, and handle a limited number of its requests."""
         connection = self.by_descriptor[descriptor]
         if connection.reading.cancel_called:
             self._stop_reading(connection)
@@ -182,8 +188,9 @@ class Clients:
         self._pump()
 
     def _watch(self, connection: Connection, *, on: bool) -> None:
-        """Add a client's socket to the epoll or remove it, to resume or pause reading. Do nothing before the
-        handshake, which a separate task reads.
+        """Add a client's socket to the epoll or remove it, to resume or pause reading.
+
+        This has no effect until the client has completed its handshake.
         """
         if not connection.session.greeted or connection.watched is on:
             return
@@ -196,7 +203,7 @@ class Clients:
             self._epoll.unregister(connection.socket.fileno())
 
     def _stop_reading(self, connection: Connection) -> None:
-        """Stop reading from a connection. Its task closes it."""
+        """Stop reading a client's requests. The socket stays open until the task that serves the client closes it."""
         self._unfinished.pop(connection, None)
         self._watch(connection, on=False)
 
@@ -235,7 +242,7 @@ class Clients:
             self._pump()
 
     def _log_disconnect(self, session: Session) -> None:
-        """Log a client that the daemon disconnected."""
+        """Log why the daemon disconnected a client, except during shutdown."""
         if session.closing is None or self._shutting_down:
             return
         who = f"a client of user {session.credentials.uid}"
@@ -277,10 +284,10 @@ class Clients:
 
 
 def connections_max(wanted: int, *, each: int = 1, others: int = 0) -> int:
-    """Return how many connections the file descriptor limit allows, up to `wanted`, raising the limit if needed.
+    """Return how many of the `wanted` client connections fit within the process's file descriptor limit.
 
-    Each connection needs `each` descriptors. Another `others` descriptors are reserved for other uses, but at most half
-    of the limit (setrlimit(2)).
+    The limit is raised first if necessary. `each` is the number of descriptors per connection. `others` is the number
+    to reserve for other uses; this reserve is capped at half of the limit.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = each * wanted + others + DESCRIPTORS_RESERVED

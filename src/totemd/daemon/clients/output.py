@@ -21,7 +21,7 @@ class Output:
     def __init__(self) -> None:
         self._chunks: deque[bytes] = deque()
         self._begun_bytes = 0
-        """The number of bytes of the first chunk that have been written."""
+        """How many bytes of the oldest queued output chunk have already been written to the client's socket."""
         self._full = False
         """Whether the last write stopped because the socket was full."""
 
@@ -29,9 +29,10 @@ class Output:
         return bool(self._chunks)
 
     def write(self, more: Sequence[bytes], send: Callable[[Buffer], int]) -> int:
-        """Pass the queued data and then `more` to `send` without blocking, and return the number of bytes written.
+        """Append the chunks in `more` to a client's output queue, and write as much as possible without blocking.
 
-        The rest stays queued. Any OSError from `send` other than BlockingIOError is raised.
+        Returns the number of bytes written. `send` is the socket's send function; its errors propagate, except for
+        BlockingIOError.
         """
         if self._chunks or not more:
             self._chunks += more
@@ -64,8 +65,10 @@ class Output:
         return written
 
     def _next(self) -> Buffer:
-        """Return the data for the next write: several queued chunks joined together, or only the rest of the first
-        chunk if the socket may be full."""
+        """Return the bytes to write to the client's socket next.
+
+        Normally several queued chunks are joined. After a partial write, only the rest of the oldest chunk is returned.
+        """
         if self._full or self._begun_bytes:
             return memoryview(self._chunks[0])[self._begun_bytes :]
         batch, size = [], 0

@@ -37,27 +37,31 @@ HANDSHAKE_S: Final = 10.0
 PENDING_HANDSHAKES_MAX: Final = 200
 """Maximum number of connections that have not finished their handshake. Further clients wait in the listen backlog."""
 UNAUTHORIZED_HANDSHAKES_MAX: Final = 50
-"""Maximum handshakes by unauthorized users, so that they cannot lock others out by staying silent."""
+"""Maximum number of unfinished libqb handshakes from users who have no access to the daemon.
+
+The limit keeps their idle connections from locking out authorized clients.
+"""
 TURN_S: Final = 0.001
 """Time budget for serving clients before yielding to ring traffic. At least one client is always served."""
 DESCRIPTORS_EACH: Final = 7
-"""File descriptors per connection: its stream socket and six files."""
+"""File descriptors per libqb client: one socket, plus a header and a data file for each of three ring buffers."""
 DESCRIPTORS_OTHERS: Final = CLIENTS_MAX + PENDING_HANDSHAKES_MAX + OPEN_MAX
 """File descriptors reserved for native clients, pending handshakes and zero-copy multicast buffers."""
 RETRY_S: Final = (0.002, 0.05)
-"""Minimum and maximum interval for checking whether a client's full ring buffer has room again. Polling is needed
-because there is no notification when a client reads."""
+"""The (shortest, longest) interval for polling a client's full shared-memory buffer for free space.
+
+Polling is needed because there is no notification when a client reads.
+"""
 
 
 class QbClients:
-    """The server for all clients of corosync's libraries (libqb). It calls `pump` after each client input, to send the
-    resulting output."""
+    """The server for all clients of corosync's libraries (libqb)."""
 
     def __init__(self, node: Node, sockets: QbSockets | None, pump: Callable[[], None], epoll: select.epoll) -> None:
-        """Create the libqb server. It is disabled if `sockets` is None.
+        """Create the server for libqb clients. It is disabled if `sockets` is None.
 
-        Client sockets are registered in `epoll`; the caller passes their events to the dispatcher (`dispatcher.ready`).
-        `pump` sends all pending output, and must call `dispatcher.flush`.
+        Client sockets are added to `epoll`, and the event loop must pass their events to `dispatcher.ready`. The `pump`
+        callback runs after each client input to send the resulting output; it must call `dispatcher.flush`.
         """
         self._node = node
         self._sockets = sockets
@@ -69,12 +73,14 @@ class QbClients:
         self._by_session: dict[QbSession, QbConnection] = {}
         self._work = trio.Event()
         self._retrying = False
-        """Whether the retry task is already polling full ring buffers."""
+        """Whether a task is already retrying writes to clients whose buffers were full."""
         self._handshakes = 0
         self._unauthorized_handshakes = 0
         self._admission_lock = trio.Lock()
-        """A lock that admits one new client at a time, so that the ring can run between clients: creating a client's
-        shared-memory files is slow."""
+        """A lock that serializes the setup of new libqb clients.
+
+        Creating a client's shared-memory files is slow, so ring traffic must be handled between one setup and the next.
+        """
         self._connections_max = connections_max(QB_CLIENTS_MAX, each=DESCRIPTORS_EACH, others=DESCRIPTORS_OTHERS)
 
     # Tasks
@@ -193,7 +199,7 @@ class QbClients:
             self._work.set()
 
     async def _retry(self) -> None:
-        """Poll full ring buffers until their pending output is written."""
+        """Keep retrying writes to clients whose buffers are full, until their queued output has been written."""
         sessions = self._node.qb
         while True:
             await self._work.wait()
@@ -288,22 +294,28 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
     """Open the sockets that corosync's libraries connect to. If they are disabled or fail, log why and return None."""
     services = node.qb.offered
     if not settings.qb_ipc:
-        node.log("info", "IPC", "corosync's client libraries are not served: system.qb_ipc is no")
+        node.log("info", "IPC", "corosync's client libraries are not served: system.qb_ipc is no in the configuration")
         return None
     try:
         check_semaphore_support()
         sockets = QbSockets(service.name for service in services)
     except MachineError as error:
-        node.log("warning", "IPC", f"corosync's client libraries are not served, only totemd's own socket: {error}")
+        node.log(
+            "warning",
+            "IPC",
+            f"corosync's client libraries are not served, only totemd's own socket is available: {error}",
+        )
         return None
     if SOCKET_FILES_MARKER.exists():
         where = " and ".join(map(str, DIRECTORIES))
         text = f"corosync's client libraries are also served on socket files in {where}"
         text += f", because {SOCKET_FILES_MARKER} exists"
-        node.log("info", "IPC", f"{text}; in a systemd unit that needs PrivateTmp=no and ReadWritePaths=/run")
+        node.log(
+            "info", "IPC", f"{text}; under systemd, these socket files require PrivateTmp=no and ReadWritePaths=/run"
+        )
         for problem in sockets.make_files(DIRECTORIES):
             node.log("warning", "IPC", f"libqb clients that use socket files cannot connect: {problem}")
     removed = sweep(frozenset(QB_SERVICES))
     if removed:
-        node.log("info", "IPC", f"removed the shared memory of {removed} connections to daemons that are gone")
+        node.log("info", "IPC", f"removed the shared memory of {removed} connections left behind by dead daemons")
     return sockets

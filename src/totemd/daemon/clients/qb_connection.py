@@ -17,22 +17,31 @@ from totemd.ipc.libqb.session import QbSession
 WAKEUPS_READ_MAX: Final = 1024
 """Maximum wake-up bytes read from a client's stream socket at once. The client sends one such byte per request."""
 REQUESTS_PER_TURN: Final = 128
-"""Maximum requests handled for one client before other clients and the ring get a turn. Every LARGE_BYTES of request
-data count as one extra request."""
+"""Maximum requests handled for one client before the daemon turns to other clients and ring traffic.
+
+A large request counts as several.
+"""
 LARGE_BYTES: Final = 4096
+"""The amount of request data that counts as one extra request when the daemon limits its work for one client."""
 UNSERVED_MAX: Final = 1_000_000
-"""Maximum number of unhandled requests that a client may signal before it is disconnected. Its ring buffer cannot
-really hold that many."""
+"""Maximum number of pending requests that a libqb client may claim to have queued.
+
+A client that claims more is disconnected, because its request buffer cannot hold that many.
+"""
 WAKEUPS_WRITTEN_MAX: Final = 4096
 """Maximum wake-up bytes written to a client's stream socket at once. The client gets one such byte per event."""
 
 BURST_GAP_S: Final = 0.0005
+"""The longest gap between a client's requests for which they count as one burst."""
 BURST_REQUESTS_MAX: Final = 4
-BURST_COUNT_MIN: Final = 4
-"""The threshold for detecting a client that sends bursts of requests without waiting for the results.
+"""The number of requests per read above which a client's requests count as already batched.
 
-A burst is detected if, this many times in a row, the client sends at most BURST_REQUESTS_MAX requests within
-BURST_GAP_S of its previous ones while it has unread events.
+Such reads are ignored when the daemon decides whether to delay reading from the client to form batches.
+"""
+BURST_COUNT_MIN: Final = 4
+"""How many times in a row a client must send in quick succession before the daemon batches its requests.
+
+Only requests sent while the client has unread events count, since they show that it does not wait for results.
 """
 
 _WAKEUP_BYTE: Final = bytes(1)
@@ -40,17 +49,18 @@ _WAKEUP_BYTE: Final = bytes(1)
 FLOW: Final = Struct("=i")
 
 WritePosition: TypeAlias = tuple[int, int, int, int, int, int]
-"""The position at which the C fast path may write events: data file descriptor, ring buffer size, offset, free bytes,
-semaphore address and stream descriptor."""
+"""A tuple that tells the C extension where to write events in a client's shared-memory ring buffer.
+
+The fields are the buffer's file descriptor, its size, the write offset, the free bytes, the semaphore's address and the
+descriptor of the client's socket.
+"""
 
 UNDONE_NOTICE: Final = 1
+"""Result code of the C extension: events were written, but Python must still wake the client through its socket."""
 UNDONE_ANNOUNCEMENT: Final = 2
+"""Result code of the C extension: events were written, but Python must post the semaphore and wake the client."""
 UNDONE_MESSAGE: Final = 3
-"""Codes for the work that the C fast path left to Python for the last events it was delivering to a client.
-
-UNDONE_NOTICE: the wake-up bytes must still be sent. UNDONE_ANNOUNCEMENT: the semaphore must be posted as well.
-UNDONE_MESSAGE: the events were not written at all.
-"""
+"""Result code of the C extension: some events could not be written to a client's buffer, so Python must send them."""
 
 Watch = Callable[[int, int], None]
 """A callback that changes the epoll(7) event mask of a descriptor."""
@@ -63,15 +73,16 @@ class QbConnection(ABC):
         self.stream = stream
         self.session = session
         self.announced = 0
-        """The number of requests that the client has signalled but the daemon has not read yet. Fewer may really be in
-        the buffer."""
+        """The number of unread requests that the client claims to have queued. Its buffer may really hold fewer."""
         self.is_bursting = False
-        """Whether the client sends requests in quick succession without waiting for the results. Waking up for each
-        request would make the daemon preempt the client every time."""
+        """Whether the client sends requests in quick succession without waiting for the results.
+
+        Such requests are read in batches, so that the daemon does not preempt the client for each one.
+        """
 
     @property
     def descriptors(self) -> tuple[int, ...]:
-        """The descriptors to register in the epoll."""
+        """The file descriptors of this client connection that the event loop must poll."""
         return (self.stream.fileno(),)
 
     @abstractmethod
@@ -80,31 +91,34 @@ class QbConnection(ABC):
         themselves are handled later, by `serve`."""
 
     def listen(self, *, at_once: bool) -> None:
-        """Set whether each request of this client wakes the daemon or requests are batched, and reset burst
-        detection.
+        """Set whether a new request from this client wakes the daemon at once, or waits to be read in a batch.
+
+        This also clears the flag that marks the client as sending a burst.
         """
         self.is_bursting = False
 
     @abstractmethod
     def take(self, count: int) -> Sequence[bytes]:
-        """Return up to `count` pending requests. Raises BadRing."""
+        """Read and return up to `count` of the client's requests. Raise BadRing if the connection is broken."""
 
     @abstractmethod
     def put_back(self, requests: Sequence[bytes]) -> None:
-        """Return the most recently taken requests to the queue, to be taken again."""
+        """Put requests that were read but not handled back in the client's request queue, to be read again later."""
 
     @abstractmethod
     def release_requests(self) -> None:
-        """Free the buffer space of the requests that `take` has returned, so that the client can reuse it. Raises
-        BadRing."""
+        """Let the client reuse the buffer space of requests that have been read.
+
+        Raise BadRing if the buffer is broken.
+        """
 
     @property
     def has_requests(self) -> bool:
-        """Whether `serve` has requests to handle now."""
+        """Whether this client has pending requests that the daemon can handle now."""
         return self.announced > 0 and self.session.accepts
 
     def serve(self) -> None:
-        """Handle the client's pending requests, up to about REQUESTS_PER_TURN.
+        """Handle a limited number of this client's pending requests, so that other clients do not starve.
 
         Once the resulting output has been sent, call `release_requests` to free the requests' buffer space.
         """
@@ -138,9 +152,10 @@ class QbConnection(ABC):
 
 
 class MemoryChannel:
-    """The channel to a client: shared-memory ring buffers, plus one wake-up byte on the stream for each event.
+    """The shared-memory channel over which the daemon sends replies and events to one libqb client.
 
-    `announce` signals events in batches, because one Totem packet may produce many.
+    The client is notified of each event by a byte on its socket. These bytes are sent in batches, because one Totem
+    packet may produce many events.
     """
 
     def __init__(
@@ -198,7 +213,10 @@ class MemoryChannel:
         return count
 
     def announce(self) -> None:
-        """Signal the written events to the client. Raises BadRing."""
+        """Notify the client of the new events in its shared-memory buffer.
+
+        Raise BadRing if the connection is broken.
+        """
         count = self._events.unannounced
         if not count:
             return
@@ -226,9 +244,10 @@ class MemoryChannel:
         self._watch_stream()
 
     def place(self, least: int) -> WritePosition | None:
-        """Return the position in the client's event ring buffer at which the C fast path may write the next events.
+        """Return where the C extension may write the next events in this client's shared-memory buffer.
 
-        Returns None if fewer than `least` bytes are free or earlier events must be signalled first. Raises BadRing.
+        Returns None if fewer than `least` bytes are free, or if the client has yet to be notified of earlier events.
+        Raises BadRing if the buffer is broken.
         """
         place = None if self._pending_wakeups else self._events.place(least)
         if place is None:
@@ -237,9 +256,10 @@ class MemoryChannel:
         return memory.events_data.descriptor, *place, memory.events_semaphore.address, self._stream.fileno()
 
     def went_on(self, at: int, undone: int, behind: int) -> None:
-        """Advance the write position of the client's ring buffer to offset `at`, after C code has written events there.
+        """Record that the C extension has written events to this client's shared-memory buffer, up to offset `at`.
 
-        If the C code could not wake the client for the last `behind` events (see the UNDONE_* codes), schedule that.
+        Notifications that it could not send are scheduled: `undone` says which step is missing, and `behind` for how
+        many events.
         """
         self._events.went_on(at, behind if undone == UNDONE_ANNOUNCEMENT else 0)
         if undone == UNDONE_ANNOUNCEMENT:

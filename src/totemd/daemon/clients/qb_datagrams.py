@@ -22,14 +22,20 @@ from totemd.ipc.native.ports import Credentials
 CONTROL_SIZE: Final = 24
 
 FOREIGN_PER_TURN: Final = 16
-"""Maximum datagrams from the wrong user that are discarded in one read, so that a flood cannot block the daemon."""
+"""Maximum datagrams from other users that are discarded in one read of a client's request socket.
+
+The limit keeps a flood from blocking the daemon.
+"""
 
 
 class Datagrams:
     """The two datagram sockets and the flow-control file of one libqb client. Implements `Channel`."""
 
     def __init__(self, service: str, credentials: Credentials, descriptor: int, message_max: int) -> None:
-        """Create the sockets and control file. Raise MachineError if space or permissions are lacking."""
+        """Create a libqb client's datagram sockets and flow-control file.
+
+        Raise MachineError if space or permissions are lacking.
+        """
         self.message_max = message_max
         self._owner = credentials
         self._opened = ExitStack()
@@ -84,7 +90,7 @@ class Datagrams:
                 return False
             if error.errno == errno.EMSGSIZE:
                 raise BadRing(
-                    f"a message of {len(message)} bytes does not fit in a datagram; see net.core.wmem_max"
+                    f"a message of {len(message)} bytes does not fit in a datagram; raise the sysctl net.core.wmem_max"
                 ) from None
             raise BadRing("") from None
         return True
@@ -146,7 +152,7 @@ class DatagramConnection(QbConnection):
         return (message,)
 
     def put_back(self, requests: Sequence[bytes]) -> None:
-        """Do nothing. Requests are taken one at a time, and a single request is always handled."""
+        """Do nothing: a datagram client's requests are read and handled one by one, so none ever has to be requeued."""
 
     def release_requests(self) -> None:
         """Do nothing. Reading a datagram has already freed its space."""

@@ -1,7 +1,7 @@
-"""The libqb dispatcher, which handles the non-blocking work of corosync clients' requests and events.
+"""Handling of requests and events on established libqb client connections, without blocking.
 
-The loop passes in each ready descriptor and calls `flush` after every input to the node. Accepting, handshakes and full
-ring buffers are handled by the tasks of `qb_clients`.
+The event loop calls this module directly. Work that has to wait, such as accepting clients, handshakes and retrying
+writes to full buffers, runs in trio tasks in `qb_clients`.
 """
 
 from collections.abc import Callable
@@ -32,11 +32,11 @@ class QbDispatcher:
         close: Callable[[QbSession], None],
         wake: Callable[[], None],
     ) -> None:
-        """Create the dispatcher.
+        """Create the dispatcher for libqb connections, with four callbacks.
 
-        `clock` returns the current time for the node. `pump` sends the output that results from a client's input, and
-        must call `flush`. `close` closes a failed connection. `wake` schedules a retry for clients whose output waits
-        for buffer space.
+        `clock` returns the current time. `pump` sends the packets and replies that a request produced, and must call
+        this object's `flush`. `close` closes a failed connection. `wake` schedules another write to clients with full
+        buffers.
         """
         self._node = node
         self._clock = clock
@@ -46,19 +46,23 @@ class QbDispatcher:
         self._with_work = node.qb.with_work
         self.by_descriptor: dict[int, QbConnection] = {}
         self.unannounced: dict[MemoryChannel, None] = {}
-        """The channels with events that are written but not yet signalled to the client. `flush` signals them."""
+        """The shared-memory channels that hold new events of which their clients have not been notified yet."""
         self._waiting: dict[QbConnection, None] = {}
-        """The connections with pending requests that cannot be handled until the client's session accepts requests
-        again."""
+        """The client connections whose pending requests are blocked for now, for example by flow control."""
         self._unfinished: dict[QbConnection, None] = {}
         """Connections with requests that are ready to be handled."""
         self._served: QbConnection | None = None
-        """The connection whose requests were handled since the last `flush`."""
+        """The client connection whose requests were just handled and whose request buffer is yet to be freed, or
+        None.
+        """
         self._paused: dict[QbConnection, None] = {}
-        """The connections that are not read for BATCH_DELAY_S, so that their rapidly sent requests accumulate."""
+        """The client connections from which reading is paused briefly, so that a burst of requests is read in one
+        batch.
+        """
         self.listen_at = inf
-        """The time at which `listen` must be called to resume reading from briefly paused clients; inf if there are
-        none."""
+        """The time at which to resume reading from clients that were paused to batch their requests; inf if none
+        are.
+        """
 
     @property
     def busy(self) -> bool:
@@ -67,12 +71,14 @@ class QbDispatcher:
 
     @property
     def has_work(self) -> bool:
-        """Whether `flush` must do more than signal new events to clients: write queued output, resume waiting clients
-        or free request buffers. This assumes that the ring's state has not changed."""
+        """Whether any libqb client has queued output, blocked requests, or request buffer space that must be freed.
+
+        Pending event notifications and changes in the ring's state are not considered.
+        """
         return len(self._with_work) > 0 or len(self._waiting) > 0 or self._served is not None
 
     def ready(self, descriptor: int, events: int) -> None:
-        """Handle an epoll event on a client's descriptor, and as many of that client's requests as one turn allows."""
+        """Handle an epoll event on a libqb client's socket, and serve a limited number of that client's requests."""
         connection, now = self.by_descriptor[descriptor], self._clock()
         connection.handle(descriptor, events, now)
         if connection.is_bursting:
@@ -102,7 +108,8 @@ class QbDispatcher:
         """Notify clients of new events and flow control changes, resume unblocked clients, and close failed
         connections.
 
-        Call this after each input to the node, but never while a service is delivering an event.
+        Call this after the node has handled a packet, timer or request, but never while a service is delivering an
+        event.
         """
         if self.unannounced:
             self.announce()
@@ -133,7 +140,7 @@ class QbDispatcher:
             self.by_descriptor.pop(descriptor, None)
 
     def announce(self) -> None:
-        """Signal pending events to their clients."""
+        """Notify every libqb client that has new events in its shared-memory buffer."""
         for channel in self.unannounced:
             try:
                 channel.announce()
@@ -143,8 +150,10 @@ class QbDispatcher:
         self.unannounced.clear()
 
     def _release_buffer(self, connection: QbConnection) -> None:
-        """Free the buffer space of a client's handled requests. This is done after their results have been sent,
-        because the client is waiting for those."""
+        """Free the buffer space of a client's handled requests.
+
+        The results are sent first, to keep the client's latency low.
+        """
         self._served = None
         session = connection.session
         if session.closing is None:

@@ -37,29 +37,35 @@ BASE_NAME: Final = "qb"
 DIRECTIONS: Final = ("request", "response", "event")
 
 PAGE_SIZE = max(mmap.PAGESIZE, 16384) if platform.machine().startswith("ppc") else mmap.PAGESIZE
-"""The page size in bytes that libqb assumes. On ppc it aligns memory to more than some hosts need."""
+"""The page size in bytes to which libqb aligns its ring buffers. On PowerPC it is at least 16 KiB."""
 
 CONTROL_FLOW: Final = 4
-"""The offset of the request flow-control word in a datagram client's control file. It follows a counter that only
-libqb's own server needs."""
+"""The byte offset of the flow-control flag in the control file shared with a libqb client that uses datagrams.
+
+The bytes before the flag hold a counter that totemd does not need.
+"""
 
 _WORD: Final = Struct("=I")
 _FUTEX_NUMBERS: Final = {"x86_64": 202, "aarch64": 98, "riscv64": 98, "loongarch64": 98, "ppc64le": 221}
-"""The futex(2) system call numbers, for the 64-bit little-endian architectures on which a semaphore's count is its
-first word."""
+"""The system call number of futex(2) for each supported CPU architecture.
+
+Only 64-bit little-endian architectures are supported, because there a semaphore's count is its first word.
+"""
 _WAKE_OP: Final = 5
 _ADD: Final = 1 << 28
+"""The FUTEX_OP_ADD operation from linux/futex.h, shifted into position for a FUTEX_WAKE_OP call."""
 _LESS_THAN: Final = 2 << 24
-"""The FUTEX_OP_ADD and FUTEX_OP_CMP_LT bits from linux/futex.h.
+"""The FUTEX_OP_CMP_LT comparison from linux/futex.h, used to disable the second wake-up of FUTEX_WAKE_OP.
 
-FUTEX_WAKE_OP requires a condition for its second wake-up. "Less than 0" never holds for a semaphore, so that wake-up is
-disabled.
+That wake-up then requires a negative semaphore count, which never occurs.
 """
 _STEP_MAX: Final = 2047
-"""The largest operand that fits into FUTEX_OP."""
+"""The largest amount by which one futex(2) call can change a semaphore's count."""
 _CACHED_STEP_MAX: Final = 16
-"""The largest semaphore increment or decrement for which the prepared futex call is cached. Building such a call costs
-as much as delivering several messages."""
+"""The largest change of a semaphore's count for which the ctypes arguments of the futex(2) call are cached.
+
+Building the arguments costs as much as delivering several messages.
+"""
 _READ_WRITE: Final = 3
 _SHARED: Final = 1
 
@@ -108,7 +114,10 @@ class SharedSemaphore:
     __slots__ = ("_add_one", "_file", "_page", "_steps", "_take_one")
 
     def __init__(self, descriptor: int) -> None:
-        """Map the header file `descriptor`, which must be long enough. Raises MachineError."""
+        """Map the semaphore from a ring buffer's header file into memory, or raise MachineError.
+
+        The file `descriptor` must already have the full size of a header.
+        """
         self._file = SharedFile(descriptor)
         begin = ring.SEMAPHORE // PAGE_SIZE * PAGE_SIZE
         page: int | None = _LIBC.mmap(None, PAGE_SIZE, _READ_WRITE, _SHARED, descriptor, begin)
@@ -121,8 +130,10 @@ class SharedSemaphore:
         self._steps: dict[int, Callable[[], int]] = {}
 
     def _prepare_add(self, step: int) -> Callable[[], int]:
-        """Return a prepared futex call that adds `step` to the semaphore's count and, if `step` is positive, wakes a
-        waiter."""
+        """Return a function that adds `step` to the semaphore with futex(2).
+
+        A positive step also wakes a waiting process.
+        """
         if self._page is None:
             return _no_semaphore
         address = ctypes.c_void_p(self.address)
@@ -162,12 +173,12 @@ class SharedSemaphore:
     def value(self) -> int:
         data = self._file.read(ring.SEMAPHORE, _WORD.size)
         if len(data) < _WORD.size:
-            raise BadRing("a ring buffer's header was truncated")
+            raise BadRing("a ring buffer's header was truncated in the client's shared memory")
         value: int = _WORD.unpack(data)[0]
         return value
 
     def close(self) -> None:
-        """Unmap the page. The semaphore must not be used afterwards."""
+        """Unmap the semaphore's shared memory. The semaphore must not be used afterwards."""
         if self._page is not None:
             _LIBC.munmap(self._page, PAGE_SIZE)
             self._page = None
@@ -193,7 +204,7 @@ def new_semaphore(value: int = 0) -> bytes:
 
 
 def check_semaphore_support() -> None:
-    """Raise MachineError if this module's way of updating semaphores does not work on this host."""
+    """Raise MachineError if the semaphores shared with libqb clients cannot be updated with futex(2) on this host."""
     if _FUTEX < 0 or sys.byteorder != "little":
         raise MachineError(f"shared semaphores are not supported on {platform.machine()}")
     try:
@@ -218,11 +229,16 @@ def _try_semaphore() -> None:
             raise MachineError(str(error)) from None
         found = os.pread(descriptor, ring.SEMAPHORE_SIZE, ring.SEMAPHORE)
         if found != new_semaphore(4):
-            raise MachineError("this host's C library uses an unknown semaphore layout")
+            raise MachineError(
+                "this host's C library uses an unknown semaphore layout, so totemd cannot signal libqb clients"
+            )
 
 
 class ClientDirectory:
-    """One connection's directory in /dev/shm. On exit it is removed, along with the files created through it."""
+    """A context manager for one libqb client's directory in /dev/shm.
+
+    It removes the directory and its files on exit.
+    """
 
     def __init__(self, owner: Credentials, descriptor: int) -> None:
         """Create the directory for the connection with socket `descriptor`. Raises OSError."""
@@ -234,7 +250,10 @@ class ClientDirectory:
         self._identity = _identity(os.lstat(self.path))
 
     def make(self, name: str) -> int:
-        """Create a file that the client may read and write. Its descriptor is closed on exit. Raises OSError."""
+        """Create a file that the client may read and write, and return its descriptor. Raises OSError.
+
+        The descriptor is closed when the client's directory is removed.
+        """
         descriptor = os.open(self.path / name, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
         self._descriptors.append(descriptor)
         self._names.append(name)
@@ -250,9 +269,9 @@ class ClientDirectory:
         self._grant_access(self.path, READ | WRITE | ENTER)
 
     def _grant_access(self, what: Path | int, permissions: int) -> None:
-        """Give the client access to a file or directory by making it the owner.
+        """Give the client's user access to a file or directory, with chown.
 
-        Without the privilege for chown, grant `permissions` through an ACL instead, unless the client is root.
+        If chown is not permitted, an ACL grants `permissions` instead. A root client needs no ACL.
         """
         owner = self._owner
         if (owner.uid, owner.gid) != (os.geteuid(), os.getegid()):
@@ -266,7 +285,10 @@ class ClientDirectory:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Close and remove the files. The client owns the directory and may have replaced it with anything."""
+        """Close and remove a client's shared-memory files and their directory.
+
+        Nothing is removed if the client, which owns the directory, has replaced it.
+        """
         for descriptor in self._descriptors:
             os.close(descriptor)
         self._descriptors.clear()
@@ -283,10 +305,13 @@ class ClientDirectory:
 
 
 class SharedMemory:
-    """The three ring buffers of one connection."""
+    """The shared-memory ring buffers of one libqb client: one each for requests, responses and events."""
 
     def __init__(self, service: str, credentials: Credentials, descriptor: int, message_max: int) -> None:
-        """Create the files and hand them to the client. Raise MachineError if space or permissions are lacking."""
+        """Create the ring buffer files in /dev/shm and give the client access to them.
+
+        Raise MachineError if space or permissions are lacking.
+        """
         self._size = ring.data_size(message_max, PAGE_SIZE)
         self._opened = ExitStack()
         try:
@@ -358,7 +383,7 @@ def sweep(services: frozenset[str]) -> int:
 def _abandon(path: str, owner: int) -> None:
     """Mark a dead daemon's shared-memory file as abandoned, so that its client notices before the next send.
 
-    The file belongs to the user `owner`, who may have replaced it with anything. Raises OSError.
+    The client may have replaced the file, so only a regular file of the user `owner` is changed. Raises OSError.
     """
     name = os.path.basename(path)
     if name.startswith(f"{BASE_NAME}-request-") and name.endswith("-header"):

@@ -1,7 +1,6 @@
-"""The listening sockets of corosync's services, and the credentials that arrive with a client's first bytes.
+"""The Unix sockets on which corosync's client libraries connect, and the reading of clients' credentials.
 
-The sockets have abstract names. If an administrator has created SOCKET_FILES_MARKER, clients look for socket files
-instead.
+The sockets have abstract names. If /etc/libqb/force-filesystem-sockets exists, clients use socket files instead.
 """
 
 import errno

@@ -19,9 +19,12 @@ from totemd.limits import MESSAGE_SIZE_MAX
 DIRECTORY: Final = "/dev/shm"
 PREFIX: Final = b"corosync_zerocopy-"
 OPEN_MAX: Final = 128
-"""Maximum open buffers across all clients. Each needs a file descriptor."""
+"""Maximum number of zero-copy multicast buffers that all libcpg clients together may have open.
+
+Each needs a file descriptor.
+"""
 SIZE_MAX: Final = MESSAGE_SIZE_MAX + 65536
-"""Maximum buffer size in bytes: a message plus its headers."""
+"""Maximum size in bytes of a client's zero-copy buffer: the largest message plus its headers."""
 
 _NOT_A_FILE: Final = (errno.ELOOP, errno.ENXIO, errno.ENAMETOOLONG)
 
@@ -37,7 +40,7 @@ class FileBuffers:
         return len(self._open)
 
     def open(self, path: bytes, size_bytes: int, owner: Credentials) -> "FileBuffer":
-        """Open a client's file of at least `size_bytes`, and unlink it."""
+        """Open and unlink the file that a client created as a zero-copy buffer. It must hold at least `size_bytes`."""
         name = self._name(path)
         if size_bytes > SIZE_MAX:
             raise ServiceError(
@@ -86,7 +89,10 @@ class FileBuffers:
 
 
 class FileBuffer:
-    """One open, already unlinked buffer file. Implements `ipc.native.ports.SharedBuffer`."""
+    """One libcpg client's zero-copy buffer: a file in /dev/shm that is open but already unlinked.
+
+    Implements `ipc.native.ports.SharedBuffer`.
+    """
 
     def __init__(self, descriptor: int, size_bytes: int, buffers: FileBuffers) -> None:
         self._descriptor = descriptor

@@ -1,8 +1,7 @@
-"""Cluster administration on a managed node: invitations, joins, vote activation, removal, leaving and probe replies.
+"""Administration of a cluster that replicates its own configuration: adding and removing nodes and links.
 
-totemctl -> ipc -> ClusterFront -> Proposer -> service "changes"
-a joining node -> JoinServer -> Sponsor ---^
-membership, configuration -> Completing ---^
+Requests come from totemctl and from joining nodes. Follow-up steps, such as activating a new node's votes, are
+triggered by membership and configuration events. Every configuration change is proposed to the other members.
 """
 
 import time
@@ -56,7 +55,7 @@ LEAVE_PAUSE_S: Final = 0.2
 """Delay between committing this node's departure and stopping, so that the requester gets its reply first."""
 
 SYNC_TIMEOUT_S: Final = 5.0
-"""How long a request may wait for a ring that is forming."""
+"""How long a cluster administration request waits for a new ring to finish forming before quorum is checked."""
 
 NO_QUORUM: Final = Code.NO_RESOURCES
 """The error code that clients get when there is no quorum."""
@@ -105,7 +104,10 @@ class ClusterFront:
         node.quorum.track_start(self, MODEL_MEMBERSHIP, current=False, changes=True)
 
     async def run(self, nursery: trio.Nursery) -> None:
-        """Serve until cancelled. Slow requests run in `nursery`."""
+        """Accept joining nodes, take part in link tests, and complete pending joins and removals, until cancelled.
+
+        Administration requests from clients run as tasks in `nursery`.
+        """
         self._nursery = nursery
         if self._node.sealing is not None:
             self._trier.serve(nursery)
@@ -179,8 +181,8 @@ class ClusterFront:
             if problems and not force:
                 lines = "\n  ".join(problems)
                 raise OperatorError(
-                    f"nothing was changed because link {plan.number} does not work everywhere (use --force to add it "
-                    f"anyway):\n  {lines}"
+                    f"nothing was changed because link {plan.number} does not work between all nodes "
+                    f"(use --force to add it anyway):\n  {lines}"
                 )
             what = f"link {plan.number} is added"
             outcome = await self._proposer.propose("edit", lambda base: plan.edit(base.text), who=who, what=what)
@@ -190,8 +192,10 @@ class ClusterFront:
         self._answer(add, done)
 
     async def _try(self, plan: NewLink) -> list[str]:
-        """Test a proposed link and return the problems found. Raise OperatorError if a member does not support
-        links."""
+        """Test a new network link between all members before it is added, and return the problems found.
+
+        Raises OperatorError if a member's totemd is too old to support several links.
+        """
         assert self._node.sealing is not None, "else there is no plan"
         members = self._listed_members()
         shown = {nodeid: self._node.sealing.seal.shown_by(nodeid) for nodeid in members if nodeid != self._node.nodeid}
@@ -199,7 +203,7 @@ class ClusterFront:
         if early:
             raise OperatorError(
                 f"{', '.join(early)}: an earlier version of totemd runs there, which knows one network only; install "
-                "this version there first"
+                "this version there first, so that it can use a second link"
             )
         trial = Trial(
             self._random_bytes(IDENT_SIZE), plan.number, {nodeid: plan.addresses[nodeid] for nodeid in members}
@@ -222,8 +226,8 @@ class ClusterFront:
                 needed = self._not_reached_over(link_numbers(text))
                 if needed and not force:
                     raise OperatorError(
-                        f"nothing was changed because no other link currently reaches {', '.join(needed)} (see "
-                        "totemctl cluster link; use --force to remove it anyway)"
+                        f"link {number} was not removed because no other link currently reaches {', '.join(needed)} "
+                        "(see totemctl cluster link; use --force to remove it anyway)"
                     )
                 return text
 
@@ -267,7 +271,10 @@ class ClusterFront:
         return self._removal_reply(plan, outcome)
 
     async def _lower_votes(self, kind: Kind, plan: Removal, who: str) -> None:
-        """Reduce a node's votes to one, a single vote per change, so that successive majorities always overlap."""
+        """Before a node is removed, reduce its votes until it has only one.
+
+        Each configuration change takes away a single vote, so that the majorities before and after it always overlap.
+        """
         while (node := self.configuration.node(plan.nodeid)) is not None and node.quorum_votes > 1:
             votes = node.quorum_votes - 1
             what = f"node {plan.nodeid} ({plan.name}) has {votes} vote{'' if votes == 1 else 's'} left"
@@ -276,7 +283,10 @@ class ClusterFront:
             self._check_accepted(outcome)
 
     async def _remove_running_member(self, plan: Removal, who: str) -> dict[str, object]:
-        """Remove a running member, which stops it. Its votes are removed first, or its exit could cost the quorum."""
+        """Remove a running node from the cluster, which stops its daemon.
+
+        Its votes are taken away first, so that the others keep quorum when it stops.
+        """
         label = f"node {plan.nodeid} ({plan.name})"
         outcome = await self._proposer.propose(
             "remove", lambda base: mark_leaving(base.text, plan.nodeid), who=who, what=f"{label} is to be removed"
@@ -318,28 +328,30 @@ class ClusterFront:
     def quorate(self) -> bool:
         """Whether this node's partition has the quorum to change the configuration.
 
-        While a new ring is forming, the previous ring's value is returned; changes wait for the new ring.
+        While a new ring is forming, this is the answer for the previous ring.
         """
         if not self._node.sync_in_progress:
             self._may_change = not self._changes.obstacle()
         return self._may_change
 
     def record(self) -> bytes:
-        """Return the committed configuration change, encoded for a joining node to store.
+        """Return the current configuration version as an encoded record, for a joining node to store.
 
         The encrypted per-node copies of the cluster key are left out, because none of them is for the joining node.
         """
         return replace(self._changes.current(), boxes={}).encode()
 
     def key_ring(self) -> bytes:
-        """Return the content of the joiner's key file; empty in an unencrypted cluster."""
+        """Return the cluster's keys as the content of a key file for a joining node; empty in an unencrypted
+        cluster.
+        """
         return self._node.envelope.keys.file_for_joiner()
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
         """Prepare the connectivity test that a joining node at `address` must run against the online members.
 
-        Returns the test's parameters, and the secret values from the members' replies on the first link, which the
-        joining node must present to prove that it reached them.
+        Returns the test's parameters and the expected proofs for link 0. A proof is a secret value in a member's reply;
+        the joining node presents it to show that it reached that member.
         """
         further = tuple(self._order_for(link.number, link.port) for link in self.configuration.transport.links[1:])
         order = self._order_for(0, self.configuration.transport.port, further)
@@ -368,10 +380,11 @@ class ClusterFront:
         )
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Return the values with which a joining node must prove that the members answered its connectivity probes.
+        """Return the secret values that a joining node must present to prove that the members answered its test
+        packets.
 
-        `order` describes the probes, and `address` is the joining node's address on the probed link. Only members that
-        include a proof in their replies are covered.
+        `order` describes the connectivity test, and `address` is the joining node's address on the tested link. Members
+        whose totemd is too old to send such a value are skipped.
         """
         of_order = (
             secret for secret in self._secrets() if probe_key(secret, self._cluster_id, order.probe_id) == order.key
@@ -383,7 +396,9 @@ class ClusterFront:
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
 
     def _proves(self, nodeid: NodeId) -> bool:
-        """Return whether a member's version supports verifiable replies to a joining node's connectivity probes."""
+        """Return whether a member's totemd is new enough to give a joining node proof that its test packets were
+        answered.
+        """
         assert self._node.sealing is not None, "else nobody is probed"
         shown = self._node.sealing.seal.shown_by(nodeid)
         return nodeid == self._node.nodeid or (shown is not None and bool(shown.features & PROVES_ANSWERS))
@@ -396,7 +411,8 @@ class ClusterFront:
     async def _propose_join_change(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
         """Propose the configuration change that adds a joining node or aborts its join.
 
-        Pass the outcome to `sponsor`, the state machine for this side of the join, and return its next actions.
+        The outcome is passed to `sponsor`, the state machine that handles the joining node. Returns the actions that it
+        requests next.
         """
         who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"
         change_kind: Kind = "join" if kind == "join" else "abort-join"
@@ -472,8 +488,10 @@ class ClusterFront:
         return self._node.envelope.keys.secrets()
 
     def _stranger(self, data: bytes, source: str) -> bool:
-        """Answer a datagram from a non-member if it is a valid connectivity probe. Return whether it was a probe, valid
-        or not."""
+        """Answer a datagram if it is a joining node's connectivity probe, and return whether it was one.
+
+        An invalid probe gets no answer, but still returns True.
+        """
         if not data.startswith(MAGIC):
             return False
         answer = self._responder.answer(data, trio.current_time())
@@ -499,7 +517,7 @@ class ClusterFront:
 
 
 def _describe_ticket(ticket: IssuedTicket, now: int) -> dict[str, object]:
-    """Return a join ticket's description for clients, leaving out everything that could be used to join."""
+    """Describe a join ticket (a new node's one-time credential) for listings, without its secret."""
     uses = [{"when": use.when, "who": use.who, "what": use.what, "nodeid": use.nodeid or None} for use in ticket.uses]
     return {
         "id": ticket.ident,

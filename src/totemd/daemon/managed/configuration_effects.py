@@ -20,26 +20,31 @@ from totemd.node import Node
 from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfiguration
 
 FILE_CHECK_S: Final = 2.0
-"""Interval between checks of corosync.conf."""
+"""Interval for checking whether corosync.conf has been edited by hand or removed."""
 
 RETRY_S: Final = 1.0
+"""The delay before the first retry of a failed write of corosync.conf or the key file."""
 RETRY_MAX_S: Final = 30.0
-"""Initial and maximum delay before a failed write is retried."""
+"""The longest delay between attempts to write corosync.conf and the key file; the delay doubles up to this limit."""
 
 WAITING_MAX: Final = 1000
-"""Maximum number of configuration writes that may be queued for the disk, and of queued configuration checks."""
+"""The length limit of the queue of configuration writes, and of the queue of configurations to validate."""
 
 ConfigurationEffect: TypeAlias = CheckConfiguration | StoreChange | WriteConfiguration
 
 ParseText: TypeAlias = Callable[[str], Configuration | None]
-"""A function that parses a text as this node's configuration. It returns None if the node is not in the text's
-nodelist, and raises TotemdError or OSError on failure."""
+"""The type of a function that parses the text of a corosync.conf for this node.
+
+It returns None if the node is not in the text's nodelist, and raises TotemdError or OSError on failure.
+"""
 
 
 class ConfigurationWriter:
-    """The worker that writes the replicated configuration to disk, validates proposed texts and watches corosync.conf.
+    """The worker that writes the replicated configuration to disk, validates proposed changes and watches
+    corosync.conf.
 
-    `files` must already be open. `changed` is called whenever the active configuration may have changed.
+    The configuration storage `files` must already be open. The `changed` callback runs whenever the active
+    configuration may have changed.
     """
 
     def __init__(
@@ -66,12 +71,14 @@ class ConfigurationWriter:
         self._pending = 0
         """The number of writes queued for the disk, including the one in progress."""
         self._failed_write: WriteConfiguration | None = None
-        """The write that has failed and must be retried, if any."""
+        """The failed write of corosync.conf or the key file that must be retried, or None."""
         self._delay_s = RETRY_S
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """Queue a disk write or a configuration check that the node has requested. Writes happen in order; checks do
-        not wait for them."""
+        """Queue a request to write the configuration to disk, or to validate a proposed configuration.
+
+        Writes are done in order. Validations run independently of them.
+        """
         if isinstance(effect, WriteConfiguration):
             self._changed()
         try:
@@ -81,7 +88,7 @@ class ConfigurationWriter:
                 self._send.send_nowait(effect)
                 self._pending += 1
         except trio.WouldBlock:
-            self._log("err", "the disk is not responding; a configuration change was lost")
+            self._log("err", "the disk is not responding; a configuration change was lost on this node (queue full)")
             if isinstance(effect, StoreChange):
                 # Report the failure from another task, because the node must not be re-entered while it emits.
                 trio.lowlevel.spawn_system_task(self._refuse, effect)
@@ -126,10 +133,10 @@ class ConfigurationWriter:
             return str(error)
 
     async def _store(self, effect: StoreChange) -> None:
-        """Write one record of the replicated configuration to the state directory, and report the result to the node.
+        """Write one of the replicated configuration's state files, and report success or failure to the node.
 
-        This fails while an earlier write of corosync.conf or the key file keeps failing. A newer version would
-        otherwise hide the fact that the current version's keys were never written.
+        If an earlier write of corosync.conf or the key file has failed, it must succeed first. Otherwise a newer
+        version could replace the stored one before that version's keys have reached the key file.
         """
         error = "" if self._failed_write is None else await self._write(None)
         try:
@@ -164,7 +171,7 @@ class ConfigurationWriter:
             return str(error)
         self._failed_write = None
         if failed is not None:
-            self._log("notice", "the configuration has now been written")
+            self._log("notice", "the configuration has now been written to disk, after earlier attempts failed")
         if self._files.keys.warning:
             self._log("warning", self._files.keys.warning)
         if backup is not None:
@@ -195,7 +202,7 @@ class ConfigurationWriter:
         elif found.problem:
             self._log("notice", f"{found.path} {found.problem}")
         elif before.edited:
-            self._log("notice", f"{found.path} matches the current version again")
+            self._log("notice", f"{found.path} matches the cluster's current configuration again")
 
     def _log(self, level: str, text: str) -> None:
         self._logger.log(level, "CONFIG", text)

@@ -1,9 +1,9 @@
 """The replicated configuration on this node's disk (protocol/, chapter "Replicated configuration").
 
-    STATE_DIR/changes/               records of the service "changes": committed and prepared changes, the history
+    STATE_DIR/changes/               committed and prepared configuration changes, and their history
     STATE_DIR/configuration_written  the digest of the last text written to corosync.conf
     corosync.conf                    the committed text, for people and for other programs
-    totem.keyfile                    the matching key ring (key_file.py)
+    totem.keyfile                    the cluster's encryption keys (key_file.py)
 
 The committed record is authoritative: a managed node runs with that text, whatever corosync.conf says. At startup it
 completes any update of the file and the keys that a crash interrupted. Everything here blocks on disk IO.
@@ -46,7 +46,7 @@ from totemd.services.changes.ledger import (
 CHANGES_DIRECTORY: Final = "changes"
 
 COMMITTED: Final = COMMITTED_FILE
-"""The name of the file that holds the committed configuration version, as an encoded `Change`."""
+"""The name of the state file that holds the latest committed version of the cluster's configuration."""
 
 WRITTEN: Final = "configuration_written"
 """The name of the file that holds the SHA-256 of the text last written to corosync.conf. If corosync.conf no longer
@@ -60,7 +60,7 @@ FILE_SIZE_MAX: Final = 1024 * 1024
 """Maximum size of corosync.conf in bytes."""
 
 EDITED_SUFFIX: Final = ".edited"
-"""Suffix for the backup of a hand-edited file that a committed version replaces."""
+"""Suffix of the backup that is made of a hand-edited corosync.conf before the cluster's configuration overwrites it."""
 
 ADOPTED: Final = "as corosync.conf was"
 """The description shown in the configuration history for the first version, which is imported from corosync.conf."""
@@ -70,7 +70,10 @@ _RECORD_NAME: Final = re.compile(r"[a-z0-9_][a-z0-9._-]{0,63}")
 
 @record
 class FileState:
-    """The state of corosync.conf relative to the committed version. `problem` describes any difference, or is ""."""
+    """The result of comparing corosync.conf with the cluster's committed configuration.
+
+    `problem` describes any difference, or is "".
+    """
 
     path: str
     edited: bool
@@ -78,8 +81,7 @@ class FileState:
 
 
 def committed_change(state_dir: Path) -> Change | None:
-    """Return the last configuration change that this host knew to be committed, or None if it is not in a managed
-    cluster.
+    """Read the latest committed configuration version from the state directory, or return None if none is stored.
 
     Raises MachineError, or OperatorError if the stored change is damaged.
     """
@@ -111,7 +113,10 @@ def adopted(text: str, version: int, cluster_id: bytes) -> Change:
 
 
 class ConfigurationFiles:
-    """The configuration files of one managed node. `committed` is the latest committed change on this host's disk."""
+    """The on-disk storage of the replicated configuration on one node: corosync.conf, the key file and state files.
+
+    `committed` is the latest committed configuration version stored on this host.
+    """
 
     def __init__(self, *, file: Path, state_dir: Path, keyfile: Path | None, committed: Change | None) -> None:
         # Resolve symbolic links, so that the target is replaced and not the link.
@@ -128,7 +133,9 @@ class ConfigurationFiles:
         self._last_stat: tuple[int, ...] | None = None
         self._state = FileState(str(self.file), edited=False, problem="")
         self._lock = threading.RLock()
-        """Serializes the threads that check and write the file, because they share one temporary file name."""
+        """A lock for the threads that check or rewrite corosync.conf, needed because they use the same temporary
+        file.
+        """
 
     def open(self, configuration: Configuration) -> dict[str, bytes]:
         """Prepare the configuration files at startup, and return the contents of STATE_DIR/changes by file name.
@@ -152,7 +159,10 @@ class ConfigurationFiles:
     def store(self, name: str, data: bytes) -> None:
         """Durably write the file `name` in STATE_DIR/changes, or delete it if `data` is empty. Raises MachineError."""
         if not _RECORD_NAME.fullmatch(name):
-            raise MachineError(f"invalid record name {name!r}: not allowed as a file name in {self._directory}")
+            raise MachineError(
+                f"cannot store configuration state: invalid record name {name!r}: "
+                f"not allowed as a file name in {self._directory}"
+            )
         objection = self._order.objection(name)
         if objection:
             raise MachineError(f"cannot write {self._directory / name}: {objection}")
@@ -193,7 +203,7 @@ class ConfigurationFiles:
         return None if backup is None else str(backup)
 
     def _backup_path(self, data: bytes) -> Path:
-        """Return a backup path for a hand-edited file that does not overwrite a different, earlier backup."""
+        """Return a path for backing up a hand-edited corosync.conf, chosen so that no earlier backup is lost."""
         plain = self.file.with_name(self.file.name + EDITED_SUFFIX)
         places = (plain if number == 1 else plain.with_name(f"{plain.name}.{number}") for number in count(1))
         return next(place for place in places if _is_free(place, data))
@@ -209,7 +219,10 @@ class ConfigurationFiles:
                 raise MachineError(f"cannot write {file}: {file.parent} is not writable for this daemon")
 
     def objections(self, configuration: Configuration) -> tuple[str, ...]:
-        """Return the reasons why this host cannot or will not write a proposed configuration. Raises MachineError."""
+        """Return the reasons why this host rejects a proposed configuration, such as a missing key file.
+
+        Raises MachineError.
+        """
         objections = (*self.places.objections(configuration), self.keys.objection(configuration.seal))
         return tuple(objection for objection in objections if objection)
 
@@ -252,9 +265,9 @@ class ConfigurationFiles:
         return FileState(path, edited=True, problem=problem)
 
     def _restore_version(self, data: bytes, version: int) -> str:
-        """Restore config_version in a file that is otherwise equivalent to the committed text, keeping its comments.
+        """Undo a manual edit of config_version in a corosync.conf that otherwise matches the committed configuration.
 
-        Returns a note for the log, or "".
+        Comments in the file are kept. Returns a message for the log, or "" if there is nothing to report.
         """
         text = _text(data)
         corrected = with_version(text, version)
@@ -280,7 +293,11 @@ class ConfigurationFiles:
         self.keys.open(change.text)
 
     def _recover(self, committed: Change, configuration: Configuration) -> None:
-        """Write whatever was committed but not yet written when the daemon last stopped. Keep a hand-edited file."""
+        """At startup, bring corosync.conf and the key file up to the committed version, in case a write was
+        interrupted.
+
+        A hand-edited corosync.conf is left as it is.
+        """
         self.keys.open(committed.text)
         key_ring = self._keys_of(committed, configuration)
         if key_ring is not None:
@@ -295,8 +312,10 @@ class ConfigurationFiles:
                 self._write_error = str(error)
 
     def _keys_of(self, change: Change, configuration: Configuration) -> bytes | None:
-        """Return the cluster keys that `change` carries for this node, or None if it carries none or they cannot be
-        decrypted."""
+        """Decrypt and return this node's copy of the new cluster keys in a configuration change.
+
+        Returns None if the change has no such copy or decryption fails.
+        """
         box = change.boxes.get(configuration.local.nodeid)
         data = read_file(self._state_dir / IDENTITY_FILE, FILE_SIZE_MAX)
         if box is None or data is None:
@@ -336,7 +355,7 @@ class ConfigurationFiles:
             self._written_digest = noted
 
     def _mode_and_owner(self) -> tuple[int, tuple[int, int] | None]:
-        """Return the mode and owner of corosync.conf, for its replacement."""
+        """Return the mode and owner of corosync.conf, so that they can be preserved when the file is rewritten."""
         try:
             found = os.stat(self.file)
         except OSError:
@@ -362,7 +381,7 @@ def _public_key(text: str, nodeid: NodeId) -> bytes | None:
 
 
 def _text(data: bytes) -> str:
-    """Decode a file to text that can be replicated: UTF-8, with invalid bytes escaped."""
+    """Decode the content of corosync.conf as UTF-8, escaping invalid bytes so that the text can be replicated."""
     try:
         return legible(decode(data, ""))
     except ConfigError:

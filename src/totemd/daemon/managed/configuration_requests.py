@@ -1,7 +1,4 @@
-"""Client requests about the replicated configuration: a managed node's `ipc.native.config_requests.ConfigurationPort`.
-
-totemctl -> ipc -> ConfigurationFront -> Proposer -> service "changes".
-"""
+"""Handling of client requests that show, validate, change or roll back the cluster's replicated configuration."""
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
@@ -23,18 +20,19 @@ from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
 
 NOBODY: Final[NodeId] = 0
-"""A node id that matches no node. It is passed as the node to exclude from a key rotation when all nodes are to get the
-new key."""
+"""A placeholder node id that means "exclude no node" when a new cluster key is distributed."""
 
 ACTIVATED_OUTCOMES: Final = ("committed", "superseded", "reverted", "rolled-back")
-"""The outcomes in the configuration history that mark a version as having been active at some time."""
+"""The statuses of configuration history entries whose version took effect, even if it was later replaced or undone."""
 
 DRY_RUNS_MAX: Final = 20
 DRY_RUN_PAUSE_S: Final = 0.5
 
 PARSERS_MAX: Final = 8
-"""Maximum number of configuration texts from clients that are parsed at once, each in a thread. Name lookups may take
-minutes, and disk IO needs threads too."""
+"""Maximum number of configuration texts from clients that are parsed at once, each in a thread.
+
+Parsing can block for minutes on DNS, and must not use up the threads that disk IO needs.
+"""
 
 
 class _StaleBase(OperatorError):
@@ -42,8 +40,10 @@ class _StaleBase(OperatorError):
 
 
 def _based_on(base: int, text: str) -> Compose:
-    """Return a function that supplies `text` as the proposed configuration, or raises an error if the current version
-    is no longer `base`."""
+    """Return a callback that supplies `text` for a configuration proposal.
+
+    The callback raises an error if the cluster's configuration has changed since version `base`.
+    """
 
     def compose(current: Change) -> str:
         if current.version != base:
@@ -65,7 +65,8 @@ def _check(current: str, text: str, remedy: str) -> None:
     if names:
         raise ServiceError(
             Code.INVALID_PARAM,
-            f"the removed section has no entry for {', '.join(names)}, so a removed node could rejoin. {remedy}",
+            f"the proposed configuration's 'removed' section has no entry for {', '.join(names)}, "
+            f"so a removed node could rejoin. {remedy}",
         )
     if gone:
         raise ServiceError(
@@ -99,7 +100,7 @@ class ConfigurationFront:
         self._parsers = trio.CapacityLimiter(PARSERS_MAX)
 
     async def run(self, nursery: trio.Nursery) -> None:
-        """Set the nursery in which slow requests run."""
+        """Store the trio nursery in which clients' configuration requests will run as background tasks."""
         self._nursery = nursery
 
     # Client requests
@@ -224,8 +225,10 @@ class ConfigurationFront:
         return [change.key for change in compare(self._node.configuration, parsed).kept]
 
     async def _check(self, text: str, remedy: str = "Keep the entries of the removed section") -> None:
-        """Raise ServiceError if a proposed configuration cannot be parsed, omits a node without `totemctl cluster
-        remove`, or would let a removed node rejoin.
+        """Raise ServiceError if a proposed configuration is malformed or bypasses the procedure for removing nodes.
+
+        A node may be dropped from the nodelist only by `totemctl cluster remove`, and the entries that keep removed
+        nodes from rejoining must stay.
         """
         # Parse in a thread, so that a slow text does not hold up the ring.
         await trio.to_thread.run_sync(

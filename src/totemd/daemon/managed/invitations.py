@@ -1,4 +1,7 @@
-"""The join tickets issued by this member, and the join port, which is open only while a ticket is valid."""
+"""Join tickets (one-time credentials for new nodes), and the TCP port on which new nodes present them.
+
+The port is open only while a ticket issued by this node is valid.
+"""
 
 import os
 import ssl
@@ -42,7 +45,8 @@ class Invitations:
         log: Callable[[str, str], None],
         unix_now: Callable[[], int] = lambda: int(time.time()),
     ) -> None:
-        """Load the tickets from the state directory. If they cannot be read, log that and treat them all as invalid.
+        """Load this node's join tickets (one-time credentials for new nodes) from the state directory. If they cannot
+        be read, log that and treat them all as invalid.
 
         `where` returns the address and TCP port to listen on. `new_sponsor` creates the state machine that handles one
         joining node, given the tickets and the TLS certificate's fingerprint.
@@ -59,12 +63,17 @@ class Invitations:
         """The address and port of the join listener while it is open."""
         self._storing = trio.Lock()
         self._opening = trio.Lock()
-        """A lock for loading the TLS certificate and opening the join port, which both `invite` and `run` do."""
+        """A lock that keeps two tasks from loading the TLS certificate or opening the TCP port for joining nodes at
+        once.
+        """
         self._tls: tuple[ssl.SSLContext, bytes] | None = None
         self.tickets = self._load()
 
     async def invite(self, cluster: str, ttl_s: int, node_name: str | None, votes: int) -> Ticket:
-        """Issue a ticket, after checking the join port and storing the ticket. Raises OperatorError or MachineError."""
+        """Create, store and return a ticket with which one new node can join the cluster.
+
+        Raises OperatorError or MachineError, for example if the TCP port for joining nodes cannot be opened.
+        """
         _, fingerprint = await self._certificate()
         async with self._opening:
             if self._open_at is None:
@@ -95,7 +104,8 @@ class Invitations:
         revoked = self.tickets.revoke(ident, self._unix_now())
         if not revoked and ident != ALL:
             raise OperatorError(
-                f'this node did not issue ticket "{ident}"; each node lists its own: totemctl cluster invite --list'
+                f'this node did not issue ticket "{ident}"; revoke it on the node that issued it. '
+                "To list a node's tickets: totemctl cluster invite --list"
             )
         self._notify()
         await self.store()
@@ -106,13 +116,13 @@ class Invitations:
         self._changed = trio.Event()
 
     async def store(self) -> None:
-        """Write the tickets to disk. Raises MachineError."""
+        """Save this node's join tickets (one-time credentials for new nodes) to disk. Raises MachineError."""
         async with self._storing:
             data = self.tickets.to_bytes()
             await trio.to_thread.run_sync(replace_file, self._state_dir / TICKETS_FILE, data)
 
     async def run(self) -> None:
-        """Keep the join port open while any ticket is valid."""
+        """Listen for joining nodes whenever a join ticket issued by this node is valid, until cancelled."""
         last_error = ""
         while True:
             changed = self._changed

@@ -1,4 +1,4 @@
-"""The TLS server for joining nodes. It runs only while a valid ticket exists.
+"""The TLS server for joining nodes. It runs only while a join ticket (a one-time credential) is valid.
 
 Unauthenticated peers cost little: connections are few and short, the first message is small, and a peer that has shown
 no ticket is dropped to make room for the next. All decisions are made in `managed.join.joiner`.
@@ -32,13 +32,17 @@ GREETING_TIMEOUT_S: Final = 10.0
 """Timeout for the TLS handshake and the first message."""
 
 ANSWER_TIMEOUT_S: Final = 60.0
-"""Timeout for each message of a join after the first. The joining node may be testing connectivity or writing to
-disk."""
+"""How long to wait for a joining node's next message once the join has begun.
+
+It allows time for that node to test connectivity or write to disk.
+"""
 
 Log = Callable[[str, str], None]
 ProposeJoinChange = Callable[[Sponsor, str], Awaitable[list[SponsorAction]]]
-"""A callback that proposes the configuration change for a join, or for aborting one. It takes the `Sponsor` (the state
-machine that handles the joining node) and the kind of change, and returns the sponsor's next actions."""
+"""The type of the callback that proposes adding a joining node to the configuration, or aborting its join.
+
+It takes the join's state machine and the kind of change, and returns the actions that the state machine requests next.
+"""
 
 
 class _Connection:
@@ -63,13 +67,13 @@ class JoinServer:
 
     @property
     def busy(self) -> bool:
-        """Whether any connected peer has presented a valid ticket."""
+        """Whether a join is in progress, meaning that a connected host has presented a valid join ticket."""
         return any(
             connection.sponsor is not None and connection.sponsor.authenticated for connection in self._connections
         )
 
     async def serve(self, listener: trio.SocketListener) -> None:
-        """Serve until cancelled. Cancellation also closes authenticated connections."""
+        """Accept and serve joining nodes until cancelled. Cancelling also disconnects nodes in the middle of a join."""
         async with trio.open_nursery() as nursery, listener:
             while True:
                 try:

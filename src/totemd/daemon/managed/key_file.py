@@ -1,9 +1,10 @@
-"""A managed node's key file, which is rewritten when the cluster rotates its key.
+"""The node's key file, which the daemon rewrites when the cluster rotates its encryption key.
 
-The cluster configuration names the file (unless totemd --keyfile overrides it), so it could name any file on this host.
-A file is therefore overwritten only if it holds this cluster's key ring: the one this node encrypts with, one that it
-wrote, or one that shares a key with the new ring. A new path takes effect at the daemon's next start; until then both
-files are kept up to date.
+The path comes from the replicated configuration (unless totemd --keyfile overrides it), so it could name any file on
+this host. An existing file is therefore overwritten only if this node has used or written it, or if it already contains
+one of the cluster's keys.
+
+A changed path takes effect at the daemon's next start. Until then, both the old and the new file are kept up to date.
 """
 
 import os
@@ -20,7 +21,7 @@ from totemd.host.state import read_file, replace_file
 from totemd.seal.keys import FILE_SIZE_MAX, KeyRing
 
 WRITTEN: Final = "keys_written"
-"""The file in the state directory with the SHA-256 of the key ring last written or used."""
+"""The name of the state file that holds the SHA-256 of the key file as this node last wrote or used it."""
 
 
 class KeyFile:
@@ -32,14 +33,16 @@ class KeyFile:
         """The reason why the cluster's keys could not be copied to a newly configured key file, or ""."""
         self._digest_file = state_dir / WRITTEN
         self._known_digests: set[bytes] = set()
-        """The SHA-256 digests of file contents known to belong to this cluster."""
+        """The SHA-256 digests of key files that this node has written or used. Such files are safe to overwrite."""
         self._next_path = path
         """The key file path in the active configuration, which the daemon will use after its next start."""
         self._path_overridden = False
 
     def open(self, text: str) -> None:
-        """Initialize at startup: load the digest of the keys last written, and note whether the daemon overrides the
-        key file named in the configuration `text`. Raises MachineError."""
+        """Load the stored digest of the key file at startup. Raises MachineError.
+
+        Also record whether --keyfile overrides the path given in the configuration `text`.
+        """
         # A daemon started with its own key file ignores the path in the configuration.
         self._path_overridden = _configured_path(text) != self.path
         noted = read_file(self._digest_file, FILE_SIZE_MAX)
@@ -47,7 +50,7 @@ class KeyFile:
             self._known_digests.add(noted)
 
     def finish(self, key_ring: bytes) -> None:
-        """Write the committed `key_ring` to the key file if a crash kept it from being written.
+        """Complete a key rotation that a crash interrupted, by writing the new key from `key_ring` to the key file.
 
         Call this before the key file is read. Raises MachineError.
         """
@@ -144,9 +147,10 @@ class KeyFile:
 
 
 def _rotated(found: bytes, key_ring: bytes) -> bytes:
-    """Return the key file content `found`, with its active key replaced by the active key of `key_ring`.
+    """Return the key file's content after a key rotation.
 
-    Older keys in `key_ring` are not copied, because a node keeps only the former keys that it has used itself.
+    `found` is the current content, and `key_ring` supplies the new active key. No other key is taken from `key_ring`,
+    because a node keeps only the old keys that it has used itself.
     """
     with suppress(OperatorError):
         return KeyRing.parse(found).sending_with(KeyRing.parse(key_ring).sending).to_bytes()

@@ -1,4 +1,4 @@
-"""A node's identity on disk, and the other files that `totemctl cluster create` and `join` write."""
+"""Reading and writing of a node's uuid and key pair, and of other files made when it creates or joins a cluster."""
 
 import shutil
 from pathlib import Path
@@ -12,8 +12,10 @@ PUBLIC: Final = 0o644
 SECRET: Final = 0o600
 
 JOINING_FILE: Final = "joining"
-"""The name of a marker file that exists in the state directory while this node is joining a cluster. As long as it
-exists, another join may overwrite the files there."""
+"""The name of a marker file that exists in the state directory while this node is joining a cluster.
+
+It allows a repeated join to overwrite the files left by an unfinished one.
+"""
 
 
 def write_file(file: Path, data: bytes, mode: int) -> None:
@@ -40,7 +42,10 @@ def remove(path: Path) -> None:
 
 
 def load_identity(state_dir: Path) -> Identity | None:
-    """Return the node's identity, or None if it has none. Raises MachineError, or OperatorError if it is invalid."""
+    """Read the node's uuid and key pair from the state directory, or return None if it has none.
+
+    Raises MachineError if the file is unreadable, or OperatorError if it is invalid.
+    """
     file = state_dir / IDENTITY_FILE
     data = read_file(file, FILE_SIZE_MAX)
     if data is None:
@@ -52,5 +57,5 @@ def load_identity(state_dir: Path) -> Identity | None:
 
 
 def store_identity(state_dir: Path, identity: Identity) -> None:
-    """Write the node's identity, readable only by its owner. Raises MachineError."""
+    """Write the node's uuid and key pair to a state file that only its owner can read. Raises MachineError."""
     write_file(state_dir / IDENTITY_FILE, identity.to_bytes(), SECRET)

@@ -44,18 +44,27 @@ class PathAllowlist:
         self._file = state_dir / ALLOWLIST_FILE
         stored = read_file(self._file, _SIZE_MAX)
         self._allowed: list[str] | None = None if stored is None else stored.decode("utf-8", "replace").split("\n")
-        """The allowed log files outside /var/log, or None before this host's first start as a member."""
+        """The log file paths outside /var/log that the cluster's configuration may use on this host.
+
+        It is None until the list is recorded, at the node's first start in the cluster.
+        """
         self._state_dir: str | None = None
 
     def open(self, configuration: Configuration) -> None:
-        """Initialize at startup. On the first start, record the configured log files as allowed."""
+        """Initialize the path allowlist at startup.
+
+        The state directory is fixed at its configured path. On the node's first start, its configured log files are
+        added to the allowlist.
+        """
         self._state_dir = configuration.system.state_dir
         if self._allowed is None:
             self._allowed = [path for path in log_files(configuration) if not is_below_log_directory(path)]
             replace_file(self._file, "\n".join(self._allowed).encode())
 
     def objections(self, configuration: Configuration) -> list[str]:
-        """Return the reasons why a proposed configuration violates the allowlist."""
+        """Return an error message for each log file or state directory in a proposed configuration that this host
+        forbids.
+        """
         found = [
             f"logging.logfile: {path} is not below {LOG_DIRECTORY}, the only place where a cluster may set log files"
             for path in log_files(configuration)
@@ -66,7 +75,7 @@ class PathAllowlist:
         return found
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:
-        """Return the settings with disallowed log files turned off."""
+        """Return the logging settings, with logging turned off for files that this host's allowlist forbids."""
         places = tuple(
             (name, replace(place, to_logfile=place.to_logfile and self._may_log_to(place.logfile or "")))
             for name, place in settings.places

@@ -1,4 +1,4 @@
-"""Proposal of configuration changes by this node's tasks, with retries until the change is decided."""
+"""Proposing of configuration changes to the cluster, with a retry if a concurrent change is committed first."""
 
 import os
 import time
@@ -26,8 +26,10 @@ PAUSE_S: Final = 0.25
 far."""
 
 Compose = Callable[[Change], str]
-"""A function that derives the proposed configuration text from the currently committed change, or raises OperatorError
-if it cannot."""
+"""The type of a callback that takes the committed configuration version and returns the new text to propose.
+
+It raises OperatorError if the edit is not possible.
+"""
 
 
 class Proposer:
@@ -51,11 +53,11 @@ class Proposer:
         new_key_without: NodeId | None = None,
         rollback_after_s: int = ROLLBACK_AFTER_DEFAULT_S,
     ) -> Outcome:
-        """Propose the configuration text that `compose` returns, retrying if another change is committed first.
+        """Propose a configuration change to the cluster and return the outcome, retrying if another change wins.
 
-        `what` describes the change; if it is a function, it is called after the text is composed. If `new_key_without`
-        is a node id, the change carries a new cluster key for all other nodes. An OperatorError from `compose`
-        propagates.
+        `compose` builds the new text from the committed version; its OperatorError propagates. `what` is the
+        description for the history, or a function that returns it after `compose` has run. If `new_key_without` is a
+        node id, the cluster key is rotated too, and that node does not get the new key.
         """
         for attempt in range(1, ATTEMPTS_MAX + 1):
             client = CLIENT.get()
@@ -129,6 +131,6 @@ class Proposer:
 
 
 def explained(outcome: Outcome, names: Callable[[NodeId], str]) -> str:
-    """Return the human-readable reason why a change was not made."""
+    """Return a message that explains why a proposed configuration change was not committed."""
     reasons = [f"{names(nodeid)}: {reason}" for nodeid, reason in sorted(outcome.reasons.items())]
     return "; ".join([*([outcome.why] if outcome.why else []), *reasons]) or "the change was not accepted"

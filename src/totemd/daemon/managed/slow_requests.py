@@ -15,7 +15,7 @@ Work: TypeAlias = Callable[[], Awaitable[Mapping[str, object]]]
 
 
 class Client:
-    """The client that waits for a task's result."""
+    """The connection state of a client that is waiting for the reply to a long-running request."""
 
     def __init__(self) -> None:
         self.gone = False
@@ -23,18 +23,21 @@ class Client:
         """Callback for when the client disconnects."""
 
     def leave(self) -> None:
-        """Record that the client has stopped waiting."""
+        """Record that the client has disconnected before its request finished, and run the disconnect callback."""
         self.gone = True
         if self.when_gone is not None:
             self.when_gone()
 
 
 CLIENT: Final[ContextVar[Client | None]] = ContextVar("client", default=None)
-"""The client that the current task works for, or None if the task works for the node itself."""
+"""A context variable with the client whose request the current task is handling; None in the daemon's own tasks."""
 
 
 async def answer(node: Node, pump: Callable[[], None], work: Work, done: Done) -> None:
-    """Run `work` and pass its result or error to `done`, so that a failed request does not stop the daemon."""
+    """Run a long-running client request (`work`), and pass its result or error to the reply callback `done`.
+
+    A failed request thus does not stop the daemon.
+    """
     client = Client()
     CLIENT.set(client)
     if isinstance(done, Answer):

@@ -1,7 +1,6 @@
-"""The extra components of a managed node: the replicated configuration and cluster administration.
+"""The daemon's additional components for a managed cluster, which is one that replicates its own configuration.
 
-`Managed` is created before the daemon, which opens it with its other files, attaches it to the node and runs it. This
-module is imported only for managed clusters.
+They store the configuration and handle cluster administration. Other clusters never import this module.
 """
 
 import os
@@ -35,10 +34,13 @@ never loaded.
 
 
 class Managed:
-    """The managed-cluster components of one node. `parse` parses a text as this node's configuration."""
+    """The parts of the daemon that store the replicated configuration and handle cluster administration.
+
+    `parse` is a function that parses the text of a corosync.conf for this node.
+    """
 
     def __init__(self, *, file: Path, state_dir: Path, committed: Change | None, parse: ParseText) -> None:
-        """Load the node's identity. Raises MachineError or OperatorError if it cannot be read."""
+        """Load the node's uuid and key pair. Raises MachineError or OperatorError if they cannot be read."""
         self.identity = load_identity(state_dir)
         self._file = file
         self._state_dir = state_dir
@@ -47,8 +49,9 @@ class Managed:
         self._writer: ConfigurationWriter | None = None
         self._warnings: list[str] = []
         self._early: list[ConfigurationEffect] = []
-        """Configuration writes and checks that the node requested during its construction. `attach` passes them to the
-        disk worker."""
+        """Configuration writes and validations that were requested at startup, held until the worker that runs them
+        exists.
+        """
 
     def open(self, configuration: Configuration) -> Mapping[str, bytes]:
         """Open the replicated configuration's files, completing any writes that a crash interrupted.
@@ -64,7 +67,7 @@ class Managed:
         return self._usable(self._files.open(configuration))
 
     def _usable(self, records: dict[str, bytes]) -> Mapping[str, bytes]:
-        """Check the files read from STATE_DIR/changes and return the usable ones.
+        """Validate the replicated configuration's state files at startup, and return the usable ones.
 
         A damaged history is renamed and left out, because it is only informational. Raises OperatorError if a file that
         determines the configuration is damaged.
@@ -93,8 +96,10 @@ class Managed:
         return records
 
     def open_box(self, change: Change) -> bytes | None:
-        """Decrypt and return the new cluster keys that a configuration change carries for this node, or None if
-        there are none. Raises BadPacket.
+        """Decrypt and return the new cluster keys that a configuration change carries for this node, or None if there
+        are none.
+
+        Raises BadPacket if decryption fails.
         """
         configuration = self._configuration
         box = change.boxes.get(configuration.local.nodeid)
@@ -108,7 +113,10 @@ class Managed:
         return open_box(self.identity, sender.public_key, box, box_context(configuration.cluster_id, change))
 
     def attach(self, node: Node, logger: Logger, changed: Callable[[], None], pump: Callable[[], None]) -> None:
-        """Connect the components to the node. `changed` is called when a new configuration becomes active."""
+        """Create the handlers for configuration and cluster administration requests, and connect them to `node`.
+
+        `changed` is called when a new configuration becomes active.
+        """
         assert node.changes is not None
         for warning in self._warnings:
             logger.log("warning", "CONFIG", warning)
@@ -141,12 +149,16 @@ class Managed:
     def _warn_of_forbidden_log_file(self, logger: Logger) -> None:
         settings = self._configuration.logging
         if self.permitted(settings) != settings:
-            text = "which is not below /var/log, the only place where the cluster's configuration may set log files"
-            logger.log("warning", "CONFIG", f"nothing is logged to {settings.logfile}, {text}")
+            text = "the only place where the cluster's configuration may set log files"
+            logger.log(
+                "warning", "CONFIG", f"nothing is logged to {settings.logfile}, which is not below /var/log, {text}"
+            )
 
     def _end_joining(self, logger: Logger) -> None:
-        """Remove the "joining" marker file once this node's votes count, so that another join cannot overwrite the
-        node's files."""
+        """Remove the marker file of an unfinished join, once this node is a full voting member.
+
+        Without the marker, a later `totemctl cluster join` cannot overwrite this node's files.
+        """
         if joining_votes(self._configuration, self._configuration.local) is not None:
             return
         try:
@@ -155,7 +167,7 @@ class Managed:
             logger.log("warning", "JOIN", str(error))
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """Queue a disk write or a check of the replicated configuration that the node has requested."""
+        """Queue a request to write the replicated configuration to disk, or to validate a proposed configuration."""
         if self._writer is None:
             self._early.append(effect)
         else:
@@ -163,17 +175,19 @@ class Managed:
 
     @property
     def busy(self) -> bool:
-        """Whether any disk writes are pending."""
+        """Whether any writes of the replicated configuration to disk are pending."""
         return self._writer is not None and self._writer.busy
 
     @property
     def needs_restart(self) -> bool:
-        """Whether the committed version differs from the active one, and needs a restart to take effect."""
+        """Whether the daemon must restart because the committed configuration version is not the one it is running
+        with.
+        """
         committed = self._files.committed
         return committed is not None and committed.version != self._configuration.config_version
 
     async def run(self) -> None:
-        """Serve until cancelled."""
+        """Run the tasks that store the replicated configuration and administer the cluster, until cancelled."""
         assert self._writer is not None, "attached"
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._writer.run)
@@ -187,7 +201,7 @@ class Managed:
         found = self._files.look()
         if found.edited:
             raise OperatorError(
-                f"{found.path} {found.problem}, so nothing is reloaded: to apply it to the cluster, run totemctl "
+                f"{found.path} {found.problem}, so nothing is reloaded: to apply the file to the cluster, run totemctl "
                 "cluster config apply"
             )
         assert self._files.committed is not None, "opened"
@@ -195,18 +209,18 @@ class Managed:
 
 
 def check_identity(configuration: Configuration, identity: Identity | None) -> None:
-    """Raise OperatorError unless this host's identity matches its nodelist entry."""
+    """Raise OperatorError if the nodelist gives this node a uuid that is not the one stored on this host."""
     local = configuration.local
     if local.uuid is None:
         return
     name = f"node {local.nodeid}" + (f" ({local.name})" if local.name else "")
     if identity is None:
         raise OperatorError(
-            f"this host has no identity, but the configuration has one for {name}: restore the state directory, or "
-            "remove the node from the cluster and join this host again"
+            f"this host has no identity (node uuid and key pair), but the configuration has one for {name}: "
+            "restore the state directory, or remove the node from the cluster and join this host again"
         )
     if identity.uuid.hex() != local.uuid:
         raise OperatorError(
-            f"this host is not {name} of the configuration: their identities differ. If the disk is a copy of another "
-            "node's, join this host as a new node"
+            f"this host is not {name} of the configuration: the uuid in its state directory differs from the one "
+            "in the nodelist. If the disk is a copy of another node's, join this host as a new node"
         )

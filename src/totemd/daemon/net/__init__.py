@@ -1,1 +1,1 @@
-"""The ring's sockets for each transport, and the host prober."""
+"""The ring's UDP sockets for the udp, udpu and knet transports, and probes of whether other hosts are up."""

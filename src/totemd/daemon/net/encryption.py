@@ -1,4 +1,7 @@
-"""Host resources for an encrypted ring: the key file and random bytes. Imported only for encrypted rings."""
+"""Loading of the key file, and generation of random session ids, for totemd's own ring encryption.
+
+Imported only for encrypted rings.
+"""
 
 import os
 import stat
@@ -94,8 +97,7 @@ def seal_maker(settings: SealSettings, keys: KeyRing) -> SealMaker:
 
 
 def new_session() -> bytes:
-    """Return a new random id for an encryption session, the period within which this node's packet counters are
-    unique."""
+    """Return a new random session id for ring encryption. Packet counters need to be unique only within one session."""
     # Mix in the time: a VM restored twice from one snapshot repeats its random numbers for a while, unless its kernel
     # is notified.
     return sha256(os.urandom(32) + time.time_ns().to_bytes(8, "little")).digest()[:SESSION_SIZE]

@@ -1,4 +1,4 @@
-"""The sockets for an encrypted ring's additional links. Each link has its own set, like the first."""
+"""The sockets for an encrypted ring's redundant links (link 1 and above). Each link has its own sockets."""
 
 import select
 import socket
@@ -23,7 +23,7 @@ class ExtraLinks:
     when the address appears."""
 
     def __init__(self, lost: Callable[[int, str, str, int], None], cannot_open: Callable[[int, str], None]) -> None:
-        """Create the set, with two error callbacks.
+        """Start with no additional links open, and store two error callbacks.
 
         `lost(link, address, reason, count)` reports datagrams that the kernel refused to send. `cannot_open(link,
         reason)` reports a link whose sockets could not be opened.
@@ -62,7 +62,10 @@ class ExtraLinks:
                 self._ready.register(receiver.fileno(), select.EPOLLIN)
 
     def look(self, configuration: Configuration) -> None:
-        """Reopen links whose addresses have changed, because multicast group memberships are lost with them."""
+        """Reopen the sockets of additional links whose local address went down or moved to another interface.
+
+        Such a change drops the sockets' multicast group memberships.
+        """
         for number, sockets in list(self._sockets.items()):
             if not address_is_up(sockets.settings) or sockets.have_moved:
                 self._close(number)

@@ -21,22 +21,23 @@ from totemd.host.addresses import LOOPBACK_INDEX, interface_index, socket_addres
 from totemd.ids import NodeId
 
 UNUSED_PORT_OFFSET: Final = 7
-"""The offset from the ring's UDP port to an unused port, to which host probes are sent. firewalld's "high-availability"
-service allows 5404 to 5412."""
+"""The offset from the ring's UDP port to a closed port, whose ICMP "port unreachable" shows that a host is up.
+
+With the default ring port, it stays within 5404 to 5412, which firewalld's "high-availability" service allows.
+"""
 
 IP_RECVERR: Final = 11
 IPV6_RECVERR: Final = 25
 MSG_ERRQUEUE: Final = 0x2000
 _ERROR: Final = Struct("=IBBBBII")
-"""struct sock_extended_err, whose first field is the errno."""
+"""The layout of struct sock_extended_err, in which the kernel reports an ICMP error. Its first field is the errno."""
 _CONTROL_SIZE: Final = 512
 
 
 def endpoints_of(node: NodeEntry, settings: TransportSettings, local: NodeEntry | None = None) -> list[tuple[str, int]]:
     """Return the addresses and ports of a node's daemon; on knet, one per link.
 
-    A link-local address gets the index of the `local` node's interface as its zone, because another host may have the
-    same address on another network.
+    IPv6 link-local addresses are unique only per network, so they are scoped to this host's interface for the link.
     """
     if settings.knet is None:
         places = [(node.address, settings.port, settings.local_address)]
@@ -67,7 +68,7 @@ class HostProber:
     are not."""
 
     def __init__(self, settings: TransportSettings, answered: Callable[[NodeId, bool], None]) -> None:
-        """Open the socket, or raise OSError.
+        """Open the UDP socket for probing whether other hosts are up, or raise OSError.
 
         `answered(nodeid, has_daemon)` is called for each host that replies. `has_daemon` is false if the reply shows
         that the ring's port is closed.
@@ -95,7 +96,10 @@ class HostProber:
         self._socket.close()
 
     def ask(self, places: Mapping[NodeId, Sequence[tuple[str, int]]], packets: Mapping[NodeId, bytes]) -> None:
-        """Probe these nodes' hosts at all their addresses. Also send each entry of `packets` to its node's daemon."""
+        """Send a probe to every address of the given nodes, to learn whether their hosts are up.
+
+        If `packets` has a packet for a node, it is also sent to that node's ring port, to test the daemon.
+        """
         self._nodes = {address: nodeid for nodeid, found in places.items() for address, _ in found}
         for nodeid, found in places.items():
             for address, port in found:

@@ -1,4 +1,7 @@
-"""Host resources for a knet ring: the key file, compression packages and random bytes. Imported only for knet."""
+"""Setup of the knet transport: loading the key file and compression package, and supplying random bytes.
+
+Imported only for knet.
+"""
 
 import os
 import stat
@@ -36,7 +39,10 @@ class RandomBytes:
 
 
 def read_protection(settings: KnetSettings) -> Protection:
-    """Return the cipher, hash and key. Raise MachineError or ConfigError with the file name and a remedy."""
+    """Return knet's configured cipher, hash algorithm and key, reading the key file if there is one.
+
+    Raises MachineError or ConfigError if the key is unreadable or has an invalid size.
+    """
     key = settings.key
     if settings.keyfile is not None:
         key = _read_key(Path(settings.keyfile))

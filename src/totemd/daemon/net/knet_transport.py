@@ -1,6 +1,7 @@
 """The knet transport: one non-blocking socket per link, read in batches.
 
-The main loop uses it like `Transport`. Everything arrives through the "data" descriptor, which is a nested epoll.
+It has the same interface as the udp/udpu transport. The event loop polls a single epoll descriptor that covers all
+links.
 """
 
 import select
@@ -58,18 +59,21 @@ class KnetTransport:
         epoll.register(self.data_descriptor, select.EPOLLIN)
 
     def use_links(self, links: KnetLinks, clock: Callable[[], float]) -> None:
-        """Set the object that decrypts and routes datagrams. `clock` is the clock for the node's inputs."""
+        """Attach the knet protocol layer (`links`), which decrypts and routes datagrams.
+
+        `clock` returns the current time.
+        """
         self._links = links
         self._clock = clock
         self.link_changed()
 
     def configure(self, configuration: Configuration) -> None:
-        """Apply the links of a new configuration."""
+        """Open, close or rebind the knet sockets to match the links of a new configuration."""
         self._configuration = configuration
         self.link_changed()
 
     def _outdated(self) -> list[int]:
-        """Return the links that are bound to the wrong address, port or (if link-local) interface."""
+        """Return the numbers of the links whose sockets no longer match the configured address, port or interface."""
         addresses, outdated = self._addresses(), []
         for number, outlet in self._outlets.items():
             # If the query fails, assume that nothing has changed.
@@ -80,7 +84,7 @@ class KnetTransport:
 
     @property
     def has_moved(self) -> bool:
-        """Whether a link-local address has moved to another interface, so that `reopen` is needed."""
+        """Whether any link's socket must be reopened, as when its link-local address has moved to another interface."""
         return bool(self._outdated())
 
     def _addresses(self) -> dict[int, tuple[str, int]]:
@@ -90,7 +94,7 @@ class KnetTransport:
         return {link.number: (addresses[link.number], link.port) for link in knet.links}
 
     def _missing(self) -> list[int]:
-        """Return the links that have no socket."""
+        """Return the numbers of the configured links that have no open socket."""
         return [number for number in self._addresses() if number not in self._outlets]
 
     def _open_link(self, number: int) -> None:
@@ -183,7 +187,10 @@ class KnetTransport:
         return exhausted
 
     def broadcast(self, data: bytes, *, more: bool = False) -> None:
-        """Send to all other nodes. With `more`, the packet may be buffered until the next `flush` or unicast."""
+        """Send a packet to all other nodes.
+
+        If `more` is true, the packet may be buffered for batching until the next `flush` or unicast.
+        """
         assert self._links is not None
         # Keep these statements separate: `wrap` may send knet control packets, which flushes and replaces `unsent`.
         datagrams = self._links.wrap(data, None, self._clock())
@@ -224,8 +231,9 @@ class KnetTransport:
         return self._links.wrap(data, nodeid, self._clock())[0]
 
     def crash_notices(self, data: bytes) -> list[CrashNotice]:
-        """Prepare the crash notice `data` for each link: the datagrams, socket and targets with which a helper
-        process informs the other nodes if this daemon dies.
+        """Wrap the packet `data`, which announces this daemon's crash, for sending on each link.
+
+        Returns each link's socket, destinations and datagrams. A helper process sends them if the daemon dies.
         """
         if not data:
             return []

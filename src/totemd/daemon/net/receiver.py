@@ -8,7 +8,7 @@ from totemd.limits import DATAGRAM_SIZE_MAX
 
 
 def drain(receiver: socket.socket, into: list[tuple[bytes, str]], limit: int, errors: Counter[str]) -> bool:
-    """Append (datagram, source address) pairs to `into` until the socket is empty or `into` has at least `limit`.
+    """Read (datagram, source address) pairs into the list `into`, until the socket is empty or `limit` is reached.
 
     Returns whether the socket was drained. Socket errors are counted in `errors`.
     """

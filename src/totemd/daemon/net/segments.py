@@ -14,13 +14,14 @@ from typing import Final
 
 SOL_UDP: Final = 17
 UDP_SEGMENT: Final = 103
+"""The socket option that makes the kernel split one buffer into several UDP datagrams (linux/udp.h)."""
 UDP_GRO: Final = 104
-"""Constants from linux/udp.h."""
+"""The socket option that lets one receive call return several UDP datagrams (linux/udp.h)."""
 
 SEGMENTS_MAX: Final = 64
+"""Maximum number of datagrams in one UDP_SEGMENT send. Kernels before 6.9 accept no more than 64."""
 SEGMENTS_BYTES_MAX: Final = 65000
-"""The limits on datagrams and bytes in one UDP_SEGMENT send. Kernels before 6.9 accept at most 64 datagrams, and at
-most 65507 bytes fit (IPv4)."""
+"""Maximum total bytes in one UDP_SEGMENT send. It stays below IPv4's UDP payload limit of 65507 bytes."""
 
 REFUSALS: Final = frozenset((errno.EIO, errno.EINVAL, errno.EMSGSIZE, errno.EOPNOTSUPP, errno.ENOPROTOOPT))
 """The errno values with which a kernel or device rejects UDP segmentation offload, altogether or for one datagram
@@ -53,7 +54,8 @@ def coalesce(sock: socket.socket) -> None:
 def send_together(sock: socket.socket, run: list[bytes], target: tuple[str, int]) -> None:
     """Send several datagrams in one system call. They must be of equal size, except that the last may be shorter.
 
-    Raises OSError. If its errno is in REFUSALS, nothing was sent and the caller should send the datagrams one by one.
+    Raises OSError. If the error means that segmentation offload was rejected, nothing was sent and the caller should
+    send the datagrams one by one.
     """
     sock.sendmsg(run, [(SOL_UDP, UDP_SEGMENT, _SIZE.pack(len(run[0])))], 0, target)
 

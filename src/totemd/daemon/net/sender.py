@@ -68,8 +68,10 @@ class SendSocket:
 def send_over(
     ways: "Iterable[Link | MulticastTarget]", datagrams: list[bytes], outlet_of: Callable[[int], SendSocket | None]
 ) -> None:
-    """Send ring datagrams over each link in `ways`. `outlet_of` returns the sending socket for a link number, or None
-    if that link is not open."""
+    """Send the same ring datagrams over each of the given network links (`ways`).
+
+    `outlet_of` returns the sending socket for a link number, or None if that link is not open.
+    """
     for link in ways:
         outlet = outlet_of(link.number)
         if outlet is not None:

@@ -1,7 +1,9 @@
 """The ring's multicast and unicast UDP sockets, laid out as in corosync (protocol/, chapter "Packets").
 
-udp:  multicasts arrive at (group, P), tokens at (own address, P); everything leaves from (own address, P - 1).
-udpu: everything arrives at and leaves from (own address, P); a multicast is one datagram for each other node.
+With P as the configured mcastport:
+
+- udp:  multicasts arrive at (group, P), tokens at (own address, P); everything leaves from (own address, P - 1).
+- udpu: everything arrives at and leaves from (own address, P); a multicast is one datagram for each other node.
 """
 
 import errno
@@ -30,13 +32,13 @@ TOKEN_PRIORITY = 6
 
 
 class RingSockets:
-    """The open sockets of one transport."""
+    """The UDP sockets on which this node sends and receives ring traffic over one link, with transport udp or udpu."""
 
     def __init__(self, settings: TransportSettings, *, may_be_away: bool = False) -> None:
-        """Open and bind the sockets, or raise MachineError with the address and a hint.
+        """Open and bind the ring's UDP sockets, or raise MachineError.
 
-        With `may_be_away`, the host need not have the address yet. No traffic then flows until the sockets are reopened
-        after the address has appeared.
+        If `may_be_away` is true, this succeeds even if the node's address is not configured on the host yet. The
+        sockets then carry no traffic, and must be reopened once the address exists.
         """
         self.settings = settings
         self.away = may_be_away and not may_bind(settings.local_address)
@@ -131,7 +133,7 @@ class RingSockets:
 
 
 def _interface_at(address: str) -> int | None:
-    """Return the index of the address's interface, or None if it is not listed, like most loopback addresses."""
+    """Return the index of the interface that has `address`, or None if none has it explicitly, as with 127.0.0.2."""
     try:
         return interface_index(address)
     except OSError:

@@ -1,8 +1,8 @@
-"""Non-blocking sending and receiving of the ring's datagrams, in bounded batches.
+"""Non-blocking sending and receiving of the ring's datagrams over udp or udpu, in batches of limited size.
 
-On each wake-up the token is read first, followed by the multicasts if the token must wait for them
-(`node.arrival.ReadOrder`). The loop's epoll holds both sockets, so there is one wait per token, not one per socket or
-packet. The multicasts of one token visit are sent together.
+On each wake-up the token is read first, followed by any multicasts that must be handled before it. One epoll wait
+covers both the token socket and the multicast socket. The multicasts that this node sends while it holds the token go
+out in one batch.
 """
 
 import select
@@ -34,7 +34,11 @@ TOKENS_MAX: Final = BATCH_MAX
 """Maximum invalid datagrams skipped on the token socket before other work gets a turn."""
 
 TokenRoute: TypeAlias = tuple[int, int, str, str, int]
-"""The token's route: receiving and sending socket descriptors, source address, target address and port."""
+"""A tuple that tells the C extension how to receive and forward the token.
+
+The fields are the receiving socket's descriptor, the sending socket's descriptor, the previous node's address, and the
+next node's address and port.
+"""
 
 
 class Transport:
@@ -57,8 +61,10 @@ class Transport:
         self.unsent: list[bytes] = []
         """Buffered multicasts, which `flush` sends."""
         self.token_descriptor = self.data_descriptor = -1
-        """The descriptors of the sockets that receive tokens and messages; `reopen` changes them. With udpu, everything
-        arrives on `data_descriptor` and `token_descriptor` is -1."""
+        """The file descriptor of the socket that receives only tokens.
+
+        It changes when the sockets are reopened. It is -1 with udpu, where tokens and messages share a socket.
+        """
         self._networks: Networks | None = None
         self._multilink: Networks | None = None
         """The object that selects the links to send on, if the ring has several links; otherwise None."""
@@ -66,8 +72,9 @@ class Transport:
         self.further_descriptor = -1
         """A file descriptor that is readable when a datagram is waiting on any link but the first."""
         self.gone = b""
-        """The bytes of a token that the C fast path has already sent. `unicast` skips the next packet with the same
-        bytes, so that the token is not sent twice."""
+        """The token packet that the C extension has already forwarded, kept so that Python does not send it a second
+        time.
+        """
         self._register()
         self.configure(configuration)
 
@@ -83,7 +90,7 @@ class Transport:
         self._configure_links()
 
     def configure(self, configuration: Configuration) -> None:
-        """Apply the nodelist of a new configuration."""
+        """Update the destination addresses and the open links from a new configuration."""
         settings = configuration.transport
         self._settings, self._configuration = settings, configuration
         self._targets: dict[NodeId, tuple[str, int]] = {
@@ -124,14 +131,17 @@ class Transport:
                 self._epoll.register(descriptor, select.EPOLLIN)
 
     def wake_for_messages(self, wake: bool) -> bool:
-        """Set whether multicasts wake the epoll. Return False if they always do, because tokens share their socket."""
+        """Set whether incoming multicasts wake the event loop.
+
+        Returns False, and changes nothing, if multicasts share a socket with tokens, which must always wake it.
+        """
         if self.token_descriptor < 0:
             return False
         self._epoll.modify(self.data_descriptor, select.EPOLLIN if wake else 0)
         return True
 
     def link_changed(self) -> None:
-        """Retry segmentation offload and recheck the additional links, after an interface change."""
+        """After a network interface change, re-enable UDP segmentation offload and reopen redundant links as needed."""
         self._outlet.link_changed()
         if self._extra_links is not None:
             self._extra_links.look(self._configuration)
@@ -142,7 +152,7 @@ class Transport:
         return self._sockets.have_moved
 
     def reopen(self) -> None:
-        """Reopen the sockets, because a multicast group membership is lost with its interface.
+        """Close and reopen the ring's sockets, to rejoin the multicast group after an interface change.
 
         Raises MachineError on failure. Nothing is then sent or received until another attempt succeeds.
         """
@@ -207,11 +217,11 @@ class Transport:
         tokens: bool = True,
         data: bool = True,
     ) -> tuple[list[Datagram], bool]:
-        """Return the waiting datagrams, with the token first, and whether the sockets were drained.
+        """Read the waiting ring datagrams. Return them, token first, and whether the sockets are now empty.
 
-        `token` is a token that the caller has already read. `has_all_up_to(seq)` tells whether the node has all
-        messages up to `seq`, which helps decide whether messages must be read along with the token. `tokens` or `data`
-        is False if the caller knows that the token socket or the message socket is empty.
+        `token` is a token that the caller has already read, if any. `has_all_up_to(seq)` tells whether the node has
+        every message up to `seq`; if none is missing, the token may be returned alone. Pass `tokens=False` if the token
+        socket is known to be empty, and `data=False` if the message socket is.
         """
         if token is None and tokens:
             # A healthy ring has only one token. If more are waiting, the next iteration reads them at once.
@@ -225,7 +235,7 @@ class Transport:
         return [token, *datagrams], exhausted
 
     def receive_messages(self, limit: int) -> tuple[list[Datagram], bool]:
-        """Return up to about `limit` datagrams from all but the token socket, and whether they were drained."""
+        """Read up to about `limit` ring messages. Return them, and whether the message sockets are now empty."""
         raw: list[tuple[bytes, str]] = []
         exhausted = self._drain(raw, limit)
         envelope = self._envelope
@@ -240,7 +250,10 @@ class Transport:
         return datagrams, exhausted
 
     def _drain(self, into: list[tuple[bytes, str]], limit: int) -> bool:
-        """Read up to about `limit` messages into `into`. Return whether the sockets were drained."""
+        """Append received datagrams from the message sockets to the list `into`, up to about `limit`.
+
+        Return whether the sockets were drained.
+        """
         exhausted = drain(self._data_receiver, into, limit, self.receive_errors)
         if self._extra_links is not None:
             others, all_read = self._extra_links.receive(self.receive_errors)
@@ -249,7 +262,10 @@ class Transport:
         return exhausted
 
     def broadcast(self, data: bytes, *, more: bool = False) -> None:
-        """Send to all other nodes. With `more`, the packet may be buffered until the next `flush` or unicast."""
+        """Send a packet to all other nodes.
+
+        If `more` is true, the packet may be buffered for batching until the next `flush` or unicast.
+        """
         if self._multilink is not None:
             self._multilink.sends(data, None, self._clock())
         if self._envelope is not None:
@@ -296,7 +312,10 @@ class Transport:
         return None if self._extra_links is None else self._extra_links.outlets.get(number)
 
     def send_raw(self, address: str | None, data: bytes, link: int = 0) -> None:
-        """Send raw bytes to `address`, or with None to all other nodes, bypassing the send buffer."""
+        """Send bytes to `address` at once, without encrypting them.
+
+        If `address` is None, send them to all other nodes.
+        """
         if link:
             self._send_over(link, address, data)
         elif self._sockets.away:
@@ -317,8 +336,9 @@ class Transport:
             outlet.send(data, target)
 
     def crash_notices(self, data: bytes) -> list[CrashNotice]:
-        """Prepare the crash notice `data` for each link: the datagrams, socket and targets with which a helper
-        process informs the other nodes if this daemon dies.
+        """Wrap the packet `data`, which announces this daemon's crash, for sending on each link.
+
+        Returns each link's socket, destinations and datagrams. A helper process sends them if the daemon dies.
         """
         if not data:
             return []
@@ -333,7 +353,7 @@ class Transport:
         return parts
 
     def wrap(self, nodeid: NodeId, data: bytes) -> bytes:
-        """Return a packet for `nodeid` as it goes on the wire (encrypted, if the ring is), without sending it."""
+        """Return a packet for node `nodeid` in its wire format, encrypted if encryption is on, without sending it."""
         return data if self._envelope is None else self._envelope.wrap(data, nodeid)
 
     def _broadcast_targets(self) -> list[tuple[str, int]]:

@@ -1,6 +1,6 @@
 """A ping (ICMP echo) test of whether small and full-size packets reach another host and come back.
 
-It needs root on this host, but `totemctl cluster doctor` need not run on the other one.
+It needs root on this host, and no software on the other host.
 """
 
 import os
@@ -22,23 +22,23 @@ PERIOD_S: Final = 0.3
 _HEADER: Final = Struct(">BBHHH")
 _REQUEST: Final = {False: 8, True: 128}
 _ANSWER: Final = {False: 0, True: 129}
-"""The message types for ICMP (RFC 792) and ICMPv6 (RFC 4443), keyed by whether IPv6 is used."""
+"""The type number of an echo reply in ICMP (RFC 792) and ICMPv6 (RFC 4443), keyed by whether IPv6 is used."""
 _KEY_BYTES: Final = 16
 
 
 @record
 class Echo:
-    """The result of pinging one host: whether it replied to small packets, and whether to full-size ones."""
+    """The result of pinging one host: whether small pings were answered, and whether full-size pings were."""
 
     small: bool
     full: bool
 
 
 def echo(local: str, addresses: Iterable[str], full_bytes: int) -> dict[str, Echo]:
-    """Ping `addresses` with small packets and with packets the size of a `full_bytes` datagram.
+    """Ping each of `addresses` with a small payload and with `full_bytes` bytes, and return the results by address.
 
-    All addresses must be of `local`'s family. Hosts that never reply are omitted from the result, which is empty if
-    this user may not open a raw socket.
+    The pings are sent from the address `local`, and all addresses must have its IP version. Hosts that never reply are
+    omitted. The result is empty if this user may not open a raw socket.
     """
     ipv6 = ":" in local
     waiting = {os.urandom(_KEY_BYTES): (address, size) for address in addresses for size in (_KEY_BYTES, full_bytes)}

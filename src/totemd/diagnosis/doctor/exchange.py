@@ -1,10 +1,10 @@
-"""The probe protocol by which doctors on different nodes learn which packets pass between them. No I/O.
+"""The protocol with which `totemctl cluster doctor`, run on several nodes, tests the network between them. No I/O.
 
     "TOTEMDOC" | u16 length | msgpack map | zeros up to the probe's size
 
-A probe carries its sender, its send time, and whether it is multicast or unicast. For each other doctor, it also
-reports how many small and full-size probes were received and when the last one arrived. Probes are neither encrypted
-nor signed, because they affect only a report.
+A probe carries its sender, its send time, and whether it is multicast or unicast. For each other node, it also reports
+how many small and full-size probes were received and when the last one arrived. Probes are neither encrypted nor
+signed, because they affect only a report.
 """
 
 from collections.abc import Mapping
@@ -19,8 +19,9 @@ from totemd.record import record
 MAGIC: Final = b"TOTEMDOC"
 SMALL_BYTES: Final = 512
 HEARD_MAX: Final = 8
-"""The maximum number of peers on which one probe packet reports statistics. With more peers, the probes rotate
-through them.
+"""The maximum number of peers whose reception statistics fit in one network test packet.
+
+With more peers, successive packets take turns covering them.
 """
 _LENGTH: Final = Struct(">H")
 _HEAD_BYTES: Final = len(MAGIC) + _LENGTH.size
@@ -48,12 +49,16 @@ class Peer:
         self.nodeid = nodeid
         self.address = address
         self.heard: dict[tuple[bool, bool], int] = {}
-        """The number of the peer's probes received here."""
+        """The number of test packets received from this peer, by kind (multicast or unicast, small or full-size)."""
         self.told: dict[tuple[bool, bool], int] | None = None
-        """The number of our probes that the peer has received, or None if it has not reported on us yet."""
+        """How many of this node's test packets the peer reports having received, by kind; None before its first
+        report.
+        """
         self.offset: Offset | None = None
         self.last: tuple[float, float] = 0.0, 0.0
-        """The send time of the peer's last probe by its clock, and the arrival time by ours."""
+        """The timestamps of the peer's latest test packet: when it was sent (peer's clock) and received (local
+        clock).
+        """
 
     @property
     def here(self) -> bool:

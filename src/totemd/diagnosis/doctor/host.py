@@ -1,4 +1,4 @@
-"""The doctor's queries of this host: bridges, port usage, clock synchronization and firewall rules."""
+"""Local checks for `totemctl cluster doctor`: bridges, port usage, clock synchronization and firewall rules."""
 
 import ctypes
 import errno
@@ -14,7 +14,7 @@ from totemd.host.addresses import socket_address
 IFF_LOOPBACK: Final = 0x8
 IFF_RUNNING: Final = 0x40
 IFF_MULTICAST: Final = 0x1000
-"""Interface flags from netdevice(7)."""
+"""The flag of a network interface that supports multicast (netdevice(7))."""
 
 _STA_UNSYNC: Final = 0x40
 """The "clock unsynchronized" status bit from adjtimex(2)."""
@@ -26,7 +26,7 @@ _TIMEX_BYTES: Final = 512
 
 
 NFT_TIMEOUT_S: Final = 5.0
-"""The timeout for nft(8), which is enough to list even large sets."""
+"""The timeout for listing the firewall rules with nft(8), long enough for large rule sets."""
 
 
 def bridge_of(interface: str, sys: Path = Path("/sys/class/net")) -> str | None:
@@ -97,7 +97,10 @@ def input_filters() -> list[str] | None:
 
 
 def _dropping(objects: list[dict[str, dict[str, object]]]) -> list[str]:
-    """Return the base chains on the input hook whose policy is drop, or whose table has a drop or reject rule."""
+    """Return the nftables input chains that may drop packets.
+
+    A chain counts if its policy is drop, or if its table has any drop or reject rule.
+    """
     refusing = {
         (rule["family"], rule["table"])
         for rule in (entry["rule"] for entry in objects if "rule" in entry)

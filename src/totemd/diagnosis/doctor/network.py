@@ -1,6 +1,7 @@
-"""The doctor's sockets, set up like the ring's but on another port, so that the results also hold for the ring.
+"""The sockets for the network test of `totemctl cluster doctor`.
 
-As on the ring, the host fragments oversized packets, so the probes detect only what is really lost in transit.
+They are set up like the ring's sockets, but on another port, so the results apply to ring traffic. As with ring
+traffic, the kernel may fragment large packets.
 """
 
 import errno
@@ -17,20 +18,24 @@ from totemd.diagnosis.doctor.exchange import Exchange
 
 PERIOD_S: Final = 0.2
 BRIEF_S: Final = 60.0
-"""Network tests of up to this duration end early, as soon as all probes have been answered.
+"""The duration up to which a network test counts as short.
 
-Longer tests run to the end, because the user wants to see how the network behaves over time.
+A short test ends as soon as all probes have been answered. A longer one runs to the end, to show how the network
+behaves over time.
 """
 LINGER_S: Final = 4 * PERIOD_S
 """How long to keep sending probes after the local results are complete, so that other nodes can complete theirs."""
 PORT_DISTANCE: Final = 10
-"""The offset from the ring's UDP port to the port for the doctor's probes. Like the ring, the probes use two ports."""
+"""The offset from the ring's UDP port to the port that `totemctl cluster doctor` uses for its network test.
+
+Like the ring, the test also uses the port just below its own.
+"""
 
 
 def probe(settings: TransportSettings, port: int, exchange: Exchange, seconds: float) -> tuple[str, ...]:
-    """Exchange probe packets with the doctors on other nodes for `seconds`, and return the local send errors.
+    """Exchange test packets with `totemctl cluster doctor` on other nodes for `seconds`, and return any send errors.
 
-    The results are recorded in `exchange`. If `seconds` is at most BRIEF_S, stop as soon as they are complete. Raise
+    The results are recorded in `exchange`. A test of up to a minute ends early once all results are in. Raises
     MachineError if the port is in use.
     """
     sockets = RingSockets(replace(settings, port=port))

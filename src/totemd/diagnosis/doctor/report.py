@@ -1,4 +1,4 @@
-"""The doctor's findings and their text format."""
+"""The check results of `totemctl cluster doctor`, and their text format."""
 
 from collections.abc import Iterable
 from itertools import pairwise
