@@ -102,7 +102,7 @@ def test_a_damaged_record(machine: Machine, capsys: pytest.CaptureFixture[str]) 
     assert "committed is damaged" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize(("kind", "says"), [("none", "has no identity"), ("other", "their identities differ")])
+@pytest.mark.parametrize(("kind", "says"), [("none", "has no identity"), ("other", "state directory differs")])
 def test_a_host_without_the_node_identity_is_rejected(
     machine: Machine, capsys: pytest.CaptureFixture[str], kind: str, says: str
 ) -> None:
