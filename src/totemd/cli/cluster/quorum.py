@@ -21,7 +21,8 @@ def expected(arguments: Namespace) -> int:
             raise CommandError("votes are not counted: the configuration has no quorum.provider")
         present = status.votes.total
         if votes < max(present, 1):
-            raise CommandError(f"cannot set expected votes to {votes}, below the {counted(present, 'vote')} present")
+            # Released scripts may match this text (tests/promise).
+            raise CommandError(f"{counted(present, 'vote')} present: fewer cannot be expected, not {votes}")
         if status.quorate and votes // 2 + 1 > present and "2Node" not in status.flags:
             # The daemon would reject this, so report it even without --yes.
             raise CommandError(

@@ -155,9 +155,9 @@ class Database:
 
     def failure(self, error: Exception) -> MachineError:
         """Convert an error that makes the replica unusable into a MachineError for the operator."""
-        if "locked" in str(error):
+        if isinstance(error, sqlite3.OperationalError) and "locked" in str(error):
             return MachineError(f"{self.path}: in use by another totemd-files process; only one may open this database")
-        if isinstance(error, OSError) or "full" in str(error):
+        if isinstance(error, OSError) or (isinstance(error, sqlite3.OperationalError) and "full" in str(error)):
             return MachineError(f"{self.path}: {getattr(error, 'strerror', None) or error}")
         return MachineError(
             f"{self.path}: {error}. Move this database away, but keep it. The node then copies the files from "
