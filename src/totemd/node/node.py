@@ -478,7 +478,7 @@ class Node:
                 self.gate.dropped[error.reason] += 1
                 source = sender if isinstance(sender, str) else self.address_of(sender) or f"node {sender}"
                 if error.reason != KEPT_OUT:
-                    self.unlisted_peers.dropped(source, error.reason)
+                    self.unlisted_peers.dropped(source, error.reason, str(error))
                 self.log("debug", "TOTEM", f"datagram from {source} dropped: {error}")
                 continue
             if packet is None:

@@ -64,7 +64,7 @@ def test_hostile_clients_harm_nobody_else(make_lab: LabMaker) -> None:
     assert honest.returncode == 0
     assert int(out) > 0
     assert nothing_left(node, before), (shared_memory(node), before, descriptors(node))
-    assert "was disconnected: a request of 4294967295 bytes" in node.log_text()
+    assert "was disconnected: libqb request is too large: 4294967295 bytes" in node.log_text()
 
 
 def test_daemon_cleans_up_shared_memory_of_a_killed_daemon(make_lab: LabMaker) -> None:

@@ -48,8 +48,8 @@ class UnlistedPeers:
         self._drops: dict[tuple[str, str], _Drops] = {}
         self._period_ends = 0.0
 
-    def dropped(self, source: str, reason: str) -> None:
-        """Record a dropped datagram from `source`."""
+    def dropped(self, source: str, reason: str, text: str = "") -> None:
+        """Count a dropped datagram by source and reason, and log the first of each kind, described by `text`."""
         now = self._context.now
         if now >= self._period_ends:
             self._end_period()
@@ -59,7 +59,8 @@ class UnlistedPeers:
             if len(self._drops) >= KNOWN_MAX:
                 return
             drops = self._drops[source, reason] = _Drops()
-            self._log(f"datagram from {source} dropped: {reason}{self._cause(reason)}")
+            cause = self._cause(reason)
+            self._log(f"datagram from {source} dropped: {reason + cause if cause else text or reason}")
         drops.count += 1
         drops.last = now
 
