@@ -87,7 +87,7 @@ ERRORS = [
     (
         "ring1_addr: 10.0.1.2",
         "nodelist.node.1.ring1_addr",
-        "the same links",
+        "an address on each link",
         {"nodes": "node {\nring0_addr: 10.0.0.1\nnodeid: 1\nname: n1\n}\n" + NODE.format(2)},
     ),
     ("node {", "nodelist.node.0.name", "needs a name", {"nodes": TWO_LINKS.replace("name: n1\n", "")}),

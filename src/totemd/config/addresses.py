@@ -18,11 +18,12 @@ Address: TypeAlias = IPv4Address | IPv6Address
 
 
 def multicast_address(cluster_name: str | bytes, link: int = 0, ipv6: bool = False) -> str:
-    """Derive a cluster's multicast address from its name, for when mcastaddr is unset (protocol/, chapter "Packets").
+    """Derive a cluster's multicast address from its name, for when mcastaddr is unset.
 
-    Different names can collide: the address depends on 16 bits computed from the name's last bytes, and for IPv4 the
-    low bytes 00 and ff give the same address.
+    Different names can yield the same address.
     """
+    # The address depends only on 16 bits computed from the name's last bytes. For IPv4, the low bytes 00 and ff also
+    # give the same address (protocol/, chapter "Packets").
     folded = 0
     for byte in cluster_name if isinstance(cluster_name, bytes) else octets(cluster_name):
         folded = 2 * folded + (byte - 256 if byte > 127 else byte)  # corosync's chars are signed
@@ -72,11 +73,9 @@ def _identity(address: Address) -> tuple[int, int]:
 
 
 def choose(addresses: Iterable[str], ip_version: IpVersion) -> str | None:
-    """Return the first address of the preferred family, in resolver order (corosync.conf(5), ip_version).
-
-    A loopback address is chosen only if there is no other. Debian's installer maps the host name to 127.0.1.1 in
-    /etc/hosts, and that entry stays when the administrator adds the real address.
-    """
+    """Choose one of a host name's resolved addresses according to totem.ip_version; None if none is suitable."""
+    # Take the first address of the preferred family, but a loopback address only if there is no other. Debian's
+    # installer maps the host name to 127.0.1.1 in /etc/hosts, and that entry stays when the real address is added.
     families = {"ipv4": (4,), "ipv6": (6,), "ipv4-6": (4, 6), "ipv6-4": (6, 4)}[ip_version]
     found = [address for address in map(numeric, addresses) if address is not None and address.version in families]
     found.sort(key=lambda address: (address.is_loopback, families.index(address.version)))

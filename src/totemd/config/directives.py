@@ -12,17 +12,14 @@ _OLD_NOTE = "has no effect since corosync 3; remove it"
 _YES_NO = ("yes", "no")
 _PRIORITIES = ("alert", "crit", "debug", "emerg", "err", "info", "notice", "warning")
 _PRIORITY_ALIASES = (("error", "err"), *((word, word) for word in _PRIORITIES))
+# Class selectors (RFC 2474), assured forwarding (RFC 2597), expedited forwarding (RFC 3246), and hexadecimal numbers.
 _DSCP_NAMES = {
     **{f"cs{level}": 8 * level for level in range(8)},
     **{f"af{level}{drop}": 8 * level + 2 * drop for level in range(1, 5) for drop in range(1, 4)},
     "ef": 46,
     **{f"0x{number:0{width}x}": number for number in range(64) for width in (1, 2)},
 }
-"""DSCP values by the names that totem.ip_dscp accepts.
-
-The names are class selectors (RFC 2474), assured forwarding (RFC 2597), expedited forwarding (RFC 3246), and
-hexadecimal numbers.
-"""
+"""The DSCP value for each name that totem.ip_dscp accepts."""
 _UDP = ("udp",)
 _EFFECTIVE = Reload.EFFECTIVE
 _RESTART = Reload.RESTART

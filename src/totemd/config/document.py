@@ -26,8 +26,9 @@ class Value:
 
     entry: CmapEntry
     line: int
+    # The parsed value has the invalid bytes escaped.
     octets: bytes | None = None
-    """The setting's raw bytes if they are not valid UTF-8, otherwise None. The parsed value has such bytes escaped."""
+    """The setting's raw bytes if they are not valid UTF-8, otherwise None."""
 
 
 class Table:

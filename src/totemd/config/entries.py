@@ -35,9 +35,9 @@ _RUNTIME_KEYS = (
     "window_size",
 )
 
+# They would be redundant, because N is the link number.
 _LINK_NUMBER = re.compile(r"totem\.interface\.\d+\.linknumber")
-"""The pattern of the keys totem.interface.N.linknumber, which are left out of the cmap because N
-already is that number."""
+"""Pattern that matches the keys totem.interface.N.linknumber, which are not published in the cmap."""
 
 
 def read_entries(

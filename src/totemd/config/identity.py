@@ -14,6 +14,7 @@ from totemd.ids import NodeId
 
 PUBLIC_KEY_SIZE: Final = 32
 
+# From D. J. Bernstein's list (see RFC 7748, section 6.1), with the unused top bit cleared.
 LOW_ORDER_POINTS: Final = frozenset(
     point.to_bytes(PUBLIC_KEY_SIZE, "little")
     for point in (
@@ -26,10 +27,7 @@ LOW_ORDER_POINTS: Final = frozenset(
         2**255 - 18,
     )
 )
-"""X25519 public keys that must be rejected, because they yield an all-zero shared secret with any private key.
-
-They are from D. J. Bernstein's list (see RFC 7748, section 6.1), and are stored with the unused top bit cleared.
-"""
+"""X25519 public keys that must be rejected, because they yield an all-zero shared secret with any private key."""
 
 _IDENT: Final = re.compile(r"[0-9a-fA-F]{32}")
 

@@ -10,10 +10,9 @@ from totemd.config.sealing import DEFAULT_KEYFILE
 DEFAULT_PORT: Final = 5405
 """The default UDP port of knet link 0. Link N defaults to this port plus N."""
 
+# The same minimum as for Totem timeouts. With an interval of zero, a node would do nothing but ping.
 _PING_MIN_MS: Final = 30
-"""Minimum interval between knet pings, the same as for Totem timeouts. With an interval of zero, a node would do
-nothing but ping.
-"""
+"""Minimum interval between knet pings, in ms."""
 _PONG_COUNT: Final = 2
 _PRECISION: Final = 2048
 _PMTUD_INTERVAL_S: Final = 30
@@ -84,11 +83,11 @@ def _link(document: Document, number: int, token_ms: int, *, ipv6: bool) -> Link
 
 
 def _ping_time(document: Document, section: Table, key: str, derived_ms: int, least_ms: int) -> float:
-    """Return the knet ping interval or timeout `key` in seconds, with `derived_ms` as its default.
+    """Read the knet ping interval or timeout named `key`, and return it in seconds.
 
-    A value below `least_ms` is increased to that minimum with a warning instead of being rejected, because corosync
-    accepts any value.
+    The default is `derived_ms`. A value below `least_ms` is raised to that minimum, with a warning.
     """
+    # A low value is not an error, because corosync accepts any value.
     found = section.number(key) or derived_ms
     if found < least_ms:
         how = "" if section.number(key) else ", derived from token and knet_pong_count,"

@@ -106,10 +106,9 @@ def _no_lookup(name: str) -> int:
 
 
 def _count_nodes(document: Document) -> int:
-    """Return the number of nodes used to scale the token timeout by token_coefficient.
-
-    Like corosync, count the nodes on link 0, and count a node twice if its section has only an address.
-    """
+    """Return the number of nodes used to scale the token timeout by token_coefficient."""
+    # To get the same timeout as corosync, copy its way of counting: only nodes on link 0 count, and a node whose
+    # section has nothing but an address counts twice.
     bare = [table for table in document.nodes if table.values.keys() == {"ring0_addr"}]
     count = sum("ring0_addr" in table.values for table in document.nodes) + len(bare)
     if bare and count > 2:

@@ -115,9 +115,8 @@ def read_system(document: Document) -> SystemSettings:
 
 
 def _nice(document: Document, system: Table) -> int | None:
-    """Return the nice value that system.priority sets, or None if unset. A number out of range is clamped, as the
-    kernel does for corosync.
-    """
+    """Return the nice value that system.priority sets, clamped to the valid range; None if unset."""
+    # An out-of-range number is not an error, because it works with corosync, where the kernel clamps it.
     text = system.text("priority")
     if text is None:
         return None

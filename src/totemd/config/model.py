@@ -15,11 +15,9 @@ JOIN_PORT_DEFAULT = 5406
 
 CmapValue: TypeAlias = int | float | str | bytes
 
+# Must not change: released versions of totemd-files look for it, and refuse to use /private if they find it.
 HASH_ONLY_SUFFIX: Final = " alone"
-"""The suffix in a status text such as "sha256 alone", which means that packets are authenticated but not encrypted.
-
-It must not change: released versions of totemd-files look for it, and then refuse to use the directory /private.
-"""
+"""The suffix in a status text such as "sha256 alone", which means that packets are authenticated but not encrypted."""
 
 
 class CmapType(Enum):
@@ -87,11 +85,9 @@ class NodeEntry:
     """
     links: tuple[tuple[int, str], ...] = ()
     """The node's (link number, IP address) pairs, sorted by link number."""
+    # Kept apart from the addresses, because a zone names an interface and is meaningful only on the node's own host.
     zones: tuple[tuple[int, str], ...] = ()
-    """The IPv6 zones of the node's link-local addresses (eth0 in fe80::1%eth0), as (link number, zone) pairs.
-
-    They are kept apart from the addresses, because a zone is meaningful only on the node's own host.
-    """
+    """The IPv6 zones of the node's link-local addresses (eth0 in fe80::1%eth0), as (link number, zone) pairs."""
 
     @property
     def bind_addresses(self) -> dict[int, str]:
@@ -221,11 +217,9 @@ class TransportSettings:
     local_address: str
     """This node's IP address, including its IPv6 zone (%eth0) if corosync.conf gives one."""
     ipv6: bool
+    # With udp, the source port is `port - 1`. With udpu, tokens are sent from `port` itself.
     port: int
-    """The UDP port on which all packets arrive (mcastport).
-
-    With udp, packets are sent from `port - 1`. With udpu, tokens are sent from `port` itself.
-    """
+    """The UDP port on which all packets arrive (mcastport)."""
     mcast_address: str | None
     """The multicast or broadcast address; None unless the transport is udp."""
     broadcast: bool
@@ -267,10 +261,9 @@ class QuorumSettings:
     last_man_standing_window_s: float = 10.0
     tie_breaker: TieBreaker = TieBreaker.NONE
     tie_breaker_nodes: tuple[NodeId, ...] = ()
+    # An ignored option still matters, because a node with a different nodelist may apply it.
     breaks_ties: bool = False
-    """Whether corosync.conf sets auto_tie_breaker. It is true even if this node ignores the option, because a node
-    with a different nodelist may still apply it.
-    """
+    """Whether corosync.conf sets auto_tie_breaker, even if this node ignores the option."""
     allow_downscale: bool = False
     expected_votes_tracking: bool = False
     device_model: str | None = None
@@ -402,10 +395,9 @@ class Configuration:
     """The TCP port to which a new host connects to join the cluster (`totemctl cluster join`)."""
     token_node_count: int = 0
     """The number of nodes used to scale the token timeout by token_coefficient."""
+    # They apply only to proposals. A configuration that the cluster has already committed is used regardless.
     objections: tuple[str, ...] = ()
-    """The reasons why this host would reject this configuration if it were proposed to the cluster. They are ignored
-    if the cluster has already committed the configuration.
-    """
+    """The reasons why this host would reject this configuration if it were proposed to the cluster."""
 
     def node(self, nodeid: NodeId) -> NodeEntry | None:
         """Return the nodelist entry for `nodeid`, or None."""

@@ -72,9 +72,8 @@ def _read_node(document: Document, position: int, ip_version: IpVersion, resolve
 
 
 def _read_managed_node(document: Document, position: int, ip_version: IpVersion, resolve: Resolve) -> NodeEntry:
-    """Read one `node` section of a cluster managed with `totemctl cluster`, where even udp and udpu nodes may have
-    several links.
-    """
+    """Read one `node` section of a cluster that is managed with `totemctl cluster`."""
+    # In such a cluster, nodes may have several links even with udp and udpu.
     table = document.nodes[position]
     if not table.text("ring0_addr"):
         raise table.error("ring0_addr", "missing; give the node's IP address or a name that resolves to it")
@@ -180,7 +179,7 @@ def _looked_up(table: Table, key: str, name: str, ip_version: IpVersion, resolve
         raise table.error(
             key,
             f'node {node}: the name "{name}" has {got}, but needs an address matching totem.ip_version {ip_version};'
-            "change ip_version or give a numeric address",
+            " change ip_version or give a numeric address",
         )
     return address
 
@@ -214,7 +213,7 @@ def _check_same_links(document: Document, nodes: Sequence[NodeEntry]) -> None:
             has, lacks = (node, first) if differing in found else (first, node)
             key = f"ring{differing}_addr"
             text = f"node {has.name or has.nodeid} has {key}, but node {lacks.name or lacks.nodeid} does not"
-            raise table.error(key if key in table.values else "", f"{text}; all nodes need the same links")
+            raise table.error(key if key in table.values else "", f"{text}; every node needs an address on each link")
         if len(found) > 1 and not node.name:
             raise table.error("name", "missing; with more than one link every node needs a name")
         for (number, address), (_, other) in zip(node.links, first.links, strict=True):
@@ -269,12 +268,12 @@ def find_local(
     hostname: str,
     override: str | None,
 ) -> NodeEntry:
-    """Return the nodelist entry of the local node.
+    """Return the nodelist entry of the local node. `override` is the value of the --node option, if given.
 
-    `override` (--node) selects it if given. Otherwise it is the node that has one of this host's addresses; if several
-    or none have, the host name decides. Raise ConfigError that lists what was compared, or AddressAway if the node is
-    identified but this host lacks its address.
+    Raise ConfigError if the node cannot be identified. Raise AddressAway if the node is identified but no local
+    interface has its address.
     """
+    # Without --node, take the node that has one of this host's addresses. If several or none do, the host name decides.
     if override is not None:
         chosen = _overridden(document, nodes, override)
     else:
@@ -291,7 +290,8 @@ def find_local(
 
 
 def _is_here(node: NodeEntry, local_addresses: Collection[str]) -> bool:
-    """Return whether this host has at least one of the node's addresses. The others may come up later."""
+    """Return whether this host has at least one of the node's addresses."""
+    # One is enough, because the interfaces of the other links may come up later.
     return any(is_local(address, local_addresses) for _, address in node.links)
 
 

@@ -82,8 +82,9 @@ def parse(text: str, file: str) -> Section:
 
 
 def remark(value: str) -> str:
-    """Return a hint for an error message if `value` has an invisible character, a trailing comment, quotes or a
-    final semicolon. Otherwise return an empty string.
+    """Return an error hint about a likely typing mistake in `value`, or "" if there is none.
+
+    The hint covers invisible characters, a trailing comment, quotes and a final semicolon.
     """
     hidden = next((character for character in value if _is_hidden(character)), None)
     if hidden is not None:
@@ -100,11 +101,8 @@ def remark(value: str) -> str:
 
 
 def _swallowed_brace(text: str, begin: int) -> str:
-    """Return a hint for the "section is never closed" error that points to a line like `key: value }`, where the brace
-    is read as part of the value.
-
-    The search starts after line `begin`. Return an empty string if there is no such line.
-    """
+    """Return an error hint about a line like `key: value }` after line `begin`, or "" if there is none."""
+    # The brace on such a line is read as part of the value, so the section is never closed.
     for number, line in enumerate(text.split("\n")[begin:], begin + 1):
         line = line.strip(_BLANKS)
         if line.endswith("}") and ":" in line and "{" not in line and not line.startswith("#"):

@@ -9,8 +9,9 @@ from totemd.config.model import NodeEntry, QuorumSettings, TieBreaker
 from totemd.errors import ConfigError
 from totemd.ids import NodeId
 
+# With more, the quorum exceeds 255 and overflows an 8-bit field.
 PEER_EXPECTED_VOTES_MAX = 509
-"""The most expected votes that corosync 3.1 handles. Above it the quorum exceeds 255 and overflows an 8-bit field."""
+"""The highest number of expected votes that corosync 3.1 handles correctly."""
 
 
 def read_quorum(
@@ -18,9 +19,10 @@ def read_quorum(
 ) -> QuorumSettings:
     """Return the effective quorum options. Raise ConfigError for combinations that corosync also rejects.
 
-    A quorum device and two_node exclude each other. If a reloaded file has both, the device wins if it is already in
-    use (`has_device`); otherwise two_node wins.
+    `has_device` says whether the running daemon already uses a quorum device.
     """
+    # A quorum device and two_node exclude each other. If a reloaded file has both, a device that is already in use is
+    # kept; otherwise two_node applies.
     quorum = document.table("quorum")
     provider = quorum.text("provider")
     if provider is None:
@@ -118,10 +120,8 @@ def _tie_breaker(document: Document, nodes: Sequence[NodeEntry]) -> tuple[TieBre
 
 
 def _warn_unlisted(document: Document, chosen: tuple[NodeId, ...], known: set[NodeId]) -> None:
-    """Warn about ids in auto_tie_breaker_node that are not in the nodelist.
-
-    As in corosync, this is not an error: a node may be removed from the nodelist before that option is updated.
-    """
+    """Warn about ids in auto_tie_breaker_node that are not in the nodelist."""
+    # As in corosync, this is not an error: a node may be removed from the nodelist before that option is updated.
     unlisted = {nodeid for nodeid in chosen if nodeid not in known}
     if not unlisted:
         return
@@ -170,10 +170,8 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
 def _odd_votes(
     document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBreaker, wait_for_all: bool
 ) -> TieBreaker:
-    """Return the auto_tie_breaker rule to use, turning it off if the total of votes is odd and wait_for_all is not set.
-
-    With an odd total, a minority partition could mistake a split for a tie and claim quorum.
-    """
+    """Return the auto_tie_breaker rule to use: NONE if the total of votes is odd and wait_for_all is not set."""
+    # Half of an odd total is rounded down, so a minority partition could mistake a split for a tie and claim quorum.
     if tie_breaker is TieBreaker.NONE or wait_for_all or sum(node.quorum_votes for node in nodes) % 2 == 0:
         return tie_breaker
     quorum = document.table("quorum")

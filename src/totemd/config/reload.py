@@ -1,10 +1,10 @@
-"""Configuration reload: which changes a running daemon applies, defers or rejects.
+"""Configuration reload: which changes a running daemon applies, defers or rejects (corosync.conf(5), votequorum(5)).
 
-Some keys are read only at startup. Their old values stay in force, and the operator is warned, including about keys
-that all nodes must change at once. The rest of the file is applied, as in corosync: rejecting it would leave a mixed
-ring with different nodelists, and a restarted node would read the file anyway. A change that contradicts the running
-ring, such as a new address for a listed node, fails the whole reload, and nothing is applied (corosync.conf(5),
-votequorum(5)).
+Some keys are read only at startup. They keep their old values, and a warning says whether this node or all nodes must
+restart. The rest of the file is still applied. corosync does the same, so rejecting the file would leave totemd and
+corosync nodes with different nodelists. A restarted node would use the file anyway.
+
+A change that contradicts the running ring, such as a new address for a listed node, fails the whole reload.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -76,7 +76,7 @@ class ReloadPlan:
 def compare(old: Configuration, new: Configuration, members: Collection[NodeId] | None = None) -> ReloadPlan:
     """Plan a reload from the running configuration `old` to `new`. Problems are reported in the plan, not raised.
 
-    `members` are the ring's current members. If it is None, any node may be running.
+    `members` are the ring's current members. Pass None if they are unknown; all nodes are then assumed to be running.
     """
     errors = _node_errors(old, new, members)
     links = _links_in_force(old.transport, new.transport)
@@ -155,17 +155,14 @@ def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportS
 
 
 def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[LinkSettings, ...]:
-    """Return the redundant udp or udpu links to use after a reload. Their ports still derive from the old mcastport,
-    because changing it needs a restart.
-    """
+    """Return the settings of the redundant udp or udpu links to use after a reload."""
+    # Each link's port derives from mcastport. A new mcastport needs a restart, so the old one is used here.
     return tuple(replace(link, port=link.port - new.port + old.port) for link in new.links)
 
 
 def _reloadable_prefixes(old: Configuration, new: Configuration) -> tuple[str, ...]:
-    """Return the prefixes of keys that normally need a restart but can be applied in this reload.
-
-    These are the keys of links that are added or removed and, with knet, the encryption settings.
-    """
+    """Return the prefixes of the keys that normally need a restart, but that this particular reload can apply."""
+    # These are the keys of links that are added or removed and, with knet, the encryption settings.
     numbers = {number for number, _ in old.local.links} ^ {number for number, _ in new.local.links}
     protection = KNET_PROTECTION if old.transport.knet is not None and new.transport.knet is not None else ()
     return (*protection, *(f"totem.interface.{number}." for number in sorted(numbers)))
@@ -241,10 +238,8 @@ def _address_errors(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> 
 def _renumbered(
     old: Configuration, new: Configuration, members: Collection[NodeId] | None
 ) -> list[tuple[NodeEntry, NodeEntry]]:
-    """Return (old entry, new entry) for each running node whose node id the `new` configuration changes.
-
-    Applying the new nodelist would evict those nodes.
-    """
+    """Return (old entry, new entry) for each running node whose node id the `new` configuration changes."""
+    # Those nodes still run under their old ids, so applying the new nodelist would evict them.
     listed = {node.address: node for node in new.nodes} | {old.local.address: new.local}
     running = [node for node in old.nodes if members is None or node.nodeid in members or node == old.local]
     pairs = [(node, listed[node.address]) for node in running if node.address in listed]
@@ -260,9 +255,10 @@ def evaluate_quorum(
 ) -> tuple[QuorumSettings, list[ConfigWarning]]:
     """Compute the quorum settings and their warnings from the quorum.* keys in the cmap `entries`.
 
-    `before` holds the current settings. Raise ConfigError if the options are invalid. A cluster with a replicated
-    configuration also rejects options that would only prevent a restart.
+    `before` holds the current settings. Raise ConfigError if the options are invalid.
     """
+    # Some options are tolerated by a running daemon but would prevent its next start. A cluster with a replicated
+    # configuration rejects those too.
     document = Document("", configuration.file, running=configuration.cluster_id is None)
     lines = dict(configuration.lines)
     for key, entry in entries.items():

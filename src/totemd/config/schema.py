@@ -88,10 +88,9 @@ _COMMON_MISTAKES = {
 matching would miss.
 """
 
+# If a user followed a hint from a misspelled keyfile to totem.key, the file's path would become the cluster's secret.
 _NEVER_SUGGESTED = ("key",)
-"""Settings that a "did you mean" hint never proposes. Proposing totem.key for a misspelled keyfile would turn the
-file's path into the cluster's secret.
-"""
+"""The settings that a "did you mean" hint never proposes."""
 
 _NUMBERED_SECTIONS = ("nodelist.node", "removed.node", "totem.interface", "logging.logger_subsys")
 """Sections that can repeat, whose cmap path therefore ends in a number or a name."""

@@ -10,11 +10,11 @@ DEFAULT_KEYFILE: Final = "/etc/corosync/authkey"
 
 
 def read_seal(document: Document) -> SealSettings | None:
-    """Return the encryption settings of a udp or udpu ring, or None if it is unencrypted. Raise ConfigError if they are
-    contradictory or incomplete.
+    """Return the encryption settings of a udp or udpu ring, or None if it is unencrypted.
 
-    A cluster with a totem.cluster_id is encrypted unless it sets `crypto_cipher: none`.
+    Raise ConfigError if the settings are contradictory or incomplete.
     """
+    # A managed cluster (one with a totem.cluster_id) is encrypted unless it sets `crypto_cipher: none`.
     totem = document.table("totem")
     managed = "cluster_id" in totem.values
     secauth = totem.text("secauth")

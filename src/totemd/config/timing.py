@@ -34,12 +34,10 @@ TIMEOUT_MIN_MS = 30
 HOLD_MIN_MS = 14
 TIMEOUT_MAX_MS = 2**32 - 1
 
+# Applies only to clusters managed with `totemctl cluster`. Virtual machines get longer, because snapshots and migration
+# pause them.
 MANAGED_FAILURE_TIMEOUT_S = {TimeoutSource.MANAGED: 1.0, TimeoutSource.MANAGED_GUEST: 5.0}
-"""Default seconds until an unreachable node is declared failed in a cluster managed with `totemctl cluster`, by type of
-host.
-
-Virtual machines get longer than physical hosts, because snapshots and migration pause them.
-"""
+"""Default seconds until an unreachable node is declared failed, for physical hosts and for virtual machines."""
 FAILURE_TIMEOUT_MAX_S = 86400.0
 
 _WITH_MINIMUM = ("max_network_delay", "token", "token_retransmit", "join", "consensus", "merge", "downcheck")
@@ -66,12 +64,9 @@ def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
 def failure_timeout(
     values: Mapping[str, int], raw: Mapping[str, int], default: TimeoutSource
 ) -> tuple[float, TimeoutSource]:
-    """Return (seconds, origin) of the timeout after which an unreachable node counts as failed, for when totem.silence
-    is unset.
-
-    It is normally the token timeout, as in corosync. A cluster managed with `totemctl cluster` that does not set
-    totem.token gets the built-in timeout that `default` selects.
-    """
+    """Return the default timeout for declaring an unreachable node failed, as (seconds, source of the value)."""
+    # Used if totem.silence is unset. The default is normally the token timeout, as in corosync. A managed cluster that
+    # does not set totem.token gets the built-in timeout that `default` selects.
     if default in MANAGED_FAILURE_TIMEOUT_S and not _given(raw, "token"):
         return MANAGED_FAILURE_TIMEOUT_S[default], default
     return min(values["token"] / 1000, FAILURE_TIMEOUT_MAX_S), TimeoutSource.TOKEN

@@ -87,10 +87,8 @@ def _first_bind_address(local: NodeEntry) -> str:
 
 
 def link_port(port: int, number: int) -> int:
-    """Return the UDP port of link `number` in a managed cluster whose link 0 uses `port`.
-
-    Links are two ports apart, because transport udp needs two ports per link.
-    """
+    """Return the UDP port of the redundant udp or udpu link `number`, given the `port` of link 0."""
+    # Links are two ports apart, because transport udp needs two ports per link.
     return port + PORTS_PER_LINK * number
 
 

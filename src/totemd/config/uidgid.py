@@ -1,10 +1,10 @@
-"""Reads who may connect to the daemon: full access from `uidgid` sections (also in uidgid.d), and read-only access from
-the section `readers`.
+"""Reads which users and groups may connect to the daemon.
 
-Read-only users have their own section, because corosync and older totemd versions reject unknown keys in uidgid. All
-their names go on one line of a single section, because older totemd versions would not notice a second section when
-comparing configurations.
+The `uidgid` sections, including those in uidgid.d, grant full access. The section `readers` grants read-only access.
 """
+# Read-only users have their own section, because corosync and older totemd versions reject unknown keys in uidgid. All
+# their names go on one line of a single section, because older totemd versions would not notice a second section when
+# comparing configurations.
 
 from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias
@@ -67,10 +67,9 @@ def _existing(user: str, resolve: ResolveId) -> int | None:
 
 
 def _readers(document: Document, key: str, resolve: ResolveId) -> tuple[int, ...]:
-    """Return the uids or gids to which the section `readers` gives read-only access.
-
-    An unknown name causes only a warning: the account may have been removed along with its monitoring software.
-    """
+    """Return the uids or gids to which the section `readers` gives read-only access."""
+    # An unknown name is only a warning. Readers are typically monitoring accounts, which may be removed along with
+    # their software.
     table = document.table("readers")
     numbers: dict[int, None] = {}
     for word in (table.text(key) or "").split():

@@ -7,12 +7,9 @@ from totemd.knet.link import Link
 
 
 def choose_links(links: Collection[Link], mode: LinkMode) -> list[Link]:
-    """Return the links over which to send packets to a node.
-
-    Passive mode uses the link with the highest priority. In rr mode the returned links take turns, and active mode uses
-    all that are up. In passive and rr mode, links with an overdue ping are skipped while others are available. If no
-    link is up, all are tried.
-    """
+    """Return the links over which to send packets to a node, according to totem.link_mode."""
+    # Active mode uses all links that are up. Passive mode uses the one with the highest priority, and in rr mode the
+    # returned links take turns; both avoid links with an overdue ping reply. If no link is up, all are tried.
     up = [link for link in links if link.up]
     if not up:
         return list(links)

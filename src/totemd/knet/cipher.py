@@ -56,9 +56,9 @@ class Authenticated:
         from cryptography.hazmat.primitives import hashes
         from cryptography.hazmat.primitives.hmac import HMAC
 
+        # Setting the key each time would take longer than hashing a short datagram.
         self._keyed_hmac = HMAC(key, getattr(hashes, hash_name.upper())())
-        """An HMAC object with the key already set. It is copied for each datagram, because setting the key takes longer
-        than hashing a short datagram."""
+        """An HMAC object with the key already set, which is copied for each datagram."""
         self._size = HASHES[hash_name]
 
     def _digest(self, data: bytes) -> bytes:
@@ -81,12 +81,10 @@ class Authenticated:
 
 
 class Encrypted:
-    """Protects knet datagrams with AES-CBC encryption, followed by an HMAC over the ciphertext.
+    """Protects knet datagrams with AES-CBC encryption, followed by an HMAC over the ciphertext."""
 
-    All datagrams share one cipher context, because creating one takes ten times as long as using it. This works because
-    CBC chains each block only to the previous one, so a random first block serves as each datagram's IV (knet's
-    "salt").
-    """
+    # All datagrams share one cipher context, because creating one takes ten times as long as using it. CBC chains each
+    # block only to the previous one, so a random first block serves as each datagram's IV (knet's "salt").
 
     def __init__(self, cipher: str, hash_name: str, key: bytes, random_bytes: Callable[[int], bytes]) -> None:
         from cryptography.hazmat.primitives.ciphers import Cipher as Engine

@@ -47,10 +47,9 @@ from totemd.knet.watch import LinkMonitor
 from totemd.limits import IP_UDP_HEADERS
 from totemd.wire.packets import DIRECT_LAP, PacketType
 
+# Unicasts to other nodes also use up numbers, so a peer that receives few packets could miss a wraparound.
 SEQUENCE_PING_INTERVAL: Final = SEQUENCE_MAX // 8
-"""Number of sent packets after which this node tells all peers its knet sequence number in a ping. A peer that
-receives few of those packets could otherwise miss a wraparound.
-"""
+"""Number of sent packets after which this node tells all peers its knet sequence number in a ping."""
 
 _TYPE: Final = 3
 _TARGET: Final = slice(9, 13)
@@ -331,11 +330,11 @@ class Knet:
         ]
 
     def wrap_will(self, packet: bytes, number: int) -> list[bytes]:
-        """Encode in advance the leave message that is sent over link `number` if this daemon crashes.
-
-        The sequence number at the time of the crash is unknown, so the returned datagrams start with a ping that makes
-        receivers restart the numbering.
+        """Encode in advance the datagrams that announce this node's departure on link `number` if the daemon
+        crashes.
         """
+        # The sequence number at the time of the crash is unknown. So the first datagram is a ping that makes receivers
+        # restart the numbering, and the leave message gets number 1.
         head = DATA_HEAD.pack(VERSION, DATA, self.nodeid, 1, 0, True, 1, 0, 0)
         ping = encode_ping(self.nodeid, number, bytes(16), 0, regular=True)
         return [self._cipher.close(ping), self._cipher.close(head + packet)]

@@ -15,29 +15,25 @@ from totemd.measures import Latencies, Losses
 
 QUICK_S: Final = 0.2
 """The shortened ping interval that is used while a link is coming up or has just missed a ping reply."""
+# Counted from startup, or from the peer's last ping or reply.
 QUICK_FOR_S: Final = 5.0
-"""How long a link that is down is pinged more often than usual, counted from startup or from the peer's last ping or
-reply.
-"""
+"""How long a link that is down is pinged more often than usual, so that it comes up quickly."""
 
+# An allowance for the link's latency is added.
 DOUBT_S: Final = 0.1
-"""Time allowed for a ping reply, plus an allowance for latency. If the reply takes longer, other links are
-preferred.
-"""
+"""Base time to wait for a ping reply before other links are preferred to this one."""
 DOUBT_LATENCIES: Final = 4
 """Extra time allowed for the reply to a ping or MTU probe, as a multiple of the link's measured latency."""
 
+# The key says whether the link uses IPv6.
 MTU_MIN: Final = {False: 576, True: 1280}
-"""The path MTU in bytes that every network supports, including all headers: for IPv4 (key False) and IPv6 (key
-True).
-"""
+"""The path MTU in bytes that every IPv4 or IPv6 network supports, including all headers."""
 MTU_MAX: Final = 65535
 """The largest path MTU in bytes that a link may use, including all headers."""
 MTU_USUAL: Final = 1500
+# An allowance for the link's latency is added. A lost probe may have been too large.
 PROBE_S: Final = 0.15
-"""Time allowed for the reply to an MTU probe, plus an allowance for latency. After that, the probe counts as lost or
-too large.
-"""
+"""Base time to wait for the reply to an MTU probe before the probe counts as lost."""
 PROBE_TRIES: Final = 2
 MTU_PRECISION_BYTES: Final = 8
 """Path MTU discovery stops when it has narrowed the MTU down to this many bytes."""
@@ -84,10 +80,9 @@ class Link:
         """Number of consecutive ping replies received on this link. The link comes up when it exceeds
         knet_pong_count.
         """
+        # The peer considers the link up after enough replies, so this count indicates the peer's view of the link.
         self.answered = 0
-        """Number of consecutive pings from the peer that this node has answered. It indicates whether the peer
-        considers the link up.
-        """
+        """Number of consecutive pings from the peer that this node has answered."""
         self.reason = NO_ANSWER
         """The reason why the link is down, as of the last ping."""
         self.obstacle: str | None = None
@@ -95,7 +90,8 @@ class Link:
         self.is_told = False
         """Whether the link was last reported to the operator as up."""
         self.next_at = now
-        self._created_at = self.heard_at = now
+        self._created_at = now
+        self.heard_at = now
         """The time at which the peer was last heard on this link."""
         self._pinged_at = -inf
         self._ponged_at = -inf
@@ -151,10 +147,9 @@ class Link:
         self._reschedule()
 
     def _compensate_stall(self, now: float) -> None:
-        """Extend the link's ping timeout by the time that this node was stalled, which is not the peer's fault.
-
-        Call this before recording a sent ping, because rescheduling the timer hides the stall.
-        """
+        """Extend the link's ping timeout by the time for which the local daemon was stalled."""
+        # The stall is not the peer's fault. It is measured by how overdue the timer is, so this must run before a sent
+        # ping is recorded, which reschedules the timer.
         late_s = now - self.next_at
         if late_s > DOUBT_S:
             self._ponged_at = min(self._ponged_at + late_s, now)
@@ -184,9 +179,8 @@ class Link:
         self.reason = self.obstacle or NO_ANSWER
 
     def pinged(self, now: float, wire: Wire, *, begins: bool = False) -> None:
-        """Handle a ping from the peer. `begins` means that the peer has just started and sent no data yet, so it is
-        pinged back at once.
-        """
+        """Handle a ping from the peer. `begins` means that the peer has just started and has sent no data yet."""
+        # A peer that has just started is pinged back at once.
         if now - self.heard_at > 2 * self.settings.ping_timeout_s:
             self.answered = 0
         self.answered += 1

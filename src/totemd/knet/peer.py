@@ -23,10 +23,9 @@ class Peer:
         self.ways: list[Link] = []
         """The links over which packets for this peer are sent."""
         self.turn = 0
+        # That ping told the peer that this node's sequence numbers have started over.
         self.knows_start = False
-        """Whether the peer has answered a ping since this node started. If so, the peer knows that this node's
-        sequence numbers have started over.
-        """
+        """Whether the peer has answered a ping since this node started."""
         self._highest = SEQUENCE_MAX
         """The highest sequence number seen from the peer, as a counter that keeps growing across 16-bit wraparounds
         and peer restarts.
@@ -51,7 +50,8 @@ class Peer:
         return 0 < (self._highest - number) % SEQUENCE_MAX <= SEQUENCE_MAX // 2
 
     def has_sent(self, number: int) -> None:
-        """Record the last sequence number that the peer has used. Earlier messages may still be in flight."""
+        """Record the latest sequence number that the peer reports having sent."""
+        # Messages up to that number may still be in flight.
         ahead = (number - self._highest) % SEQUENCE_MAX
         if ahead <= SEQUENCE_MAX // 2:
             self._highest += ahead
@@ -88,11 +88,9 @@ class Peer:
         return whole if self.take(number) else None
 
     def _counter(self, number: int) -> int:
-        """Convert a received 16-bit sequence number to a counter that never wraps, for duplicate detection.
-
-        A number that seems too old for the duplicate window is treated as new, because this node has then missed either
-        many packets or a restart of the peer.
-        """
+        """Convert a received 16-bit sequence number to a counter that never wraps, for duplicate detection."""
+        # A number that seems older than the duplicate window is treated as new: this node must have missed either many
+        # packets or a restart of the peer.
         behind = (self._highest - number) % SEQUENCE_MAX
         return self._highest - behind if behind < WINDOW_SIZE else self._highest + SEQUENCE_MAX - behind
 

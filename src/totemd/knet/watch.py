@@ -16,11 +16,11 @@ from totemd.wire.packets import PacketType
 DOUBT_S: Final = 0.5
 """Time for which packets are sent over all links at once after the ring has lost a packet."""
 
+# If the borrower of the token has nothing to send, it acknowledges only the second copy. So one retransmission is
+# normal.
 LOAN_POLLS: Final = 1
-"""Number of times that a token loan may be retransmitted before packet loss is suspected.
-
-A token loan passes the token directly to a node that asked for it. If that node has nothing to send, it acknowledges
-only the second copy, so one retransmission is normal.
+"""Number of retransmissions tolerated before loss is suspected, for a token sent directly to a node that asked for
+it.
 """
 
 _TYPE: Final = 3
@@ -34,8 +34,10 @@ class LinkMonitor:
     """
 
     def __init__(self, wire: Wire, choose: Callable[[], None]) -> None:
-        """Create a link monitor that sends pings through `wire`. It calls `choose` when packet loss starts or stops
-        being suspected, so that the transport reselects its links.
+        """Create a link monitor that sends pings through `wire`.
+
+        The callback `choose` reselects the links to send on. It runs whenever a suspicion of packet loss begins or
+        ends.
         """
         self.next_deadline = inf
         """The time at which the monitor's earliest timer is due."""
@@ -58,8 +60,9 @@ class LinkMonitor:
         self.plan()
 
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
-        """Check whether an outgoing packet indicates loss, as a retransmitted token does, and if so test all links.
-        Call this before sending each packet.
+        """Inspect an outgoing packet for signs of packet loss, such as a retransmitted token.
+
+        If loss is suspected, all links are pinged. Call this before sending each packet.
         """
         kind = packet[_TYPE]
         if nodeid is None:

@@ -37,10 +37,9 @@ class ManagedNode(Protocol):
 
 
 class CatchingUp:
-    """Fetches a newer configuration from a member when this node's is outdated.
+    """Downloads a newer configuration from a member when this node's is outdated.
 
-    It connects the download protocol (`CatchUp`) to the node, and requires an encrypted ring with a replicated
-    configuration.
+    The ring must be encrypted, and the cluster must replicate its configuration.
     """
 
     def __init__(self, node: ManagedNode, identity: Identity | None, random_bytes: Callable[[int], bytes]) -> None:

@@ -1,4 +1,5 @@
-"""The state that all parts of a node share. It refers to none of those parts, so each of them can import it."""
+"""The state that all parts of a node share, such as its configuration, clock and membership."""
+# This module must not refer to those parts, so that each of them can import it.
 
 from collections.abc import Callable
 
@@ -27,10 +28,9 @@ class NodeContext:
         """
         self.membership: RingMembership | None = None
         """The ring's latest regular membership; None before the first ring has formed."""
+        # Virtual synchrony guarantees that all of these nodes deliver the same messages.
         self.latest_members: tuple[NodeId, ...] = ()
-        """The node ids of the most recently delivered membership, whether transitional or regular. These nodes all
-        deliver the same messages.
-        """
+        """The node ids of the most recently delivered membership, whether transitional or regular."""
         self.synchronizing = True
         self.stale_joins = False
         """Whether the socket may still hold join messages that arrived while this process was stalled. While true,

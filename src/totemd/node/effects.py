@@ -1,5 +1,6 @@
-"""The IO requests ("effects") that a node emits, such as writing a file. The daemon or the simulator performs them,
-and those of the ring protocol, in the order of emission.
+"""The IO requests ("effects") that a node emits, such as writing a file.
+
+The daemon or the simulator performs all requests, including the ring protocol's, in the order of emission.
 """
 
 from typing import TypeAlias
@@ -11,10 +12,9 @@ from totemd.totem.effects import RingEffect
 
 @record
 class SendNow:
-    """Request to send a ready-made datagram immediately to `address`, or to all other nodes if that is None.
+    """Request to send a ready-made datagram immediately to `address`, or to all other nodes if that is None."""
 
-    Ordinary ring packets wait while a new ring sequence number is being written to disk; this datagram does not.
-    """
+    # Unlike ring packets, this datagram does not wait while a new ring sequence number is being written to disk.
 
     address: str | None
     data: bytes
@@ -25,7 +25,7 @@ class SendNow:
 class PersistFile:
     """Request to write the file `name` in the state directory and report the result to `Node.file_stored`.
 
-    If several writes of one file are waiting, all but the last may be skipped and are then not reported.
+    The daemon may skip a write if a newer write of the same file is waiting. A skipped write is not reported.
     """
 
     name: str

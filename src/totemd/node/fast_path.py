@@ -1,11 +1,12 @@
 """Fast path that delivers received process group (cpg) messages without parsing their headers.
 
-When a client sends equal-sized messages, the datagrams differ only in two sequence numbers and the payload. So one
-parsed datagram is cached as a template, and later ones are only compared with it. What remains per message is ordering
-and finding the group's receivers. Datagrams that do not match are parsed normally.
+When a client sends equal-sized messages, the datagrams differ only in two sequence numbers and the payload. So the node
+parses one datagram, caches it as a template, and only compares later datagrams with that template. Matching messages
+are still delivered in order to the group's clients, also when one datagram carries several messages. Datagrams that do
+not match are parsed normally.
 
-While nothing else happens, the daemon's event loop may deliver matching datagrams itself: it gets the template from
-`next_template`, and calls `record_delivered` afterwards. Under load, one datagram carries several messages.
+When the node has no other work, the daemon's event loop may deliver matching datagrams itself. The loop gets the
+template from `next_template`, and calls `record_delivered` afterwards.
 """
 
 from collections.abc import Callable
@@ -75,24 +76,20 @@ class DatagramTemplate:
     ) -> None:
         self.datagram = datagram
         self.size = len(datagram)
+        # A received datagram takes the fast path only if it has the same bytes in `before` and `between`.
         self.before = datagram[:MCAST_NUMBERS_BEGIN]
-        """The header bytes of the cached datagram before its sequence numbers. A received datagram must repeat them
-        to take the fast path.
-        """
+        """The header bytes that precede the sequence numbers in the cached datagram."""
         self.between = datagram[MCAST_NUMBERS_END:data_at]
-        """The header bytes of the cached datagram between its sequence numbers and the client's payload. A received
-        datagram must repeat them to take the fast path.
-        """
+        """The header bytes between the sequence numbers and the client's payload in the cached datagram."""
         self.data_at = data_at
         self.body_at = data_at - MCAST_OVERHEAD
         self.source = source
         self.sender = sender
         self.ring = ring
         self.head = head
+        # A nodelist change replaces the packet filter's function. If that is no longer this one, the template is stale.
         self.node_of = node_of
-        """The lookup from source address to node id that was in use when this template was cached. A nodelist change
-        replaces that lookup, and so invalidates the template.
-        """
+        """The function that mapped source addresses to node ids when this datagram was cached."""
 
     def is_like(self, datagram: bytes) -> bool:
         """Return whether the first message in `datagram` has the same headers and size as the cached message."""
@@ -138,11 +135,13 @@ class ReceiveFastPath:
         """
         self._last_length = b""
         self._last: DatagramTemplate | None = None
-        """The header template (a cached, parsed datagram) that most recently matched a received datagram, if any."""
+        """The cached datagram whose headers most recently matched a received datagram, if any."""
 
     def take(self, datagram: bytes, source: Sender, now: float) -> bool:
-        """Try to deliver a received datagram without parsing it. Its headers must match those cached for its sender,
-        and it must be next in sequence; otherwise return False and change nothing.
+        """Deliver a received datagram without parsing it, if possible.
+
+        The datagram must be next in sequence, and have the same headers as the cached datagram from its sender.
+        Otherwise, return False and change nothing.
         """
         known = self._templates.get(source)
         if (
@@ -167,10 +166,9 @@ class ReceiveFastPath:
         return True
 
     def next_template(self) -> DatagramTemplate | None:
-        """Return the header template that the next received datagram is expected to match; None if the fast path cannot
-        be used now.
+        """Return the cached headers that the next datagram is expected to have; None if the fast path is unavailable.
 
-        With it, the caller may pass the payloads of matching datagrams directly to local clients. The caller must then
+        The caller may deliver datagrams with these headers directly to local clients. After doing so, the caller must
         call `record_delivered` before giving the node any other input.
         """
         known = self._last
@@ -192,8 +190,8 @@ class ReceiveFastPath:
     def record_delivered(self, known: DatagramTemplate, datagrams: list[bytes], now: float) -> None:
         """Update the ring state and the counters after the caller has delivered datagrams directly to local clients.
 
-        The datagrams must be next in sequence, and all their messages must match the header template `known`. Their
-        number is limited by `fast_path_capacity`.
+        The datagrams must be next in sequence, and must have the cached headers given in `known`. The caller may
+        deliver at most `fast_path_capacity` datagrams.
         """
         core = self._ring.core
         for datagram in datagrams:
@@ -208,14 +206,15 @@ class ReceiveFastPath:
         self._traffic.received(_CPG, _MCAST, messages)
 
     def is_expected(self, datagram: bytes, source: Sender) -> bool:
-        """Return whether a datagram has the sender and headers of the fast path's most recently used template."""
+        """Return whether a datagram has the same sender and headers as the last one that matched the fast path's
+        cache.
+        """
         known = self._last
         return known is not None and known.source == source and known.is_like(datagram)
 
     def learn(self, datagram: bytes, source: Sender) -> None:
-        """Cache a datagram with unfragmented process group messages as a template, so that later ones with the same
-        headers need no parsing. A new template is cached only when the same message size occurs twice in a row.
-        """
+        """Cache the headers of a received datagram, so that later datagrams with the same headers need no parsing."""
+        # Only unfragmented process group messages qualify, and only once the same size has occurred twice in a row.
         known = self._templates.get(source)
         if known is not None and known.is_like(datagram) and self._is_valid(known):
             self._last = known

@@ -22,8 +22,11 @@ class Files:
         self._awaited: dict[str, list[tuple[int, Stored]]] = {}
 
     def persist(self, name: str, data: bytes, stored: Stored | None) -> None:
-        """Request an atomic write of the state file `name`. `stored` is called with None once this content or a later
-        one is durable, or else with the error."""
+        """Request an atomic write of the state file `name`.
+
+        The callback `stored` receives None on success, or the error. Success means that this content, or that of a
+        later write to the file, is on disk.
+        """
         if len(data) > STATE_FILE_BYTES_MAX:
             # A larger file could not be read back.
             if stored is not None:
@@ -35,9 +38,8 @@ class Files:
         self._emit(PersistFile(name, data, self._last_ticket))
 
     def stored(self, name: str, ticket: int, error: str | None) -> None:
-        """Handle the completion of the state file write numbered `ticket`. The result goes to that write's callback,
-        and to the callbacks of earlier writes of the same file.
-        """
+        """Report the result of a state file write to the callbacks that wait for it. `ticket` identifies the write."""
+        # Earlier writes of the same file may have been skipped, so their callbacks get this result too.
         awaited = self._awaited.pop(name, [])
         later = [entry for entry in awaited if entry[0] > ticket]
         if later:

@@ -11,18 +11,19 @@ from typing import Final
 from totemd.node.effects import NodeEffect, SendNow
 from totemd.totem.effects import Broadcast, LastWill, PersistRingSeq, Unicast
 
+# If the disk hangs, the node sends no ring packets, so the others drop it long before this limit is reached.
 HELD_EFFECTS_MAX: Final = 100_000
-"""Maximum number of IO requests that may wait for the ring sequence number to reach the disk. If a disk hangs, the
-ring drops the node long before this limit is reached.
-"""
+"""Maximum number of IO requests that may be queued while the ring sequence number is being written to disk."""
 
 
 class HeldEffects:
     """A queue that holds back IO requests, such as outgoing packets, until the ring sequence number is on disk.
 
-    The constructor takes the number now on disk (`stored`) and two callbacks. `perform` executes one IO request, and
-    must hand requests to store the number to `persist`. `write` starts the disk write. When that write ends, call
-    `written` on success or `refuse` on failure, and then `resume`.
+    - `stored` is the ring sequence number that is on disk at startup.
+    - The callback `perform` executes one IO request. For a request to store a new number, it must call `persist`.
+    - The callback `write` starts writing a number to disk.
+
+    When a disk write ends, the caller must call `written` (success) or `refuse` (failure), and then `resume`.
     """
 
     def __init__(self, perform: Callable[[NodeEffect], None], write: Callable[[int], None], stored: int) -> None:
@@ -77,11 +78,11 @@ class HeldEffects:
         self._stored = seq
 
     def resume(self) -> bool:
-        """Perform the queued IO requests after a write of the ring sequence number has finished. Stop early if another
-        number must be written first.
+        """Perform the IO requests that were waiting for the ring sequence number to be written to disk.
 
-        Return True if nothing is left; the caller must then call `Node.effects_performed`.
+        Return True if the queue is now empty. In that case the caller must call `Node.effects_performed`.
         """
+        # A queued request may ask to store another number. The requests behind it then keep waiting.
         if self._wanted != self._stored:
             self._write(self._wanted)
             return False

@@ -1,6 +1,6 @@
-"""cmap keys that list the daemon's services and count their messages (cmap_keys(7)).
+"""The cmap keys that list the daemon's services and count their messages (cmap_keys(7)).
 
-Counting costs two additions per message; the keys are built only when read.
+To keep message handling fast, each message only increments counters. The keys are built when a client reads them.
 """
 
 from collections.abc import Iterable, Mapping

@@ -498,12 +498,12 @@ class Node:
             self.context.stale_joins = False
 
     def pass_plain_token(self, data: bytes, sender: Sender, now: float) -> bool:
-        """Forward a received token on the fast path, and return True. If the datagram is not a token or needs full
-        processing, return False and change nothing.
+        """Try to forward a received token to the next node on the fast path, without sending any messages.
 
-        Only the token is sent. The caller's next wake-up time stays valid, unless the ring now has messages for
-        `use_token` to send.
+        Return False and change nothing if the datagram is not a token or needs full processing.
         """
+        # The caller need not recompute its wake-up time afterwards, unless the ring now has messages for `use_token` to
+        # send.
         node = self.gate.node_of(sender)
         if node is None or not self.ring.receive_plain_token(data, node, now):
             return False
@@ -548,8 +548,9 @@ class Node:
         self.envelope.handle_timer(now)
 
     def set_time(self, now: float) -> None:
-        """Advance the node's clock, and give up quorum if its lease has expired. Call this before calling a service
-        directly, as for the request of a libqb client.
+        """Advance the node's clock. Call this before calling a service directly, as for a libqb client's request.
+
+        The node loses quorum here if the other members' time-limited votes (the quorum lease) have expired.
         """
         self.context.now = now
         self.ring.check_lease(now)
@@ -624,16 +625,16 @@ class Node:
         return self._reloads.apply(configuration)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """Tell the failure detector that another node's host has answered a reachability probe. `has_daemon` is
-        false if no daemon runs there.
+        """Tell the failure detector that another node's host has answered a reachability probe.
+
+        `has_daemon` is false if the host is up but its cluster daemon is not running.
         """
         self.context.now = now
         self.ring.machine_answered(nodeid, now, has_daemon=has_daemon)
 
     def interface_changed(self, *, up: bool, now: float) -> None:
-        """Log that this node's IP address has disappeared or come back. Losing it does not by itself end the ring.
-        When it comes back, look for the other nodes at once.
-        """
+        """Log that this node's IP address has disappeared or come back. If it is back, look for the other nodes."""
+        # Losing the address does not by itself end the ring.
         self.context.now = now
         address = self.context.configuration.local.address
         if up:
@@ -719,13 +720,15 @@ class Node:
     def use_nodelist(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
         """Restrict ring membership to the nodes listed in `configuration`.
 
-        Packets from removed members are still accepted until the current ring ends, unless `at_once` is set.
+        With `at_once`, packets from removed members are dropped immediately. Otherwise they are accepted until the next
+        ring forms.
         """
         self.nodelists.apply(configuration, before, at_once=at_once)
 
     def multicast_to_services(self, message: bytes) -> bool:
-        """Queue a service's message for multicast. During synchronization it is held back. Return False if the send
-        queue is full.
+        """Queue a service's message for multicast. Return False if the send queue is full.
+
+        If the services are synchronizing after a membership change, the message is sent afterwards.
         """
         return self.groups.multicast(SERVICE_GROUP, message, after_sync=True)
 

@@ -1,7 +1,8 @@
-"""Assures the local file store (totemd-files) that the other nodes have not declared it failed.
+"""Confirms to the local file store (totemd-files) that the other nodes have not declared it failed.
 
-With that assurance the store can safely extend its clients' locks, even while the ring is stalled (docs/locks.md, "Why
-two holders never overlap").
+The other nodes let the locks of a store's clients expire only after that store has failed. So a store with this
+confirmation can safely renew those locks itself, even while the ring is stalled (docs/locks.md, "Why two holders never
+overlap").
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -17,28 +18,25 @@ from totemd.services.votequorum.electorate import configured_device_votes
 from totemd.totem.core import State
 from totemd.totem.ring import Ring
 
+# However long the daemon itself stalls, only one step passes. So its own stall does not use up the timeout.
 TICKS: Final = 4
-"""Number of steps in which the daemon counts down the timeout for an unresponsive totemd-files process. If the
-daemon itself stalls, only one step passes, so totemd-files is not blamed for the stall.
-"""
+"""Number of timer steps into which the timeout for an unresponsive totemd-files process is divided."""
 
 
 class Presence:
-    """Assures the local file store (totemd-files) that the other nodes have not declared it failed, so that it can
-    extend its clients' locks.
+    """Confirms to the local file store (totemd-files) that the other nodes have not declared it failed."""
 
-    Each assurance carries a *term* number, which changes whenever the store may have been declared failed in between.
-    """
+    # The store needs this to extend its clients' locks. Each confirmation carries a term number, which changes whenever
+    # the store may have been declared failed since the previous one.
 
     def __init__(self, context: NodeContext, ring: Ring, cpg: Cpg, votes: Callable[[], Mapping[NodeId, int]]) -> None:
         self._context = context
         self._ring = ring
         self._cpg = cpg
         self._votes = votes
+        # Left empty if their votes are not a majority, because the remaining nodes might then reach quorum anyway.
         self._granted: tuple[NodeId, ...] = ()
-        """The nodes that currently promise not to form a quorum without this node. Empty if their votes are not a
-        majority.
-        """
+        """The nodes that currently promise not to form a quorum without this node."""
         self._last_term = 0
         self._terms: dict[int, int] = {}
         """A generation number ("term") for each local totemd-files process, by pid. It changes whenever the other
@@ -47,11 +45,9 @@ class Presence:
         self._evict: dict[int, Callable[[], None]] = {}
 
     def grants_changed(self, granted: Collection[NodeId] | None) -> None:
-        """Record which nodes promise not to form a quorum without this node; None means all members.
-
-        If their votes are not a majority, the local file stores may be declared failed. Each then gets a new generation
-        number (term), which tells it of the interruption.
-        """
+        """Record which nodes currently promise not to form a quorum without this node; None means all members."""
+        # Without promises from a majority, the other nodes may declare the local file stores failed. Each store then
+        # gets a new term number, from which it learns of that risk.
         leased = self._ring.core.detector.lease.members
         nodes = tuple(nodeid for nodeid in leased if granted is None or nodeid in granted)
         votes = self._votes()
@@ -66,8 +62,10 @@ class Presence:
         return self._last_term
 
     def watch(self, pid: int, timeout_s: float, evict: Callable[[], None]) -> bool:
-        """Start monitoring the file store with this process id: call `evict` if it does not call `confirm` within
-        `timeout_s`. Return False if that process is already monitored."""
+        """Start monitoring a totemd-files process for liveness. Return False if it is already monitored.
+
+        The callback `evict` runs if the process sends no keepalive for `timeout_s` seconds.
+        """
         if pid in self._terms:
             return False
         self._terms[pid], self._evict[pid] = self._new_term(), evict
@@ -96,8 +94,9 @@ class Presence:
     def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]:
         """Answer a keepalive from the local file store (totemd-files), and restart its liveness timeout.
 
-        If the store cannot have been declared failed, return its generation number (term) and the nodes that promise
-        not to form a quorum without this node. Otherwise return (0, ()).
+        Return (0, ()) if the store must not renew its clients' locks on its own now. Otherwise return (generation,
+        nodes). The generation changes whenever the cluster may have declared the store failed. The nodes are those that
+        promise not to form a quorum without this node.
         """
         if pid not in self._terms:
             return 0, ()
@@ -107,21 +106,17 @@ class Presence:
         return self._terms[pid], self._granted
 
     def _all_stores_defer(self, pid: int) -> bool:
-        """Return whether every totemd-files process in the cluster, including `pid`, respects extended locks.
-
-        Such a process lets no lock expire while the holder's own totemd-files is still a member. Older versions ignore
-        that rule.
-        """
+        """Return whether all totemd-files processes in the cluster, including `pid`, support local lock renewal."""
+        # A process with that support lets no lock expire while the holder's own totemd-files is still a member. Older
+        # versions ignore that rule.
         cpg = self._cpg
         stores = set(cpg.members(FILES))
         return CpgMember(self._context.nodeid, pid) in stores and stores.issubset(cpg.members(LOCKS))
 
     def _lacks_messages(self) -> bool:
-        """Return whether this node has yet to receive messages that, according to the token, were sent.
-
-        Locks must not be extended then: a missing message could announce an old version of totemd-files that ignores
-        lock extensions.
-        """
+        """Return whether the token's sequence number shows that this node is missing messages."""
+        # Locks must not be extended while a message is missing: it could announce an old version of totemd-files that
+        # ignores lock extensions.
         core = self._ring.core
         recovering = core.membership.state is State.RECOVERY
         return (core.ordering.old_aru if recovering else core.ordering.aru) < core.detector.token_seq

@@ -40,9 +40,9 @@ class Reloads:
         self._reporter = reporter
         self._activate = activate
         self._waiting: list[ReloadDone] = []
+        # Requests that arrive during the read wait for another one, because the file may have changed since it began.
         self._reading: list[ReloadDone] | None = None
-        """The callbacks that wait for the current read of the configuration file; None if no read is running. Later
-        requests need a new read, as the file may have changed."""
+        """The callbacks that wait for the current read of the configuration file; None if no read is running."""
 
     def request(self, done: ReloadDone) -> None:
         """Reload the configuration file, then call `done` with None or the error."""

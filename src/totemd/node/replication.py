@@ -1,6 +1,7 @@
 """Connects the service that replicates corosync.conf to this node's disk, encryption keys and ring.
 
-The daemon applies a new version like a reload, but at the same point in the total order on all nodes.
+A new configuration version is applied in the same way as a reloaded file. All nodes apply it at the same position in
+the ring's message order.
 """
 
 from collections.abc import Callable, Mapping
@@ -25,8 +26,9 @@ if TYPE_CHECKING:
     from totemd.seal.keys import KeyRing
 
 OpenBox = Callable[[Change], bytes | None]
-"""Callback that decrypts the new cluster keys that a configuration change carries for this node. Returns None if
-there are none; may raise BadPacket.
+"""Type of the callback that decrypts the new cluster keys contained in a configuration change.
+
+The callback returns None if the change has no keys for this node. It may raise BadPacket.
 """
 
 OVERLAP_TOKEN_TIMEOUTS: Final = 2

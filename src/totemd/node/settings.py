@@ -68,8 +68,8 @@ class LiveSettings:
         self._cmap.track(self, FORCE_GATHER)
 
     def push(self, event: object) -> None:
-        """Receive a cmap change event and schedule the changed setting to be applied. This is deferred because a
-        listener must not call services."""
+        """Receive a cmap change event and schedule the changed setting to be applied."""
+        # Applying the setting calls services, which a cmap listener such as this method must not do.
         if isinstance(event, CmapChanged):
             self._changed.add(event.key)
             self._context.timers.set("settings", self._context.now, self._apply_changes)
@@ -187,8 +187,8 @@ class LiveSettings:
             context.log("notice", "CONFIG", "applied the new logging settings from the cmap")
 
     def _log_state(self) -> None:
-        """Write the node's status, statistics and recent token visits to the log, as totemd's equivalent of a corosync
-        blackbox dump. The rest of corosync's flight recorder data is already in the log."""
+        """Log the node's status, statistics and recent token arrivals, like a corosync blackbox dump."""
+        # The rest of what corosync's flight recorder holds is already in the log.
         for section, values in (("status", self._diagnostics.status()), ("statistics", self._diagnostics.stats())):
             for name, value in values.items():
                 self._context.log("notice", "MAIN", f"{section}: {name}: {value}")

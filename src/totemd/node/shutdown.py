@@ -17,10 +17,9 @@ if TYPE_CHECKING:
 LEAVE_TIMEOUT_S: Final = 0.5
 """How long a clean shutdown waits for the ring to deliver this node's votequorum and cpg leave messages."""
 
+# Shutdown waits because corosync members exit if they receive a leave message during recovery.
 FORMING_TIMEOUT_S: Final = 0.3
-"""Maximum time for which a clean shutdown is postponed while a new ring is forming. corosync members exit if they
-receive a leave message during recovery.
-"""
+"""Maximum time for which a clean shutdown is postponed while a new ring is forming."""
 POLL_INTERVAL_S: Final = 0.01
 
 
@@ -43,10 +42,9 @@ class NodeShutdown:
         self._sessions = sessions
         self._reporter = reporter
         self._forming_until = 0.0
+        # None until shutdown starts waiting for its cpg leave messages to be delivered.
         self._leave_now: Callable[[], None] | None = None
-        """Callback that cuts a shutdown short by leaving the ring at once. It is set when shutdown starts waiting
-        for its cpg leave messages to be delivered, and is None before that.
-        """
+        """Callback that cuts a clean shutdown short by leaving the ring at once."""
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
         """Shut the node down, announcing to the other members that it leaves. With `at_once`, exit without that
@@ -70,8 +68,10 @@ class NodeShutdown:
         return self._context.now < self._forming_until
 
     def _announce_leave(self, reason: str, status: int) -> bool:
-        """Notify clients, multicast the votequorum and process group leave messages, and schedule leaving the ring
-        after them. Return False if there are no such messages to wait for."""
+        """Announce the shutdown to local clients and to the other nodes' votequorum and cpg services.
+
+        The node leaves the ring once the announcements are delivered. Return False if there is none to wait for.
+        """
         context = self._context
 
         def leave_now() -> None:
@@ -98,11 +98,9 @@ class NodeShutdown:
         return votes or processes
 
     def look(self) -> None:
-        """During shutdown, leave the ring at once if a membership change has begun, without waiting for the cpg leave
-        messages.
-
-        Nodes that are stopped together then cause one membership change instead of two.
-        """
+        """Leave the ring at once if a membership change begins while this node is shutting down."""
+        # Do not wait for the cpg leave messages. If several nodes are stopped together, they then all leave in the
+        # membership change that the first one started, instead of causing a second.
         if self._leave_now is not None and self._ring.state is not State.OPERATIONAL:
             self._leave_now()
 

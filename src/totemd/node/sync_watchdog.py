@@ -17,10 +17,9 @@ SYNC_STALL_TOKEN_TIMEOUTS: Final = 10
 """Minimum time without progress before service synchronization counts as stalled, as a multiple of the token
 timeout.
 """
+# A node may legitimately make no progress for that timeout while it waits for its quorum device.
 SYNC_STALL_DEVICE_TIMEOUTS: Final = 2
-"""Minimum time without progress before service synchronization counts as stalled, as a multiple of
-quorum.device.sync_timeout. A node may legitimately wait that timeout for its quorum device.
-"""
+"""Minimum time before service synchronization counts as stalled, as a multiple of quorum.device.sync_timeout."""
 
 _TIMER: Final = "synchronization"
 

@@ -1,7 +1,7 @@
 """Unordered unicasts: short messages from a client to clients on one other node (protocol/, chapter "Services", cpg).
 
-A many-to-one message such as an acknowledgement costs one packet per sender this way. Ordering it would make several
-nodes compete for the token.
+They suit replies from many nodes to one, such as acknowledgements. Each reply takes one packet, and its sender need not
+compete for the token as it would for an ordered multicast.
 """
 
 from totemd.ids import NodeId
@@ -26,10 +26,10 @@ class UnorderedUnicasts:
         self._cpg = cpg
 
     def say(self, nodeid: NodeId, group: bytes, pid: int, data: bytes) -> bool:
-        """Send a client's message directly to one other member, outside the total order.
+        """Send a client's message directly to one other member, outside the total order. Return whether it was sent.
 
-        Return False, without sending, if the data is too long, a membership change is in progress, or the receiver is
-        not a member that supports such messages.
+        Nothing is sent if the data is too long or the membership is changing. The receiver must be a member that
+        supports direct messages.
         """
         context = self._context
         core = self._ring.core

@@ -1,6 +1,7 @@
-"""Connects the quorum lease to votequorum and to the disk (protocol/, chapter "Quorum lease").
+"""Connects quorum leases to votequorum, and stores their maximum duration (protocol/, chapter "Quorum lease").
 
-Under the lease, each member promises the others for a limited time that its vote counts for no ring without them.
+A quorum lease is a member's time-limited promise to the other members that it will not give its vote to a ring that
+excludes them.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -18,26 +19,24 @@ from totemd.services.pauses import PAUSE_MAX_S
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.ring import Ring
 
+# After a restart, the file tells the node how long its old promises (quorum leases) may still be valid. The time is the
+# longest failure timeout plus any announced pause.
 BOUND_FILE: Final = "lease_bound"
-"""Name of the state file that holds the maximum duration, in ms, of the quorum leases that this node grants. After a
-restart it tells the node how long its old leases may still be valid.
-
-The duration is the longest failure timeout plus any announced pause.
-"""
+"""Name of the state file that holds the maximum time, in ms, for which this node promises its vote to a ring."""
 _BOUND: Final = Struct("<I")
 _TIMER: Final = "lease bound"
+# The stored duration is raised temporarily, for example for a planned pause.
 LOWER_AFTER_S: Final = 10.0
-"""Interval between attempts to lower the maximum quorum lease duration that is stored on disk, after it was raised
-temporarily, as for a planned pause.
-"""
+"""Interval between attempts to lower the maximum quorum lease duration that is stored on disk."""
 
 
 class NodeVoting:
-    """Tells the failure detector whether a set of members has quorum, and stores the maximum quorum lease duration on
-    disk.
+    """Tells the failure detector whether a set of members has quorum.
 
-    Without a quorum provider, quorum is a majority of the nodelist's votes. Implements `totem.detector.state.Voting`.
+    It also stores on disk the maximum time for which this node promises its vote to a ring (the quorum lease).
     """
+
+    # Implements `totem.detector.state.Voting`. Without a quorum provider, quorum is a majority of the nodelist's votes.
 
     def __init__(
         self,
@@ -69,9 +68,10 @@ class NodeVoting:
         self._stored_s = self._asked_s
 
     def start(self) -> None:
-        """Tell the ring at startup how long the quorum leases that this node granted before its restart may still be
-        valid. Also store that duration for the next restart.
+        """Tell the ring at startup how long this node's vote may still be promised to its ring from before the
+        restart.
         """
+        # The maximum duration of such promises (quorum leases) is also stored for the next restart.
         context = self._context
         bound_s = max(self._stored_s, context.configuration.totem.silence_s)
         if self._restarted and bound_s:
@@ -138,9 +138,8 @@ class NodeVoting:
             context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._lower)
 
     def _lower(self) -> None:
-        """Lower the maximum quorum lease duration that is stored on disk, once all longer leases have expired. After
-        a restart, the node then waits less before its vote counts.
-        """
+        """Lower the maximum quorum lease duration that is stored on disk, once all longer leases have expired."""
+        # A restarted node waits for the stored duration before its vote counts, so a lower value shortens that wait.
         needed_s = self._ring.needed_bound_s(self._context.now)
         if needed_s < self._asked_s - 0.001:
             self._write(needed_s)

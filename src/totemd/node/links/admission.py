@@ -19,10 +19,9 @@ FEATURES: Final = 0
 none.
 """
 
+# See protocol/, chapter "Joining".
 PROVES_ANSWERS: Final = 1
-"""Feature bit which says that this node authenticates its replies to the connectivity probes of a joining host
-(protocol/, chapter "Joining").
-"""
+"""Feature bit: the node authenticates its replies when a joining host tests the network."""
 
 KNOWS_LINKS: Final = 2
 """Feature bit: the node supports rings with several networks (protocol/, chapter "Joining")."""
@@ -39,10 +38,9 @@ class Admission:
     def __init__(self, configuration: Configuration, cluster_id: bytes) -> None:
         self.configuration = configuration
         self.cluster_id = cluster_id
+        # Nodes compare this hash in the encryption handshake to detect conflicting configurations.
         self.digest = UNKNOWN_DIGEST
-        """Hash of the settings that all nodes must share, compared in the handshake to detect conflicting
-        configurations; all zeros if unknown.
-        """
+        """Hash of the settings that must be equal on all nodes; all zeros if unknown."""
 
     def credentials(self) -> Credentials:
         """Return the credentials that this node presents to other nodes."""

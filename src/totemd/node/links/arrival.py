@@ -59,11 +59,12 @@ class ReadOrder:
     def is_token_enough(
         self, token: Datagram | None, has_all_up_to: Callable[[int], bool], *, messages_wait: bool = True
     ) -> bool:
-        """Return whether `token` can be handled at once, without first reading the message socket.
+        """Return whether a received token can be handled without first reading the socket for multicast messages.
 
-        If True, waiting messages are left for the next loop iteration; if False, read them now. `token` is None if none
-        was read. `has_all_up_to` tells whether all messages up to a sequence number have arrived.
+        If the result is False, the caller must read that socket now. `token` is None if no token was received. The
+        callback `has_all_up_to` tells whether all messages up to a sequence number have arrived.
         """
+        # After True, any waiting messages are left for the next iteration of the event loop.
         # Never skip waiting messages twice in a row, or foreign tokens could starve them.
         if token is not None and (self._drained or not messages_wait) and has_all_up_to(_last_message(token[0])):
             self._drained = not messages_wait

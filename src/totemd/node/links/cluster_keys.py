@@ -26,9 +26,7 @@ class ClusterKeys:
         return b""
 
     def file_after_change(self, received: bytes) -> bytes:
-        """Return what to write to this node's key file after a key rotation. `received` holds the new keys as they
-        arrived from the cluster.
-        """
+        """Return the new content of this node's key file, given the keys `received` in a key rotation."""
         return received
 
     def accepts_several(self) -> bool:
@@ -43,7 +41,10 @@ class ClusterKeys:
         """Also accept packets that are encrypted with `key`."""
 
     def switch_to(self, key: "Key") -> bool:
-        """Encrypt with `key` from now on. Return True if old keys stay accepted until `retire_old` is called."""
+        """Encrypt outgoing packets with `key` from now on.
+
+        Return True if old keys are still accepted on incoming packets. Calling `retire_old` ends that.
+        """
         return False
 
     def retire_old(self) -> bytes:

@@ -1,8 +1,10 @@
 """The layer that encrypts and decrypts a node's datagrams on udp and udpu.
 
-Datagrams are decrypted when read. They are encrypted only just before sending, because their replay protection counters
-must go out in order even if packets were queued behind a disk write. Handshake messages and rejections are never
-queued. Dropped datagrams are counted and periodically summarized in one log line.
+Datagrams are decrypted when read, and encrypted just before they are sent. Encrypting that late keeps the replay
+protection counters in sending order: a ring packet may wait for a disk write, while handshake messages and rejections
+go out at once.
+
+Dropped datagrams are counted and periodically summarized in one log line.
 """
 
 from collections import Counter
@@ -36,31 +38,29 @@ REPEAT_REPORT_S: Final = 3600.0
 """Interval between log summaries of dropped datagrams, as long as no new drop reason occurs."""
 
 REFUSALS_MAX: Final = 64
+# The addresses are needed to tell those nodes why they are rejected.
 REPLY_ADDRESSES_MAX: Final = 64
-"""Maximum number of source addresses remembered for nodes that are not in the nodelist, so that they can be told why
-they are rejected.
-"""
+"""Maximum number of source addresses remembered for nodes that are not in the nodelist."""
 
 UNLISTED: Final = "sealed by a node that is not in the nodelist"
 
 UNKNOWN_KEY: Final = "unknown key"
 NOT_SEALED: Final = "not sealed"
+# These also occur in a healthy ring.
 NOT_DROPPED: Final = frozenset(("own packet", "unknown session"))
-"""Reasons for discarding a datagram that also occur in a healthy ring, and so are left out of the logged warning
-about dropped datagrams.
-"""
+"""The harmless reasons for discarding a datagram, which the log's warning about dropped datagrams omits."""
 
+# On such a ring it is normal for a datagram to arrive twice, and the copy is dropped for one of these reasons.
 COPIED: Final = ("replayed", "answer to no challenge", "ruling on something else")
-"""Reasons for dropping a datagram that are normal when it arrives twice over redundant networks. They are not logged
-if the ring has several networks.
-"""
+"""The reasons for dropping a datagram that are not logged on a ring with redundant networks."""
 
 _TIMER: Final = "seal"
 
 
 class SealMaker(Protocol):
-    """Factory for a node's encryption layer (`Seal`). The daemon's IO layer chooses the keys, cipher suite and session
-    id."""
+    """Type of the factory function that creates a node's encryption layer."""
+
+    # The daemon's IO layer supplies the factory, and so chooses the keys, cipher suite and session id.
 
     def __call__(
         self,
@@ -116,10 +116,9 @@ class EncryptedEnvelope(Envelope):
         self._reported: Counter[str] = Counter()
         self._reported_at: dict[str, float] = {}
         self._unknown_keys = 0
+        # These have an unknown key and a source outside the nodelist. They are logged separately from other drops.
         self._foreign_datagrams = 0
-        """Number of datagrams received from other clusters: their key is unknown and their source is not in the
-        nodelist. They are logged separately from other drops.
-        """
+        """Number of datagrams received from other clusters."""
         self._watching = False
         self._configure(configuration)
 
@@ -141,20 +140,16 @@ class EncryptedEnvelope(Envelope):
         self.admission.digest = digest
 
     def version_changed(self) -> None:
-        """Announce this node again after its configuration version has changed.
-
-        Nodes that rejected the old version would otherwise ignore it until their next retry.
-        """
+        """After a configuration change, restart the encryption handshake if other nodes have rejected this node."""
+        # They may accept the new version, but would otherwise ignore this node until their next retry.
         if self.refusals:
             self.refusals.clear()
             self.start(self._context.now)
 
     def open(self, data: bytes, source: str, now: float) -> Datagram | None:
-        """Decrypt a datagram and return the packet and its sender; None if it is dropped or is a control message.
-
-        The sender is authenticated, so the source address is not checked. A copy that arrives first from another
-        address must be accepted: if it were dropped, the original would be dropped too, as a replay.
-        """
+        """Decrypt a datagram and return the packet and its sender; None if it is dropped or is a control message."""
+        # The sender is authenticated, so the source address is not checked. A check would do harm if a copy arrived
+        # first from another address: the copy would fail the check, and the original would be dropped as a replay.
         several = self.networks.several
         if several and self.networks.is_copy(data, now):
             return None
@@ -191,15 +186,15 @@ class EncryptedEnvelope(Envelope):
         self._send(None)
 
     def left(self, nodeid: NodeId) -> None:
-        """Discard the encryption session of a node that left cleanly, so that the node can restart without waiting
-        for the session to time out.
-        """
+        """Discard the encryption session of a node that has left the ring cleanly."""
+        # If that node restarts, it then need not wait for its old session to time out.
         self.seal.forget(nodeid)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
         """Send an encrypted control message directly to a node, and return whether it was sent.
 
-        It is sent only to nodes that have passed the handshake or that are allowed to download a newer configuration.
+        The receiver must have passed the encryption handshake, or be an outdated node that may download this node's
+        configuration.
         """
         sent = self.seal.send_control(nodeid, body)
         self._send(None)

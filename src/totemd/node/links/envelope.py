@@ -67,15 +67,13 @@ class Envelope:
         return replace(totem, netmtu_bytes=totem.netmtu_bytes - self.overhead_bytes)
 
     def network(self, single_link: Network) -> Network:
-        """Return the object that supplies link status to corosync-cfgtool. Transports other than knet return the
-        fallback `single_link`.
-        """
+        """Return the object that supplies link status to corosync-cfgtool; by default, the argument `single_link`."""
         return single_link
 
     def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
-        """Give the transport access to the ring, the multicast layer and the cfg service, which it needs to change
-        encryption keys. They do not exist yet when the transport is created.
-        """
+        """Give the transport references to the ring, the multicast layer and the cfg service."""
+        # The transport needs them to change encryption keys. They are created after it, so the constructor cannot take
+        # them.
 
     def publish_defaults(self, cmap: Cmap, token_ms: int) -> None:
         """Publish default knet settings in the cmap, as corosync does even on other transports."""
@@ -127,8 +125,9 @@ class Envelope:
         """Tell the transport that a new version of the cluster's replicated configuration is active."""
 
     def key_found(self, settings: KnetSettings, now: float) -> list[Datagram]:
-        """Apply a knet key that was reread from disk, and return the previously undecryptable datagrams that it
-        decrypts. Other transports do nothing.
+        """Apply a knet key that was reread from disk. Transports other than knet do nothing.
+
+        Return the buffered datagrams that could not be decrypted without this key.
         """
         return []
 
@@ -139,9 +138,8 @@ class Envelope:
         return None
 
     def reaches(self, nodeid: NodeId, link_numbers: Collection[int]) -> bool:
-        """Return whether a member is reachable over at least one of the links in `link_numbers`. An unencrypted ring
-        uses only its first link and always returns True.
-        """
+        """Return whether a member is reachable over at least one of the links in `link_numbers`."""
+        # An unencrypted ring uses only its first link and does not monitor it, so every member counts as reachable.
         return True
 
     def statistics(self) -> Mapping[str, int] | None:

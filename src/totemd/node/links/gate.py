@@ -1,10 +1,11 @@
 """The input filter in front of the ring: validates datagrams and counts those it drops.
 
-An unencrypted ring is not authenticated, so the filter stops accidents and foreign nodes, not attackers with a listed
-address. A datagram must come from an address in the nodelist, be a valid packet, name only listed nodes, and claim to
-be from the node that owns its source address (in an encrypted ring: from the authenticated sender). An unlisted node
-could never be sent the token, as nobody knows its address, so admitting it would keep the whole ring from forming
-(protocol/, chapter "Membership").
+A datagram must be a valid packet and come from an address in the nodelist. The sender that it names must own that
+address or, in an encrypted ring, be the authenticated sender. Without encryption, these checks stop accidents and
+foreign nodes, but not an attacker who uses a listed address.
+
+A packet may also name only nodes from the nodelist. An unlisted node has no known address, so the token could not be
+sent to it, and a ring that included it could never form (protocol/, chapter "Membership").
 """
 
 from collections import Counter
@@ -27,15 +28,13 @@ forwarded them.
 _WITH_NODELIST = (Join, MergeDetect)
 """The packet types to which a sender may append its nodelist: join and merge detect."""
 
+# Duplicated here so that an unencrypted ring need not import the encryption package.
 SEALED = b"tSD\x01"
-"""The magic bytes that start every encrypted datagram. The constant is duplicated here so that an unencrypted ring
-need not import the encryption package.
-"""
+"""The magic bytes that start every encrypted datagram."""
 
+# These drops are only counted. The difference between the nodelists is logged instead.
 KEPT_OUT = "node is kept out while the nodelists differ"
-"""The reason counted for packets that are dropped because the nodes' nodelists disagree about their sender. The
-disagreement is logged, not each drop.
-"""
+"""The drop reason for packets from a sender that some nodes have in their nodelist and others do not."""
 
 
 def _no_node(sender: Sender) -> NodeId | None:
@@ -49,22 +48,20 @@ class Gate:
 
     def __init__(self, nodeid: NodeId, configuration: Configuration) -> None:
         self.dropped: Counter[str] = Counter()
+        # Includes nodes outside the ring.
         self.known: dict[str, NodeId] = {}
-        """Node ids by address, from this node's nodelist and from those that other nodes have announced. It includes
-        nodes outside the ring.
-        """
+        """The node id for each address in this node's nodelist or in a nodelist received from another node."""
         self.on_nodelist: Callable[[NodeId, bytes], None] = _ignore
         """Callback for a nodelist that another node appended to a packet. The callback may change whose packets are
         accepted.
         """
+        # Called only for senders that some other known nodelist has.
         self.on_kept_out: Callable[[NodeId], None] = _ignore
-        """Callback for a packet that is dropped because its sender is in some nodelists but not in the one that the
-        ring uses.
-        """
+        """Callback for a packet that is dropped because the nodelist in effect for the ring omits its sender."""
+        # The message is dropped afterwards. But this node may have leased its vote to the removed node, and the message
+        # can end that lease.
         self.on_unlisted_join: Callable[[Join], None] = _ignore
-        """Callback for a join or leave message from a node that was removed from the nodelist. The message is then
-        dropped, but first it may free this node's vote from a lease that the removed node held.
-        """
+        """Callback for a join or leave message from a node that was removed from the nodelist."""
         self.on_beat: Callable[[Beat], None] = _ignore
         """Callback for received link quality probes, the periodic packets that measure loss and latency between
         members.
@@ -75,18 +72,15 @@ class Gate:
         self._me = nodeid
         self._senders: dict[Sender, NodeId] = {}
         """Maps the address and the id of each node in the nodelist to its node id."""
+        # Keyed by both address and id. Covers the nodelist, and removed nodes that are still ring members.
         self._accepted: dict[Sender, NodeId] = {}
-        """Maps each sender (address or id) whose packets are accepted to its node id. It covers the nodelist, and
-        removed nodes that are still ring members.
-        """
+        """The node id of each sender whose packets are accepted."""
         self.configure(configuration)
 
     def configure(self, configuration: Configuration, members: Collection[NodeId] = ()) -> None:
-        """Accept packets from the nodes of a new nodelist.
-
-        Current ring `members` that it omits stay accepted until the next ring forms, so that the current ring ends
-        cleanly. Only their join messages are rejected at once.
-        """
+        """Update the packet filter for a new nodelist. `members` are the current ring's members."""
+        # Packets from members that the new list omits stay accepted until the next ring forms, so that the current ring
+        # ends cleanly. Only their join messages are rejected at once.
         senders: dict[Sender, NodeId] = {}
         for node in configuration.nodes:
             senders[node.address] = senders[node.nodeid] = node.nodeid
@@ -119,12 +113,12 @@ class Gate:
         self._listed = frozenset(senders.values())
 
     def admit(self, data: bytes, sender: Sender) -> Packet | None:
-        """Decode and validate a datagram, and return the packet for the ring protocol. Raise BadPacket if it is
-        rejected.
+        """Decode and validate a datagram. Raise BadPacket if it is rejected.
 
-        Return None for this node's own multicasts, and for link quality probes and unordered unicasts, which go to
-        callbacks. Also return None while the filter is set to ignore all input.
+        Return the decoded packet, or None if the ring protocol has nothing to process.
         """
+        # None results from this node's own multicasts, from link quality probes and unordered unicasts (which go to
+        # callbacks), and from any input while the gate is shut.
         if self._shut:
             return None
         node = self.node_of(sender)
@@ -171,8 +165,8 @@ class Gate:
         return sender if sender in self.known.values() else None
 
     def _without_unlisted(self, join: Join) -> Join:
-        """Return a copy of a join message without the nodes that this node does not allow in its ring. The sender
-        learns of their exclusion from this node's own joins."""
+        """Return a copy of a join message without the nodes that this node does not allow in its ring."""
+        # The sender needs no reply: this node's own joins show which nodes it excludes.
         if self._may_join.issuperset(join.proc_list) and self._may_join.issuperset(join.failed_list):
             return join
         proc = tuple(nodeid for nodeid in join.proc_list if nodeid in self._may_join)
@@ -225,7 +219,8 @@ class Gate:
         if unlisted:
             raise BadPacket(
                 "names a node that is not in the nodelist",
-                f"the packet lists node {unlisted[0]}: add it to the nodelist here, or remove it from the sender's",
+                f"the packet lists node {unlisted[0]}, which is unknown to this node; "
+                "use the same nodelist on this node and on the sender",
             )
 
 

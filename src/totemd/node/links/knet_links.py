@@ -1,7 +1,7 @@
 """The knet transport layer, between the sockets of a node's links and the rest of the node.
 
-corosync nodes consider a link up only after several seconds. The ring therefore starts only when the other nodes are
-reachable; otherwise it would first form alone and then again.
+At startup, this layer delays forming a ring until the other nodes are reachable. corosync nodes take several seconds to
+consider a link up, so without the delay this node would first form a needless ring of its own.
 """
 
 from collections import deque
@@ -50,8 +50,9 @@ LOOK_FOR_KEY_MAX_S: Final = 60.0
 
 
 class KnetMaker(Protocol):
-    """Factory for a node's knet protocol instance (`Knet`). The daemon's IO layer chooses the key and the random
-    source."""
+    """Type of the factory function that creates a node's knet protocol instance."""
+
+    # The daemon's IO layer supplies the factory, and so chooses the key and the random source.
 
     def __call__(self, nodeid: NodeId, changed: Callable[[Link], None]) -> Knet: ...
 
@@ -84,10 +85,10 @@ class KnetLinks(Envelope):
         self._undecryptable: deque[tuple[bytes, str, int]] = deque(maxlen=UNDECRYPTABLE_MAX)
         self._suspects: set[str] = set()
         """Addresses whose datagrams could not be decrypted even after rereading the key."""
+        # An address is added if its datagrams are still undecryptable after two rereads of the key file. If a key
+        # change were in progress, those rereads would have found the new key.
         self._other_protection: set[str] = set()
-        """Addresses of nodes that use a different key or cipher. An address is added if its datagrams are still
-        undecryptable after two rereads of the key file, which rules out a key change in progress.
-        """
+        """The addresses of nodes that use a different key or cipher from this node."""
         self._reread_key_at = -inf
         self._reread_interval_s = LOOK_FOR_KEY_S
 
@@ -101,7 +102,7 @@ class KnetLinks(Envelope):
         cfg.on_crypto_reconfig = self.rekeying.ordered
 
     def publish_defaults(self, cmap: Cmap, token_ms: int) -> None:
-        """Publish no knet defaults in the cmap: on knet, the configuration supplies the actual values."""
+        """Do nothing: with the knet transport, the cmap gets the configured knet settings instead of defaults."""
 
     def add_statistics(self, statistics: Statistics) -> None:
         self.links_changed = KnetSource(self.knet, statistics).links_changed

@@ -57,7 +57,6 @@ class KnetNetwork:
 
 
 def _scoped(address: str) -> str:
-    """Format an address for link status output. IPv6 addresses get the suffix "%2" whatever their interface, because
-    corosync's tools print them that way.
-    """
+    """Format an address as corosync's tools print it in the link status."""
+    # Those tools show IPv6 addresses with the suffix "%2", whatever the interface.
     return f"{address}%2" if ":" in address and "%" not in address else address

@@ -63,11 +63,9 @@ class KnetSource:
         return self._entry(kind, read(self._knet, link))
 
     def _entry(self, kind: CmapType, value: int) -> CmapEntry:
-        """Build the cmap entry for a statistics value.
-
-        A minimum such as latency_min is the largest integer until it has a sample. Once the statistics have been
-        cleared, that placeholder is shown as 0, as in corosync.
-        """
+        """Build the cmap entry for a knet statistics value."""
+        # A minimum such as latency_min holds the largest integer until its first sample. Once the statistics have been
+        # cleared, corosync shows that placeholder as 0.
         return CmapEntry(kind, 0 if self._cleared and value in (_U32_MAX, _U64_MAX) else value)
 
     def clear(self) -> None:
@@ -136,9 +134,7 @@ def _received(link: Link) -> dict[str, int]:
 
 
 def _protected(knet: Knet, counts: Callable[[Link], dict[str, int]]) -> int:
-    """Return the value of tx_crypt_packets or rx_crypt_packets: the sum of `counts` over all links if knet uses a
-    key, otherwise 0.
-    """
+    """Return the number of packets that knet has encrypted or decrypted, summed over all links; 0 without a key."""
     if not knet.is_protected:
         return 0
     return sum(sum(counts(link).values()) for peer in knet.others() for link in peer.links.values())

@@ -14,17 +14,17 @@ if TYPE_CHECKING:
 LinkChanged: TypeAlias = Callable[["Link", Collection["Link"]], None]
 """Type of the callback for a link that went up or down. It receives that link, and all links to the same peer."""
 
+# The warning's nodes are this node, then the peers that the link no longer reaches.
 LINK_DOWN: Final = "link down"
-"""Identifier of the status warning that a link is down. The warning lists this node first, then the peers that the
-link no longer reaches.
-"""
+"""Identifier of the status warning that a link is down."""
 
 
 def report_link_change(
     context: NodeContext, record: LinkChanged, subsystem: str, link: "Link", links: "Collection[Link]"
 ) -> None:
-    """Log that a link went up or down and record it in the cluster history, unless that was already done. `links`
-    are all links to the same peer.
+    """Report in the log and the cluster history that a link went up or down. Each change is reported only once.
+
+    `links` are all links to the same peer.
     """
     if link.is_told == link.up:
         return
@@ -40,8 +40,9 @@ def report_link_change(
 
 
 def link_map(number: int, address: str, link: "Link | None" = None, now: float = 0.0) -> dict[str, object]:
-    """Return the status of one link as a dict: up or down, latency, loss and MTU. If `link` is None, describe this
-    node's own address, which is always up.
+    """Return the status of one link as a dict: up or down, latency, loss and MTU.
+
+    `link` is None for the local node's own entry, which is always reported as up.
     """
     up = link is None or link.up
     return {
@@ -59,9 +60,9 @@ def link_map(number: int, address: str, link: "Link | None" = None, now: float =
 def down_warnings(me: NodeId, ways: "Iterable[Collection[Link]]") -> Iterator[RingWarning]:
     """Yield warnings for links that are down although another link to the same peer is up.
 
-    `ways` has one collection of links per peer. Failures with the same link number and reason share one warning,
-    because one cable may cause them all.
+    `ways` holds the links, grouped by peer.
     """
+    # Failures with the same link number and reason share one warning, because one cable may cause them all.
     down: dict[tuple[int, str], list[Link]] = {}
     for links in ways:
         for link in links:

@@ -16,17 +16,14 @@ from totemd.node.links.gate import Gate
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.ring import Ring
 
+# Must be above the 10 rotations that a retransmission may take, and below the 30 after which an idle ring holds its
+# token.
 ROTATIONS: Final = 25
-"""The cap on totem.fail_recv_const, in token rotations, while the interface MTU is too small.
+"""The upper limit for totem.fail_recv_const, in token rotations, while this node's interface MTU is too small."""
 
-It is above the 10 rotations that a retransmission may take, and below the 30 after which the token of an idle ring is
-held.
-"""
-
+# The delay doubles after each attempt, because attempts disturb the other nodes.
 RETRY_S: Final = 60.0
-"""Initial delay before this node tries to rejoin a ring that it left because its MTU is too small. The delay doubles
-each time, because retries disturb the other nodes.
-"""
+"""Initial delay before this node tries to rejoin a ring that it left because its MTU is too small."""
 RETRY_MAX_S: Final = 3600.0
 """Maximum delay between attempts to rejoin the ring after this node left it because its MTU is too small."""
 
@@ -65,11 +62,11 @@ class MtuExclusion:
         return replace(parameters, fail_recv_const_rotations=rotations)
 
     def ring_formed(self) -> None:
-        """Start staying away from the other nodes if this node's too small MTU has just caused a "failed to receive"
-        error.
+        """Isolate this node for a while if it has just dropped out of the ring because its MTU is too small.
 
-        Call this for every new ring. After that error the node is alone in its new ring, and has sent no packet yet.
+        Call this for every new ring.
         """
+        # After a "failed to receive" error the node is alone in its new ring, and has sent no packet in it yet.
         core = self._ring.core
         failures, self._failures = self._failures, core.membership.failures_to_receive
         if core.membership.failures_to_receive == failures or not self._too_small or len(core.membership.memb) > 1:

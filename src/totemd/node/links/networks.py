@@ -28,10 +28,9 @@ PONG: Final = 0x51
 """The type byte of the reply to a ping that tests one of the redundant networks."""
 _BODY: Final = Struct("<BBd")
 
+# Up to twice as many are kept, because old headers are discarded in batches.
 COPIES_MAX: Final = 4096
-"""Number of recent datagram headers to remember for detecting duplicates from redundant networks. Up to twice as
-many are kept, because they are discarded in batches.
-"""
+"""Number of recent datagram headers to remember for detecting duplicates from redundant networks."""
 
 
 class MulticastTarget:
@@ -109,8 +108,9 @@ class Networks:
         self._opened.add(data[:HEADER_SIZE])
 
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
-        """Check whether an outgoing packet indicates loss, as a retransmitted token does, and if so use all
-        networks. Call this before sending each packet.
+        """Inspect an outgoing packet for signs of packet loss, such as a retransmitted token.
+
+        If loss is suspected, traffic temporarily uses all networks. Call this before sending each packet.
         """
         self._watch.sends(packet, nodeid, now)
 

@@ -24,23 +24,18 @@ from totemd.wire.packets import FEATURE_BEATS, NOT_KNOWN, Beat, encode_beat
 
 BEAT_S: Final = 2.0
 """Minimum interval at which each member sends the probe packets that measure loss and latency."""
+# Each member multiplies this by the number of other members to get its own sending interval. That limits the wake-ups
+# of an idle daemon in a large ring.
 HEARD_S: Final = 1.0
-"""Seconds of link quality probe interval per other ring member.
-
-Scaling the interval with the ring size means that a node receives about one probe per second at most, which limits
-wake-ups of an idle daemon.
-"""
+"""The target interval, in seconds, between the link quality probes that arrive at one node."""
 
 SAMPLES_MIN: Final = 10
 """Number of link quality probes needed from a peer before its packet loss is estimated."""
+# This many probes take a minute, or longer in large rings.
 WINDOW: Final = 30
-"""Approximate number of link quality probes over which loss and latency are averaged. They span a minute, or more in
-large rings.
-"""
+"""Approximate number of link quality probes over which loss and latency are averaged."""
 SENT_MAX: Final = 8
-"""Number of recent link quality probes whose send time this node remembers, to compute the round-trip time when a
-peer acknowledges one.
-"""
+"""Number of recent link quality probes whose send time is kept for measuring round-trip times."""
 REORDER_MAX: Final = 5
 """The largest backward step in the sequence numbers of a peer's link quality probes that counts as reordering. A
 larger step means that the peer has restarted.
@@ -101,10 +96,9 @@ class LinkQuality:
         """The ring members with which link quality probes are exchanged. Empty if any member does not support these
         probes.
         """
+        # Kept when a node leaves the ring: it will return over the same cabling, so the measurements still apply.
         self._peers: dict[NodeId, _Peer] = {}
-        """The loss and latency measurements for each other node. They are kept when a node leaves the ring, because
-        it will return over the same cabling.
-        """
+        """The packet loss and latency measurements for each other node."""
         self._number = 0
         self._sent: dict[int, float] = {}
         self._ring.core.membership.announce(FEATURE_BEATS)
@@ -195,11 +189,9 @@ class LinkQuality:
         }
 
     def losses(self) -> dict[Way, float]:
-        """Return the fraction of packets lost for each measured (sender, receiver) pair.
-
-        If a member does not support totemd's link quality probes, the result comes from the transport's pings and
-        covers only this node's links.
-        """
+        """Return the fraction of packets lost for each measured (sender, receiver) pair."""
+        # If any member does not support link quality probes, the transport's pings are used instead. They cover only
+        # this node's own links.
         if not self._members:
             return self._losses_of_links()
         me, found = self._context.nodeid, {}

@@ -1,11 +1,11 @@
-"""Online change of the key, cipher or hash on knet (protocol/, chapter "knet", section "Another key").
+"""Changes knet's key, cipher or hash while the ring runs (protocol/, chapter "knet", section "Another key").
 
-After reloading its file, each node accepts both the old and the new key and announces that. When all members have done
-so, it sends with the new key, announces the switch, and drops the old key once that announcement is delivered.
+After a reload, each node accepts both the old and the new key, and announces that it is ready. When all members are
+ready, the node sends with the new key and announces the switch. It drops the old key once the ring has delivered that
+second announcement.
 
-corosync nodes reread their files as soon as they hear of a reload and switch within a millisecond, without waiting for
-others. A datagram with an unknown key therefore makes a node reread its own files, and a node that receives the new key
-from a corosync node switches too.
+corosync nodes do not wait for the others: they switch within a millisecond of hearing of a reload. To keep up, a totemd
+node rereads its key when it cannot decrypt a datagram. It also switches as soon as a corosync member uses the new key.
 """
 
 from collections.abc import Callable
@@ -50,14 +50,13 @@ class Rekeying:
         self._changing = self._withdraws = False
         self._ready: dict[NodeId, int] = {}
         """The fingerprint of the key that each member is ready to accept."""
+        # Matters only if this node switched keys before the others did.
         self._answered = False
-        """Whether this node, having switched keys before the other members, has told them so since the last
-        membership change.
-        """
+        """Whether this node has told the other members in the current ring that it already uses the new key."""
 
     def want(self, protection: Protection) -> None:
-        """Start switching to the cipher, hash and key in `protection`. They were read from disk, after a reload or
-        because another node already uses them."""
+        """Start switching knet to the new cipher, hash and key in `protection`."""
+        # Called after a reload, and after the key was reread because another node already uses a new one.
         self._wanted = protection
         if not self._changing:
             self._begin()
@@ -76,9 +75,8 @@ class Rekeying:
         self._announce(ACTIVATE)
 
     def _peer_switched(self, nodeid: NodeId) -> None:
-        """Handle a datagram that a peer encrypted with the new key. If that peer is a member that runs corosync,
-        switch to the new key at once, because corosync soon drops the old one.
-        """
+        """Switch to the new knet key at once if the peer that has started using it is a member that runs corosync."""
+        # corosync stops accepting the old key soon after it switches.
         is_corosync = not self._ring.core.membership.features.get(nodeid)
         if is_corosync and self._context.in_ring(nodeid):
             self._use_next()
@@ -132,7 +130,7 @@ class Rekeying:
             self._reread_key()
 
     def _switch_if_ready(self) -> None:
-        """Switch to the new key if all members are ready."""
+        """Switch to the new knet key if all members have announced that they accept it."""
         context = self._context
         mark = _fingerprint(self._next)
         if context.synchronizing or context.membership is None or self._ready.get(context.nodeid) != mark:

@@ -13,9 +13,9 @@ from totemd.node.nodelist.report import RingWarning
 PERIOD_S: Final = 3600.0
 HEARD_S: Final = 60.0
 """How long the status warning about packets from a foreign sender remains after its last packet."""
+# Drops for further pairs are only counted.
 KNOWN_MAX: Final = 256
-"""Maximum number of (source address, drop reason) pairs tracked per hour. Drops for further pairs are counted, but not
-logged by source."""
+"""Maximum number of (source address, reason) pairs for which dropped datagrams are logged per hour."""
 
 OTHER_KEY: Final = "sealed with a key that this node does not have"
 OTHER_PROTECTION: Final = "not protected as this node's packets are"
@@ -81,8 +81,8 @@ class UnlistedPeers:
         return found
 
     def _is_explained(self, source: str) -> bool:
-        """Return whether undecryptable packets from this address need no warning, because they come from a ring member
-        or from a node that has rejected this node."""
+        """Return whether to suppress the warning about undecryptable packets from this address."""
+        # No warning is needed for a ring member, or for a node that has told this node why it is rejected.
         return any(self._context.in_ring(nodeid) or self._is_rejected_by(nodeid) for nodeid in self._listed([source]))
 
     def _listed(self, sources: list[str]) -> tuple[NodeId, ...]:

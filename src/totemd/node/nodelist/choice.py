@@ -10,13 +10,12 @@ from totemd.wire.nodelists import Nodelist, StatedNode
 
 
 def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[StatedNode, ...]:
-    """Return the nodes that node `me` may form a ring with, given the nodelist that each node has announced.
+    """Return the sorted ids of the nodes that node `me` may form a ring with, given each node's nodelist.
 
-    The lists are ranked by quorum, version and votes, and the best one applies to all nodes in it. The nodes that it
-    omits repeat the choice among their own lists, so they can still form their own ring.
-
-    `me` must be in its own nodelist. The result includes `me` and is sorted by node id.
+    `me` must be in its own nodelist, and is always part of the result.
     """
+    # The lists are ranked by quorum, version and votes, and the best one applies to all nodes in it. The nodes that it
+    # omits repeat the choice among their own lists, so that they can still form a ring of their own.
     taken: set[NodeId] = set()
     left = dict(stated)
     while True:
@@ -31,8 +30,9 @@ def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[Stat
 
 
 def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
-    """Return the highest-ranked of the announced nodelists: prefer that of a quorate ring, then the newest version,
-    then the one whose announcers have the most votes, then the longest."""
+    """Return the nodelist that takes precedence among those that the nodes have announced."""
+    # Prefer the list of a quorate ring, then the newest version, then the list whose announcers have the most votes,
+    # then the longest.
     support: dict[tuple[NodeId, ...], int] = {}
     for nodeid, nodelist in stated.items():
         votes = next((node.votes for node in nodelist.nodes if node.nodeid == nodeid), 0)
@@ -46,11 +46,9 @@ def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
 
 
 def _rejecting_nodes(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
-    """Return the nodes that cannot join the proposed ring `group` because their own nodelist names none of its other
-    nodes, whose packets they would drop.
-
-    Only nodes that have announced a nodelist are considered.
-    """
+    """Return the nodes of the proposed ring `group` whose own nodelist contains no other node of that ring."""
+    # Such a node would drop the others' packets, so it cannot join them. Only nodes that have announced a nodelist are
+    # considered.
     announcers = {nodeid for nodeid in group if nodeid in stated}
     return {
         nodeid

@@ -1,8 +1,9 @@
-"""The active nodelist: which nodes may be in the ring while the members' files differ (protocol/, chapter "Nodelists").
+"""Decides which nodes may be in the ring when the nodelists in the nodes' corosync.conf files differ.
 
-Each node appends its nodelist to its joins, and multicasts it to the ring after a reload. While all lists agree, the
-file's nodelist is active and this module has no visible effect. A quorate ring keeps its current nodes until its
-members agree on another list. Without a quorate ring, one announced list is chosen and followed by all nodes in it.
+Each node appends its nodelist to its join messages, and multicasts it to the ring after a reload. While all lists are
+equal, this module has no visible effect. If they differ, a quorate ring keeps its current list until its members agree
+on another. If no ring is quorate, the nodes rank the announced lists, and the best list applies to every node that it
+names (protocol/, chapter "Nodelists").
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -56,22 +57,18 @@ timeout.
 NOTIFY_INTERVAL_S: Final = 1.0
 """Minimum interval between packets that send this ring's nodelist to an excluded node."""
 
+# Used to check whether a nodelist still fits into the packet.
 JOIN_OVERHEAD_BYTES: Final = 160
-"""Bytes reserved for the fixed part of a join message, including the UDP and IP headers, when checking whether a
-nodelist fits into the packet.
-"""
+"""Bytes reserved for the fixed part of a join message, including the UDP and IP headers."""
 
+# Gives all members of a new ring time to announce their lists.
 REPORT_AFTER_S: Final = 1.0
-"""Delay before differences between the members' nodelists are logged, so that all members of a new ring can announce
-theirs first.
-"""
+"""Delay before differences between the members' nodelists are logged."""
 
+# In this time all members learn of the removal. The removed node also releases its quorum lease, so the others need not
+# wait for that lease to expire.
 REMOVAL_DELAY_S: Final = 0.1
-"""Delay between removing a member from the nodelist and forming a ring without it.
-
-In this time all members learn of the removal, and the removed node releases its quorum lease so that the others need
-not wait for it to expire.
-"""
+"""Delay between removing a member from the nodelist and forming a ring without it."""
 
 _REPORT: Final = "nodelists report"
 _EXPIRY: Final = "nodelists stated"
@@ -92,9 +89,8 @@ def announced_nodelist(configuration: Configuration) -> Nodelist:
 
 
 def _digest(nodes: list[NodeEntry], quorum: QuorumSettings) -> bytes:
-    """Return a hash of the votes and quorum options, which must match on all nodes (rule [LST-1] of the
-    specification).
-    """
+    """Return a hash of the votes and quorum options, which must match on all nodes."""
+    # See rule [LST-1] of the specification.
     numbers = {
         "expected_votes": quorum.expected_votes,
         "two_node": quorum.two_node,
@@ -139,20 +135,16 @@ class Nodelists:
         """This node's configuration, with its nodelist replaced by the nodes that are currently allowed in the ring."""
         self._announced: dict[NodeId, tuple[Nodelist, float]] = {}
         """The latest nodelist that each node sent with a join or merge detect message, and its time of arrival."""
+        # Kept to skip decoding when the same list arrives again.
         self._raw: dict[NodeId, bytes] = {}
-        """The encoded bytes of the latest nodelist received from each node, kept to skip decoding when the same list
-        arrives again.
-        """
+        """The encoded bytes of the latest nodelist received from each node."""
         self._differing: set[NodeId] = set()
         """The nodes that have announced a nodelist or transport different from this node's."""
         self._member_lists: dict[NodeId, Nodelist] = {}
-        """The nodelist in each member's corosync.conf, for the members that have multicast theirs since the last
-        membership change.
-        """
+        """The nodelists that the members have multicast since the last membership change, by node id."""
+        # Not updated from the joins of quorate nodes, which carry their ring's agreed list instead of their file's.
         self._files: dict[NodeId, Nodelist] = {}
-        """The nodelist in each node's corosync.conf, if known. Join messages from quorate nodes do not update it,
-        because they carry their ring's agreed list instead.
-        """
+        """The nodelist in each node's corosync.conf, if known."""
         self._unsupported: set[NodeId] = set()
         """The nodes that do not exchange nodelists, such as those that run corosync. They are recognized by join
         messages without a nodelist.
@@ -160,10 +152,9 @@ class Nodelists:
         self._ring_nodes: tuple[StatedNode, ...] = ()
         """The nodelist that the current ring has agreed on. It includes listed nodes that are not members now."""
         self._members: tuple[NodeId, ...] = ()
+        # Cleared once this node shares a ring with any of those nodes.
         self._excluded_by: tuple[NodeId, ...] = ()
-        """The nodelist (as ids) of another, quorate ring that does not list this node; empty if there is none. It is
-        cleared once this node shares a ring with any of those nodes.
-        """
+        """The node ids in the nodelist of a quorate ring that excludes this node; empty if there is no such ring."""
         self._must_confirm = False
         self._confirmed: dict[NodeId, bytes] = {}
         """The hash of each node's nodelist and quorum options, as last received from that node."""
@@ -266,10 +257,8 @@ class Nodelists:
         # Otherwise, options that relaxed quorum must end when the new options apply, and no earlier.
 
     def ring_begins(self, members: tuple[NodeId, ...]) -> None:
-        """Restart the exchange of nodelists between members after a membership change.
-
-        The lists of departed members can expire from now on, even if the new ring is slow to synchronize.
-        """
+        """Restart the exchange of nodelists between members after a membership change."""
+        # Forget departed members now, so that their lists can expire even if the new ring is slow to synchronize.
         self._members = tuple(member for member in self._members if member in members)
         self._member_lists = {}
         self._ring_list_adopted = self._unsent_ring_list = self._own_list_sent = False
@@ -303,9 +292,9 @@ class Nodelists:
         self._update_agreement()
 
     def unlisted_votes(self, members: tuple[NodeId, ...]) -> int:
-        """Return the total votes of nodes that are missing from this node's corosync.conf but are in the ring or in
-        another member's file. Those votes could help another partition reach a majority.
-        """
+        """Return the total votes of the nodes that are known to exist but are missing from the local corosync.conf."""
+        # Such nodes are in the ring, or in another member's file. Their votes matter because they could help another
+        # partition reach a majority.
         own = {node.nodeid for node in self._configuration.nodes}
         if self._managed or not own:
             return 0
@@ -330,9 +319,8 @@ class Nodelists:
         return not (self._unsent or self._unsent_ring_list)
 
     def refused(self, nodeid: NodeId) -> None:
-        """Answer a dropped packet from a node that the ring's nodelist omits: send it that nodelist, so that it
-        stops trying to join.
-        """
+        """Send the ring's nodelist to a node that is not on it, so that the node stops trying to join."""
+        # Called when a packet from that node has been dropped.
         now = self._context.now
         stated = self._announced.get(nodeid)
         if stated is not None and stated[0].transport != self._own.transport:
@@ -353,8 +341,8 @@ class Nodelists:
     # --- status
 
     def warnings(self) -> list[RingWarning]:
-        """Return status warnings about nodes whose nodelist or transport differs, and about quorum options that are
-        suspended until all nodes agree.
+        """Return status warnings about nodes whose nodelist, transport or quorum options may differ from this
+        node's.
         """
         found = [RingWarning("nodelist", (each.nodeid,), str(each)) for each in self._differences()]
         if self._excluded_by:
@@ -375,9 +363,8 @@ class Nodelists:
 
     @property
     def _relaxing_option(self) -> str:
-        """The name of the configured option that allows quorum without a majority: "auto_tie_breaker", "two_node",
-        or "" for neither. It takes effect only if all nodes agree on it.
-        """
+        """The configured option that allows quorum without a majority: "auto_tie_breaker", "two_node" or "" (none)."""
+        # The option takes effect only if all nodes agree on it.
         quorum = self._configuration.quorum
         if quorum.tie_breaker is not TieBreaker.NONE:
             return "auto_tie_breaker"
@@ -415,9 +402,8 @@ class Nodelists:
         return nodelist.transport != self._own.transport or nodelist.nodes != self._own.nodes
 
     def _announce(self) -> None:
-        """Multicast this node's nodelist to the ring. Like the other members, this node acts on the list only when
-        it is delivered.
-        """
+        """Multicast this node's nodelist to the ring."""
+        # Like the other members, this node acts on the list only when the ring delivers it.
         if len(self._members) > 1:
             self._unsent = self._own_list_sent = True
             self.retry_pending()
@@ -435,9 +421,8 @@ class Nodelists:
             self._files[nodeid] = nodelist
 
     def _answer(self) -> None:
-        """Multicast this node's nodelist in reply to another member's, unless it was already sent in this ring. The
-        members need each other's nodelists to decide which nodes may join.
-        """
+        """Multicast this node's nodelist in reply to another member's, at most once per ring."""
+        # The members need each other's nodelists to decide which nodes may join.
         if not self._own_list_sent:
             self._announce()
 
@@ -460,9 +445,8 @@ class Nodelists:
             self._answer()
 
     def _adopt_ring_list(self, nodelist: Nodelist) -> None:
-        """Adopt the nodelist that a member proposes for the whole ring, unless one was already adopted in this ring.
-        Total order ensures that all members adopt the same proposal.
-        """
+        """Adopt the nodelist that a member proposes for the whole ring. Only the first proposal in a ring counts."""
+        # Proposals arrive in total order, so all members adopt the same one.
         if not self._ring_list_adopted:
             self._ring_list_adopted = True
             self._ring_nodes = nodelist.nodes
@@ -474,9 +458,8 @@ class Nodelists:
         return bool(self._ring_nodes) and self._has_quorum()
 
     def _follow_members(self) -> None:
-        """Update the ring's agreed nodelist from the members' corosync.conf files. A node is added once all members
-        list it, and dropped once no member but itself lists it.
-        """
+        """Update the ring's agreed nodelist from the members' corosync.conf files."""
+        # A node is added once all members list it. It is dropped once no other member lists it.
         ring = {node.nodeid: node for node in self._ring_nodes}
         lists = {member: self._member_lists.get(member) for member in self._members}
         stated = {node.nodeid: node for nodelist in lists.values() if nodelist is not None for node in nodelist.nodes}
@@ -497,10 +480,8 @@ class Nodelists:
             self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
     def _can_spare(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
-        """Return whether a node that was deleted from the members' configuration files can be dropped from the
-        ring's nodelist. A current member is dropped only if the other members hold a majority of the remaining
-        votes.
-        """
+        """Return whether a node that was deleted from corosync.conf can safely be dropped from the ring's nodelist."""
+        # A current member is dropped only if the other members hold a majority of the remaining votes.
         left = {other: node.votes for other, node in ring.items() if other != nodeid}
         if nodeid not in self._members:
             return True
@@ -582,8 +563,8 @@ class Nodelists:
     def apply(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
         """Put the nodelist of `configuration` into effect in the packet filter, the transport and the ring.
 
-        `before` is the previous configuration. Packets from removed members are accepted until the current ring ends,
-        unless `at_once` is set.
+        `before` is the previous configuration. With `at_once`, packets from removed members are dropped immediately.
+        Otherwise they are accepted until the next ring forms.
         """
         listed = {node.nodeid for node in configuration.nodes}
         removed = {node.nodeid for node in before.nodes} - listed

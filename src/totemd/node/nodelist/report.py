@@ -74,23 +74,25 @@ def transport_warning(nodeid: NodeId, theirs: str, own: str) -> RingWarning:
 
 
 def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that a quorum option is disabled until the nodes in `waits_for` have the same nodelist and
-    options as this node."""
+    """Return the warning that a quorum option is suspended until all nodes have the same nodelist and options.
+
+    `waits_for` lists the nodes that have yet to confirm theirs.
+    """
     return _waiting(f"{option} is off until", waits_for, _CONFIRMS)
 
 
 def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that a removed quorum device still counts towards expected votes until the nodes in
-    `waits_for` have removed it too.
+    """Return the warning that a removed quorum device still counts towards expected votes.
+
+    `waits_for` lists the nodes that have yet to remove the device from their configuration.
     """
     begin = "expected votes still include the removed quorum device votes until the configuration of"
     return _waiting(begin, waits_for, "has changed as well")
 
 
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that quorum needs one extra vote until the nodes in `waits_for` confirm the new nodelist.
-    With the old nodelist, auto_tie_breaker could give them quorum too.
-    """
+    """Return the warning that quorum needs one extra vote until the nodes in `waits_for` confirm the new nodelist."""
+    # Those nodes may still use the old nodelist, under which auto_tie_breaker could make their partition quorate too.
     why = "with auto_tie_breaker, another partition may still have quorum under the previous nodelist"
     return _waiting("quorum needs one more vote until", waits_for, f"{_CONFIRMS}: {why}")
 

@@ -1,5 +1,7 @@
-"""The service (id 33) through which members exchange their nodelists. It also carries reload results, announcements
-of planned pauses, and requests to readmit a quarantined node.
+"""The service (id 33) through which members exchange their nodelists.
+
+The service also carries the results of configuration reloads, notices that a node is about to pause (as for a VM
+snapshot), and requests to readmit a node that was excluded for bad links.
 """
 
 from collections.abc import Callable, Mapping

@@ -8,8 +8,9 @@ from totemd.node.nodelist.report import RingWarning
 
 PROCESSOR: Final = "processor"
 
+# At this level, waiting for a CPU is the largest part of message latency.
 STARVED_S: Final = 0.002
-"""Scheduling delay per wake-up that counts as CPU starvation. At this level it dominates message latency."""
+"""Average scheduling delay per wake-up at which the daemon counts as short of CPU time."""
 
 RECOVERED_S: Final = 0.001
 """Average scheduling delay per wake-up below which the host no longer counts as short of CPU time."""
@@ -17,9 +18,9 @@ RECOVERED_S: Final = 0.001
 AVERAGE_SAMPLES: Final = 5
 """Approximate number of samples in the moving average of the scheduling delay."""
 
+# Two minutes of samples, so that brief episodes are not reported.
 WARN_AFTER_SAMPLES: Final = 60
-"""Number of consecutive samples with high scheduling delay (two minutes) before a warning, so that brief episodes are
-not reported."""
+"""Number of consecutive samples with a high scheduling delay that triggers the CPU shortage warning."""
 
 
 class CpuMonitor:
@@ -38,9 +39,8 @@ class CpuMonitor:
         )
 
     def warnings(self, me: NodeId) -> Iterator[RingWarning]:
-        """Yield a status warning if the host has been short of CPU time for a sustained period. Its text has no
-        measurements, so that it does not change.
-        """
+        """Yield a status warning if the host has been short of CPU time for a sustained period."""
+        # The text has no measurements, so that it stays the same while the shortage lasts.
         if self._starved_samples >= WARN_AFTER_SAMPLES:
             text = f"the host of node {me} is short of CPU time, which delays messages"
             yield RingWarning(PROCESSOR, (me,), f"{text}: reduce other load, or give the host more CPUs")

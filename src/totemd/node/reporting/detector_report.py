@@ -23,8 +23,9 @@ _WHY_WITHHELD: Final = "after a restart or a change of rings, until earlier leas
 
 
 def failure_timeout(core: Core) -> dict[str, object]:
-    """Return the status fields for the time after which an unreachable node is declared failed: this node's value,
-    the setting it comes from, and the value that the ring uses.
+    """Return the status fields for the timeout after which an unreachable node is declared failed.
+
+    The fields give this node's timeout, the setting that it comes from, and the timeout that the ring uses.
     """
     parameters, detector, members = core.parameters, core.detector, core.membership.memb
     without_lease = [
@@ -45,8 +46,10 @@ def failure_timeout(core: Core) -> dict[str, object]:
 
 
 def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object] | None:
-    """Return the status fields of the quorum lease, under which a member's vote counts only while it keeps renewing
-    it. They list whose votes count and whose are withheld. Return None if the ring uses no lease.
+    """Return the status fields that show which members' votes currently count towards quorum.
+
+    With quorum leases, each member grants its vote for a limited time and must keep renewing it. Return None if the
+    ring does not use leases.
     """
     detector = core.detector
     members = detector.lease.members
@@ -61,9 +64,8 @@ def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object
 
 
 def missing_grants(core: Core, now: float) -> str | None:
-    """Return a text that explains which members' votes do not count towards quorum because their lease is withheld
-    or has lapsed; None if all votes count.
-    """
+    """Return a text that explains which members' votes do not count towards quorum; None if all votes count."""
+    # A vote does not count while its member withholds the quorum lease, or after the lease has lapsed.
     held, counted = core.detector.lease, core.detector.counted
     if counted is None or not held.members:
         return None
@@ -82,8 +84,10 @@ def missing_grants(core: Core, now: float) -> str | None:
 
 
 def quarantined(core: Core, now: float) -> list[dict[str, object]]:
-    """Return a status entry for each node that this ring has quarantined, with the evidence and the time until it may
-    try to rejoin."""
+    """Return a status entry for each node that is quarantined (kept out of the ring because of bad links).
+
+    Each entry describes the observed faults and the time until the node may try to rejoin.
+    """
     found: list[dict[str, object]] = []
     for nodeid, case in _reported_cases(core, now):
         wait_s = max(0.0, case.not_before - now)
@@ -111,8 +115,8 @@ def excluded_by(core: Core, now: float) -> list[NodeId]:
 
 
 def _reported_cases(core: Core, now: float) -> list[tuple[NodeId, Case]]:
-    """Return the quarantined nodes to report, each with its quarantine record. Nodes that are simply down are omitted,
-    because they are admitted as soon as they start."""
+    """Return the nodes to report as quarantined (excluded for bad links), each with its quarantine record."""
+    # Nodes that are simply down are omitted, because they are admitted as soon as they start.
     if not admission.is_strict(core):
         return []
     return [
@@ -142,7 +146,7 @@ def _evidence_text(nodeid: NodeId, case: Case) -> str:
 
 
 def cuts_of(core: Core, nodes: Collection[NodeId]) -> set[Cut]:
-    """Return the broken (sender, receiver) paths because of which `nodes` are excluded from the ring."""
+    """Return the broken network paths, as (sender, receiver), that keep `nodes` out of the ring."""
     return {cut for nodeid, case in core.detector.quarantine.cases.items() if nodeid in nodes for cut in case.cuts}
 
 

@@ -25,11 +25,9 @@ LOOK_AT = "check the cables, switches and firewalls between them"
 def link_warnings(
     me: NodeId, members: Collection[NodeId], cuts: Collection[Cut], *, here: bool
 ) -> Iterator[RingWarning]:
-    """Yield warnings for each node that is excluded from the ring by broken links, naming the peers that it cannot
-    receive from or send to.
+    """Yield a warning for each node that broken links keep out of the ring, naming the peers it cannot talk to.
 
-    If `here` is true, the excluded nodes are those outside `members`. Otherwise `members` are themselves the excluded
-    side.
+    If `here` is true, warn about the nodes outside `members`. Otherwise warn about `members` themselves.
     """
     crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}

@@ -9,19 +9,15 @@ from totemd.node.nodelist.report import RingWarning
 Way: TypeAlias = tuple[NodeId, NodeId]
 """One direction of the network path between two nodes, as (sender id, receiver id)."""
 
+# The warning lists the likely faulty node first. If it lists only two nodes, either may be at fault.
 LOSS: Final = "loss"
-"""Identifier of the status warning about high packet loss. The warning lists the likely faulty node first; if it
-lists only two nodes, either may be at fault.
-"""
+"""Identifier of the status warning about high packet loss."""
 
+# For comparison, a loss of 1 % has no noticeable effect on a ring.
 WARNING_LOSS: Final = 0.1
-"""The fraction of lost packets (10 %) at which a status warning appears. For comparison, 1 % has no noticeable
-effect on a ring.
-"""
+"""The fraction of lost packets at which a status warning appears."""
 EVIDENCE_LOSS: Final = 0.05
-"""The fraction of lost packets below which a path between two nodes is ignored when deciding which node causes the
-loss.
-"""
+"""The minimum packet loss, as a fraction, at which a path between two nodes helps to identify a faulty node."""
 
 LOOK_AT: Final = "check the cable, switch port and interface there (ip -s link)"
 

@@ -31,17 +31,15 @@ if TYPE_CHECKING:
     from totemd.knet.link import Link
     from totemd.services.changes.service import ReplicatedConfiguration
 
+# One cable can affect the links to several nodes, and that should be a single event.
 LINKS_S: Final = 1.0
-"""Time for which link up and down changes are collected into one history event, because one cable can affect the
-links to several nodes.
-"""
+"""Time for which link up and down changes are collected before they are recorded in the cluster history."""
 
 CHECK_INTERVAL_S: Final = 5.0
 """Interval at which a node checks for new and resolved status warnings, to record them in the cluster history."""
+# Each member then sees what the previous one recorded in the cluster history, and does not record it again.
 TURN_S: Final = 0.25
-"""Delay between one member's periodic check for warnings and the next member's. It lets each see what the previous
-one recorded in the cluster history, and avoid duplicates.
-"""
+"""The offset in seconds by which the members stagger their periodic checks for status warnings."""
 
 WARNINGS_MAX: Final = 1000
 """Maximum number of other nodes' active warnings that are remembered to avoid duplicate history events."""
@@ -84,18 +82,16 @@ class Reporter:
         self._cuts: list[tuple[NodeId, NodeId]] = []
         self._quorate = False
         """Whether this node had quorum at the previous check. A change is recorded in the cluster history."""
+        # The flag says whether another link to the same peer is up.
         self._links: dict[tuple[NodeId, int], tuple[Link, bool]] = {}
-        """The links that went up or down and have yet to be recorded in the cluster history. Each has a flag that
-        says whether another link to the same peer is up.
-        """
+        """The links that went up or down and have yet to be recorded in the cluster history."""
         self._down: set[tuple[NodeId, int]] = set()
         """The links, as (node id, link number), whose latest event in the cluster history is "link down"."""
         self._file_is_refused = False
         """Whether the latest reload failed because the configuration file was rejected."""
+        # The keys are "write" for a failed write, and "room" for the periodic disk check.
         self._disk: dict[str, str] = {}
-        """The error texts of the current disk problems, by origin: "write" for a failed write, "room" for the
-        periodic disk check.
-        """
+        """The error texts of the current disk problems, keyed by how each was detected."""
         self._warned: dict[object, RingWarning] = {}
         """The unresolved status warnings that this node has recorded in the cluster history."""
         self._known_warnings: dict[object, NodeId] = {}
@@ -164,7 +160,7 @@ class Reporter:
             self._cuts = sorted(cuts_of(self._ring.core, change.left))
 
     def synchronized(self) -> None:
-        """Record the membership change, now that the ring has synchronized."""
+        """Record the latest membership change in the cluster history, once the services have synchronized."""
         membership, cause = self._context.membership, self._cause
         assert membership is not None
         joined, left, cuts = self._joined, self._left, self._cuts
@@ -266,9 +262,8 @@ class Reporter:
             self._context.timers.set(_LINKS, self._context.now + LINKS_S, self._note_links)
 
     def _note_links(self) -> None:
-        """Record the collected link up and down changes in the cluster history. The loss of the last link to a node
-        is skipped, because it is recorded as a membership change.
-        """
+        """Record the collected link up and down changes in the cluster history."""
+        # If the last link to a node fails, that node leaves the ring. The membership change is recorded instead.
         changed, self._links = self._links, {}
         events: dict[tuple[EventKind, int, str], list[NodeId]] = {}
         for place, (link, has_other_link) in changed.items():
@@ -315,8 +310,8 @@ class Reporter:
     # Warnings
 
     def push(self, event: object) -> None:
-        """Receive a history event, and remember which node has recorded which warning so that this node does not record
-        it a second time."""
+        """Handle a new cluster history event by noting which warnings other nodes have already recorded."""
+        # This keeps the local node from recording the same warning again.
         if isinstance(event, HistoryEvent) and event.kind in (EventKind.WARNING, EventKind.WARNING_OVER):
             key = _key(str(event.details.get("warning")), event.nodes, str(event.details.get("text")))
             if event.kind == EventKind.WARNING and len(self._known_warnings) < WARNINGS_MAX:
@@ -355,9 +350,9 @@ class Reporter:
 def history_warnings(
     context: NodeContext, status_warnings: Iterable[RingWarning], envelope: Envelope, mtu_exclusion: MtuExclusion
 ) -> Iterator[RingWarning]:
-    """Yield the warnings to record in the cluster history: the status warnings, and any reasons why this node is
-    kept out of the ring. "Link down" warnings are omitted, because links have their own events.
-    """
+    """Yield the warnings to record in the cluster history."""
+    # These are the status warnings, and any reasons why this node is kept out of the ring. "Link down" warnings are
+    # omitted, because links have their own events.
     yield from (warning for warning in status_warnings if warning.kind != LINK_DOWN)
     me = context.nodeid
     for nodeid, verdict in sorted(envelope.refusals.items()):
@@ -371,7 +366,6 @@ def history_warnings(
 
 
 def _key(kind: str, nodes: tuple[NodeId, ...], text: str) -> object:
-    """Return the key by which duplicates of a warning are recognized: its kind and the nodes concerned. The text
-    varies with the reporting node, so it is used only if the warning concerns no nodes.
-    """
+    """Return the key that identifies a status warning, for detecting duplicates."""
+    # Each reporting node words a warning differently, so the text is used only if there are no nodes to go by.
     return (kind, tuple(sorted(nodes))) if nodes else (kind, text)

@@ -1,6 +1,7 @@
-"""The node's part of the statistics map: stats.srp (the ring), stats.pg (its send queue) and stats.schedmiss.
+"""Supplies the cmap statistics keys stats.srp (the ring), stats.pg (its send queue) and stats.schedmiss.
 
-Keys and types match corosync's (cmap_keys(7)). Values that totemd does not measure stay 0, as they usually do there.
+Keys and types match corosync's (cmap_keys(7)). Values that totemd does not measure stay 0; they are usually 0 in
+corosync too.
 """
 
 from collections import deque
@@ -31,9 +32,9 @@ class MetricsSource:
         self._node = node
         self._metrics = {metric.key: metric for metric in METRICS if metric.key.startswith(prefix)}
         self._names = sorted([*self._metrics, *(key for key in _UNMEASURED if key.startswith(prefix))])
+        # Subtracted on each read. The counters themselves are not reset, so clearing does not affect `totemctl stats`.
         self._before: dict[str, int] = {}
-        """The counter values when the statistics map was last cleared, which are subtracted on each read. Clearing thus
-        does not affect `totemctl stats`."""
+        """The counter values at the time when a client last cleared the cmap statistics."""
 
     def names(self) -> Iterable[str]:
         return self._names

@@ -95,7 +95,7 @@ class StatusSources(WarningSources, Protocol):
 def status(node: StatusSources) -> dict[str, object]:
     """Return the reply to `status`: quorum state, votes, members, and the cause of the last membership change.
 
-    Each key supplies the field of that name in `totemd.client.Status`, which defines its type and meaning.
+    The reply's fields are documented in `totemd.client.Status`.
     """
     membership = node.membership
     votequorum = node.votequorum
@@ -147,9 +147,8 @@ def status(node: StatusSources) -> dict[str, object]:
 
 
 def _lease_blocks_quorum(node: StatusSources) -> str | None:
-    """Return why this node lacks quorum although its ring has enough votes: some members' leases are withheld or
-    have lapsed. Return None if that is not the situation.
-    """
+    """If this node lacks quorum although its ring has enough votes, return a text that says why; otherwise None."""
+    # This happens when some members withhold their quorum leases, or their leases have lapsed.
     if node.votequorum is None or node.quorum.get_quorate() or not node.votequorum.electorate.quorate:
         return None
     return detector_report.missing_grants(node.ring.core, node.now)
@@ -189,8 +188,8 @@ def refusals(node: WarningSources, members: tuple[int, ...]) -> list[dict[str, o
 
 
 def _configuration(configuration: Configuration) -> dict[str, object]:
-    """Return the status fields that describe the active configuration. `cluster_id` is None in an unmanaged cluster,
-    and `sealed` is None if packets are neither encrypted nor authenticated."""
+    """Return the status fields that describe the active configuration."""
+    # `cluster_id` is None in an unmanaged cluster. `sealed` is None if packets are neither encrypted nor authenticated.
     transport = configuration.transport
     return {
         "file": configuration.file,
@@ -281,11 +280,9 @@ def summary(node: StatusSources) -> str:
 
 
 def nodes(node: StatusSources) -> list[dict[str, object]]:
-    """Return the status of each node that is configured or has been seen, sorted by id.
-
-    A cluster managed with `totemctl cluster` omits nodes that are neither configured nor members, so that an aborted
-    join leaves no trace.
-    """
+    """Return the status of each node that is configured or has been seen, sorted by id."""
+    # A managed cluster omits nodes that are neither configured nor members. Otherwise a host whose `totemctl cluster
+    # join` was aborted would stay in the list.
     members = node.membership.members if node.membership is not None else ()
     states = dict.fromkeys(members, "member")
     if node.votequorum is not None:

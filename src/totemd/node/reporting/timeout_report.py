@@ -12,9 +12,8 @@ lists the nodes with the longest timeout.
 
 
 def failure_timeout_warnings(silences: Mapping[NodeId, float]) -> Iterator[RingWarning]:
-    """Yield a warning if the members have different failure timeouts (`silences`, in seconds). Yield nothing if any
-    timeout is 0, which turns the ring's failure detector off.
-    """
+    """Yield a warning if the members have different failure timeouts (`silences`, in seconds)."""
+    # A timeout of 0 on any member turns the whole ring's failure detector off, so differences do not matter then.
     wanted = sorted(set(silences.values()))
     if len(wanted) < 2 or not wanted[0]:
         return
