@@ -161,11 +161,13 @@ __all__ = [
     "open_files_async",
 ]
 
+# The modules that import anyio come last, so that blocking scripts do not load it.
 _DEFINING_MODULES = ("errors", "records", "config_records", "metrics", "files", "_plans", "_async", "_files_async")
-"""The submodules searched, in order, when a public name is lazily imported. Those that import anyio come last."""
+"""The submodules that are searched, in order, when one of this package's public names is first used."""
 
+# Listed separately so that async programs never import that client.
 _BLOCKING_FILES_NAMES = ("Files", "Lock", "open_files")
-"""The public names of the blocking shared-files client, listed separately so that async programs never import it."""
+"""The public names that this package imports on demand from the blocking client for the shared files."""
 
 
 def __getattr__(name: str) -> object:

@@ -77,8 +77,7 @@ class Subscription(Generic[E]):
         return self._end or requests.untrack(self.id)
 
     def begun(self, value: object) -> None:
-        """Queue the initial events, if any, from the daemon's reply to the subscribe request. Called by the
-        connection."""
+        """Queue the events that describe the initial state, if the daemon's reply to the subscribe request has any."""
         for event in self.begin.decode(value) or ():
             self.put(event, EVENT_COST_BYTES)
 
@@ -172,18 +171,20 @@ class Group(Subscription[GroupEvent]):
     async def post(self, data: bytes, *, safe: bool = False) -> None:
         """Send `data` to all group members in total order, without waiting for the daemon to confirm that it is queued.
 
-        This gives much higher throughput than `multicast`. Messages are sent in order, ahead of any later request, and
-        the call waits only while the daemon cannot take more. Raises Refused if the daemon rejected an earlier message
-        sent this way. Messages may be lost with the connection until `Client.settle` has confirmed them.
+        This gives much higher throughput than `multicast`. Messages are sent in order, ahead of any later request. The
+        call waits only while the daemon cannot take more.
+
+        Raises Refused if the daemon rejected an earlier message sent this way. If the connection fails, unconfirmed
+        messages may be lost. Call `Client.settle` to confirm that the daemon has accepted all messages.
         """
         await self._client.post(self, data, safe)
 
     def post_now(self, data: bytes, *, only: int | None = None) -> bool:
         """Multicast `data` to the group if that is possible without waiting. Return False if nothing was sent.
 
-        If `only` is a node id, send an unordered unicast to the group members on that node. It arrives promptly as a
-        `Whispered` event, outside the total order, or is lost. If a daemon involved does not support unordered unicast,
-        all members receive an ordinary multicast instead.
+        Pass a node id as `only` to send to just the group members on that node. They receive the message promptly as a
+        `Whispered` event, outside the total order, and delivery is not guaranteed. If a daemon involved does not
+        support `only`, the whole group receives an ordinary multicast instead.
         """
         return self._client.post_now(self, data, only)
 
@@ -229,9 +230,7 @@ class BaseClient:
         self._backlog = Backlog()
         self._connection: Connection | None = None
         self._posted_on: Connection | None = None
-        """The connection that has carried multicasts which the daemon has not confirmed yet; None if all are
-        confirmed.
-        """
+        """The connection on which multicasts were sent that the daemon has not confirmed yet, or None."""
         self._connection_changed = anyio.Event()
         self._failure: TotemdClientError | None = None
         self._subscriptions: set[Subscription[Any]] = set()
@@ -378,8 +377,8 @@ class Client(BaseClient):
     async def settle(self) -> None:
         """Wait until the daemon has queued all messages that were sent with `Group.post`.
 
-        Raises Refused if the daemon rejected any of them, and ConnectionLost if some may have been lost with a
-        connection.
+        Raises Refused if the daemon rejected any of them. Raises ConnectionLost if the connection failed before all of
+        them were confirmed.
         """
         connection, self._posted_on = self._posted_on, None
         if connection is None:

@@ -32,15 +32,14 @@ from totemd.client.sockets import new_socket
 T = TypeVar("T")
 E = TypeVar("E")
 
+# The daemon's "ready" event normally ends the wait sooner.
 READY_POLL_S = 1.0
-"""Seconds after which a request that the daemon rejected as busy is retried, even if no "ready" event has arrived."""
+"""The longest wait, in seconds, before retrying a request that the daemon rejected as busy."""
 
+# Each read allocates a buffer of this size, however little data arrives. The size is below malloc's mmap threshold, so
+# that the allocation needs no system call.
 _RECEIVE_SIZE_BYTES = 120 * 1024
-"""The maximum number of bytes read from the socket at once.
-
-It is below malloc's mmap threshold: a larger buffer would be requested from the kernel on every read, however little
-data arrives.
-"""
+"""The maximum number of bytes read from the socket at once."""
 
 
 def open_socket(where: str, end: ServerInfo, timeout_s: float) -> socket.socket:
@@ -106,11 +105,8 @@ class Subscription(Closing, Generic[E]):
 
     @property
     def _arrival_order(self) -> int:
-        """The sort key for finding the subscription with the oldest unread event: that event's client-wide sequence
-        number.
-
-        A subscription that has only an error to report sorts last.
-        """
+        """A sort key that orders subscriptions by the arrival of their oldest unread event."""
+        # A subscription that has only an error to report sorts last.
         return self._queue[0][2] if self._queue else self._client._arrived + 1
 
     def _take(self) -> Any:
@@ -169,11 +165,9 @@ class BlockingConnection(Closing):
         """The number of events received so far."""
         self._ready = False
         self._refused: Refused | None = None
-        """The error with which the daemon rejected a fire-and-forget multicast, or None. A later call raises it."""
+        """The daemon's error for a rejected fire-and-forget multicast, kept until it is raised to the application."""
         self._posted_on: ClientProtocol | None = None
-        """The connection that has carried multicasts which the daemon has not confirmed yet; None if all are
-        confirmed.
-        """
+        """The connection on which multicasts were sent that the daemon has not confirmed yet, or None."""
         self._poll: select.epoll | None = None
         """An epoll object that watches the current socket, for callers that use `select`."""
         self._use(connection, protocol)
@@ -234,10 +228,8 @@ class BlockingConnection(Closing):
             self._awaited.discard(request_id)
 
     def _ensure_connected(self, timeout_s: float | None) -> None:
-        """Check that the connection is usable, and raise the error that ended it if not.
-
-        A reconnecting client overrides this to wait up to `timeout_s` for a new connection.
-        """
+        """If the connection has ended, raise the error that ended it."""
+        # A reconnecting client overrides this to wait up to `timeout_s` for a new connection.
         if self._failure is not None:
             raise self._failure
 
@@ -273,10 +265,8 @@ class BlockingConnection(Closing):
             self._wait_for_events(lambda: self._ready, remaining_s)
 
     def _push(self, frame: bytes, timeout_s: float | None) -> None:
-        """Send an encoded request. Raise TryAgain if the socket accepts none of it within `timeout_s`.
-
-        Incoming data is still read while the socket's send buffer is full.
-        """
+        """Send an encoded request. Raise TryAgain if not a single byte can be sent within `timeout_s`."""
+        # Incoming data is still read while the socket's send buffer is full.
         deadline = None if timeout_s is None else time.monotonic() + timeout_s
         self._socket.settimeout(0.0)
         rest = memoryview(frame)
@@ -323,9 +313,8 @@ class BlockingConnection(Closing):
             raise self._end() from None
 
     def _end(self) -> TotemdClientError:
-        """Mark the connection as failed after a write error. First read any pending data, which may say why the
-        daemon closed it.
-        """
+        """Mark the connection as failed after a write error."""
+        # Read any pending data first: the daemon may have sent its reason for closing the connection.
         self._wait(lambda: False, self._timeout_s)
         return self._fail(self._protocol.ended())
 

@@ -3,8 +3,9 @@
 The read task pauses while the application has too many unread events. Output then piles up in the daemon, which
 eventually disconnects the client and says why.
 
-The read task never pauses while a caller awaits a reply. Otherwise an application that answers each event with a
-multicast would deadlock, because the reply is behind the unread events.
+As an exception, the read task keeps reading while the application awaits a reply. Replies and events share one socket,
+so the reply arrives only after all earlier events. Pausing would deadlock an application that sends a request for each
+event.
 """
 
 from collections.abc import Iterator
@@ -38,8 +39,9 @@ T = TypeVar("T")
 HELLO_TIMEOUT_S = 10.0
 """Seconds to wait for the daemon's handshake reply when connecting."""
 
+# The daemon's "ready" event normally ends the wait sooner.
 READY_POLL_S = 1.0
-"""Seconds after which a request that the daemon rejected as busy is retried, even if no "ready" event has arrived."""
+"""The longest wait, in seconds, before retrying a request that the daemon rejected as busy."""
 
 OUTBOX_FRAMES = 16
 """Maximum number of requests queued for the socket. Beyond it, callers wait."""
@@ -65,9 +67,7 @@ class Backlog:
             self.ring()
 
     def ring(self) -> None:
-        """Wake the task that reads the socket, which pauses while too many received events are waiting for the
-        application.
-        """
+        """Wake the task that reads the socket, if it has paused because the application had too many unread events."""
         if self._wakeup is not None:
             self._wakeup.set()
             self._wakeup = None
@@ -113,16 +113,15 @@ class Connection:
         self.welcome = welcome
         self.failure: TotemdClientError | None = None
         self.sinks: dict[int, Sink] = {}
+        # The event object is replaced after each signal. A caller must take its reference before sending the request,
+        # or it could miss a signal that arrives right after the rejection.
         self.ready = anyio.Event()
-        """An event that is set when the daemon signals that requests rejected as busy may be retried.
-
-        The event object is replaced after each signal. To miss none, take a reference to it before sending the request.
-        """
+        """An event that is set when the daemon signals that requests rejected as busy may be retried."""
         self._stream = stream
         self._protocol = protocol
         self._backlog = backlog
         self.refused: Refused | None = None
-        """The error with which the daemon rejected a fire-and-forget multicast, or None. A later call raises it."""
+        """The daemon's error for a rejected fire-and-forget multicast, kept until it is raised to the application."""
         self._waiters: dict[int, _Waiter] = {}
         self._reads_required = 0
         self._outbox: list[bytes] = []
@@ -196,11 +195,9 @@ class Connection:
             await self._send(frame)
 
     def post_now(self, request: Request[None]) -> bool:
-        """Send a request that expects no reply, without waiting, and return whether it was sent.
-
-        Nothing is sent if the socket is busy, the connection has failed, or an earlier request's error has not been
-        reported to the application yet.
-        """
+        """Try to send a fire-and-forget request without waiting. Return whether it was sent."""
+        # Nothing is sent if the socket is busy, the connection has failed, or an earlier request's error has not been
+        # reported to the application yet.
         if self._outbox or self._is_sending or self.failure is not None or self.refused is not None:
             return False
         frame = self._protocol.post(request)

@@ -1,10 +1,13 @@
-"""Decoding of the daemon's replies and events, driven by the field definitions of the record classes.
+"""Decodes the daemon's replies and events from msgpack maps into dataclasses.
 
-Each field is read from the key of the same name, and checked against its annotation. Unknown keys are ignored, so that
-newer daemons can add some. A key that is missing or nil, as from an older daemon, gives the field's default. A field
-without a default gets None, "", () or {} if its type allows that, and is required otherwise.
+Each field is read from the key of the same name, and checked against its type annotation. Unknown keys are ignored, so
+that newer daemons can add some.
 
-msgspec and cattrs would need hooks for these rules, and importing either slows down the start of every command.
+Older daemons may omit a key or send nil. The field then gets its default value. A field without a default gets the
+empty value of its type: None, "", () or {}. If the type has no such value, decoding fails.
+
+The libraries msgspec and cattrs are not used: they would need hooks for these rules, and importing either slows down
+the start of every command.
 """
 
 from collections.abc import Callable, Mapping
@@ -25,11 +28,12 @@ REQUIRED: Final = "required"
 
 
 class IfEmpty:
-    """An `Annotated` marker that gives a record field a fallback value, used if the daemon omits it or sends it empty.
-
-    Empty means nil, "" or an empty map. Unlike a dataclass default, the marker leaves the constructor argument
-    required.
+    """An `Annotated` marker that gives a reply's field a fallback, used if the daemon sends no value or an empty
+    one.
     """
+
+    # Empty means nil, "" or an empty map. A dataclass default would make the constructor argument optional; this marker
+    # leaves it required.
 
     def __init__(self, value: object) -> None:
         self.value = value
@@ -120,7 +124,8 @@ def _scalar(types: tuple[type, ...], where: str, value: object) -> Any:
 
 
 def _ring_id(where: str, value: object) -> RingId:
-    """Decode a ring id. In the compiled build RingId is not a dataclass, so its fields cannot be inspected."""
+    """Decode a ring id that the daemon sent."""
+    # The generic decoder inspects dataclass fields, but in the compiled build RingId is not a dataclass.
     sent = expect_map(value, where)
     return RingId(*(_scalar((int,), f"RingId.{name}", sent.get(name)) for name in ("rep", "seq")))
 

@@ -221,8 +221,9 @@ class Watch(Closing):
 
     def __init__(self, connect: Open, path: str, since: int | None) -> None:
         self.version = since
-        """The shared files' version after the last change returned. Pass it as `since` to resume from there in a new
-        watch.
+        """The version of the shared files up to which this watch has returned changes.
+
+        To continue from this point later, pass the version as `since` to `Files.watch`.
         """
         self._connect = connect
         self._path = path
@@ -279,7 +280,7 @@ class Lock:
 
     @property
     def lease(self) -> Lease:
-        """The lock's lease: its fencing `token`, and the time `until` which the lock is guaranteed to be held."""
+        """The lock's lease, which holds the fencing token and the expiry time."""
         assert self._lease is not None, "the lock is held only inside its `with` block"
         return self._lease
 

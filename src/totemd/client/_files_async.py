@@ -19,11 +19,9 @@ from totemd.client.requests import Request
 
 T = TypeVar("T")
 
+# A single timer for the expiry could fire too late, because the event loop's clock may stop during a host suspend.
 LEASE_CHECK_INTERVAL_S: Final = 1.0
-"""Seconds between checks that a held lock's lease has not expired.
-
-Polling is needed because the event loop's clock may stop during a host suspend.
-"""
+"""Seconds between checks that a held lock's lease has not expired."""
 
 
 class Watch(Subscription[FileChange]):

@@ -1,7 +1,8 @@
 """A Unix stream socket for asyncio and trio.
 
-anyio's own Unix stream is not used: under asyncio, closing it fails if its reader was just cancelled (until anyio 4.15)
-or if data arrives at that moment. anyio's functions that only wait for readiness do not have this problem.
+This replaces anyio's Unix stream, which can fail on close under asyncio. The failure occurs if data arrives during the
+close, or (until anyio 4.15) if the reading task was just cancelled. This module avoids it by using a plain socket, and
+relies on anyio only to wait until the socket is readable or writable.
 """
 
 import socket

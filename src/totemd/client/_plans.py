@@ -19,7 +19,7 @@ T = TypeVar("T")
 Plan: TypeAlias = Generator[Request[Any] | float, Any, T]
 
 LEASE_S: Final = 20.0
-"""The default lease of a lock: another client can acquire the lock this long after its holder has failed."""
+"""The default lease time of a cluster lock, in seconds. A lock that is not renewed for this long expires."""
 
 RELEASE_TIMEOUT_S: Final = 2.0
 """Timeout for releasing a lock."""
@@ -30,10 +30,9 @@ RETRY_DELAY_S: Final = 0.5
 TRANSIENT_CODES: Final = frozenset({"locked", "busy", "no_quorum", "open"})
 """The error codes after which acquiring or renewing a lock is retried, because they are transient."""
 
+# totemd-files normally replies within milliseconds.
 ANSWER_S: Final = 10.0
-"""Seconds allowed for a reply from totemd-files on top of the request's own timeout. It normally replies within
-milliseconds.
-"""
+"""Extra seconds that the client waits for a reply from totemd-files, beyond the timeout given in the request."""
 
 
 def reply_timeout_s(request: Request[Any], answer_s: float = ANSWER_S) -> float:
@@ -77,24 +76,25 @@ def locks() -> Plan[tuple[HeldLock, ...]]:
     return tuple(found)
 
 
+# Some Python builds lack the constant. The number is part of the kernel ABI, so it cannot change.
 _CLOCK_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", 7)
-"""The clock id of CLOCK_BOOTTIME. Some Python builds lack the constant, but the number is part of the kernel ABI."""
+"""Linux's clock id for CLOCK_BOOTTIME."""
 
 
 def clock() -> float:
-    """Return the time for lock leases, in monotonic seconds.
-
-    This clock keeps running while the host is suspended, because leases keep expiring on the other nodes.
-    """
+    """Return the current time for timing lock leases, in monotonic seconds that include host suspends."""
+    # While this host is suspended, the other nodes keep counting down its leases.
     return time.clock_gettime(_CLOCK_BOOTTIME)
 
 
 class Lease:
-    """A cluster lock that this client holds. It is guaranteed to stay held up to the time `until`.
+    """A cluster lock that this client holds for a limited time.
 
-    That time is one lease period after the last successful renewal request was sent. `token` is the fencing token,
-    which is larger than that of every earlier holder.
+    `until` is the earliest time at which the lock can expire. `token` is the fencing token, a number that grows with
+    each new holder of the lock.
     """
+
+    # `until` is one lease period after the last successful renewal request was sent.
 
     def __init__(self, name: str, token: int, lease_s: float, sent_at: float) -> None:
         self.name = name
@@ -145,7 +145,7 @@ def _renew_first(name: str, token: int, lease_s: float) -> Plan[None]:
 
 
 def keep(lease: Lease, now: Callable[[], float] = clock) -> Plan[None]:
-    """Renew a lease periodically until it is lost."""
+    """Renew a cluster lock's lease periodically, and return only when the lock is lost."""
     pause_s = min(RETRY_DELAY_S, lease.lease_s / 10)
     while lease.is_held():
         yield max(0.0, lease.until - lease.lease_s * 3 / 4 - now())

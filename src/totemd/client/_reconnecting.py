@@ -145,9 +145,10 @@ class ReconnectingConnection(BlockingConnection):
         return True
 
     def _resubscribe(self, ident: int, subscription: Subscription[Any]) -> bool:
-        """Renew a subscription on the new connection, or record its rejection. Return False if the daemon is busy.
+        """Renew a subscription after a reconnect. Return False if the daemon is busy and the caller must retry.
 
-        `ident` is the id that the subscription had on the old connection.
+        `ident` is the subscription's id on the old connection. If the daemon rejects the subscription, the error is
+        stored for the application.
         """
         assert subscription.begin is not None
         self._ready = False

@@ -177,15 +177,16 @@ class BlockingClient(BlockingConnection):
     def settle(self, timeout_s: float | None = None) -> None:
         """Wait until the daemon has queued all messages that were sent with `BlockingGroup.post`.
 
-        Call this before making other requests: they can time out behind posts that are waiting for queue space.
+        Call this before making other requests. The daemon handles requests in order, so a request can time out while
+        earlier messages wait for room in the send queue.
 
-        Raises TryAgain after `timeout_s`, Refused if the daemon rejected any post, and ConnectionLost if some posts may
-        have been lost with a connection.
+        Raises TryAgain after `timeout_s`. Raises Refused if the daemon rejected a message. Raises ConnectionLost if the
+        connection failed before all messages were confirmed.
         """
         self._ensure_connected(timeout_s)
         posted_on, self._posted_on = self._posted_on, None
         if posted_on not in (None, self._protocol):
-            raise ConnectionLost("the connection was lost, and some posted messages may have been lost with it")
+            raise ConnectionLost("lost the connection to the daemon: some posted messages may not have been sent")
         request_id, frame = self._protocol.request(requests.ping())
         self._awaited.add(request_id)
         try:

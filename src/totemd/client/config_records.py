@@ -29,7 +29,7 @@ class ChangeProgress:
     unable: tuple[NodeReason, ...] = ()
     """The nodes that failed to write this configuration change to disk, each with its reason.
 
-    Until they have written it, they take no part in accepting or rejecting configuration changes.
+    Such a node cannot vote on configuration changes until the write succeeds.
     """
 
 
@@ -49,7 +49,7 @@ class ConfigurationVersion:
     committed_version: int
     """The latest configuration version that the cluster has committed.
 
-    It is higher than the version in use here if this node has automatically reverted a change after losing quorum.
+    This node may be running an older version: a node can roll back by itself if a change makes it lose quorum.
     """
     confirmed: bool
     """Whether the latest configuration version has proven to work: the cluster has had quorum while running it."""
@@ -73,9 +73,7 @@ class ChangeOutcome:
     reasons: tuple[NodeReason, ...]
     why: str
     undecided: bool
-    """True if it is not yet known whether the configuration change will take effect. The configuration history will
-    tell.
-    """
+    """True if the outcome of the configuration change is not known yet. Look it up later with `config_history`."""
     quorate: bool
     """False if the change was rejected for lack of quorum."""
     after_restart: tuple[str, ...] = ()

@@ -38,11 +38,10 @@ SOCKET_VARIABLE: Final = "TOTEMD_FILES_SOCKET"
 TIMEOUT_S: Final = 10.0
 """Default timeout for a write, after which its outcome is reported as unknown."""
 
+# Before it replies, totemd-files may have to write pending history records to disk. There can be many, for example
+# after a large tree was removed.
 HISTORY_S: Final = 120.0
-"""Timeout for queries of the file history, in seconds.
-
-It is long because totemd-files may first have to write its history to disk, for example after a large tree was removed.
-"""
+"""Timeout for queries of the shared files' change history, in seconds."""
 
 VERIFY_S: Final = 300.0
 """Seconds to wait for all replicas of the shared files to check the integrity of their data."""
@@ -136,8 +135,9 @@ class OldPart:
 class PastEntry:
     """A record in the shared files' history: an earlier state of one file, directory or link.
 
-    `until_version` is the version of the change that ended this state. `ident` is the file's permanent id, and `parent`
-    is the id of its directory. `same_as` is the file's current version if its content is still the same, otherwise 0.
+    `ident` is the file's permanent id, and `parent` is the id of its directory. `until_version` is the version at which
+    this state was replaced. If the file still has the same content today, `same_as` is the file's current version;
+    otherwise `same_as` is 0.
     """
 
     number: int
@@ -170,10 +170,10 @@ class HistoryGap:
 
 @record
 class HistoryPart:
-    """One page of the reply to a history query: the earlier states of the shared files that changed after a given time.
+    """One page of the shared files' change history since a requested time.
 
-    `after` is the cursor for the next page, or 0 on the last page. On the first page, `version` is the latest version
-    that the shared files are known to have reached by the queried time.
+    `after` is the cursor for fetching the next page, or 0 on the last page. The first page also has `version`: the last
+    known version of the shared files at the requested time.
     """
 
     entries: tuple[PastEntry, ...]
@@ -476,7 +476,8 @@ def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Re
 def history_contents(wanted: Sequence[PastEntry]) -> Request[tuple[bytes | None, ...]]:
     """Return the old file contents or link targets for up to 1000 records of the file history, in the order given.
 
-    The result is cut short if they do not all fit into one reply. An item is None if its content is no longer kept.
+    If the contents do not fit into one reply, only the first ones are returned. An item is None if its content is no
+    longer kept.
     """
     pairs = [[entry.number, entry.version] for entry in wanted]
     return Request("files_history_get", {"records": pairs}, lambda value: tuple(_field(value, "contents")))
@@ -491,15 +492,17 @@ def set_limits(
 
 
 def forget(nodeid: int) -> Request[None]:
-    """Stop counting a permanently lost node's replica towards the write majority."""
+    """Stop counting a permanently lost node among the shared files' replicas, a majority of which is needed to
+    write.
+    """
     return Request("files_forget", {"nodeid": nodeid}, records.nothing)
 
 
 def go_on(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
-    """Force the shared files to accept writes without a majority of replicas online. Return the files' current version.
+    """Force the shared files to accept writes although no majority of their replicas is online.
 
-    The other replicas are given up, along with any writes that only they had. The request is rejected if a majority is
-    online.
+    The offline replicas are abandoned, and writes that only they had are lost. Returns the current version of the
+    shared files. Raises Refused if a majority is online.
     """
     return Request("files_go_on", {"timeout_s": timeout_s}, _version)
 

@@ -57,14 +57,13 @@ TOTEMD: Final = ServerInfo(
     decode_event=decode_event,
 )
 
+# The client keeps reading while it awaits a reply, because the reply arrives behind the events.
 QUEUED_BYTES_PAUSE: Final = 8 * 1024 * 1024
-"""Size of queued events above which the client stops reading the socket, unless a reply is awaited."""
+"""The total size of unread events, in bytes, above which the client pauses reading from the socket."""
 
+# Events pile up beyond QUEUED_BYTES_PAUSE if an application keeps awaiting replies without consuming its events.
 QUEUED_BYTES_MAX: Final = CLIENT_BACKLOG_BYTES_MAX
-"""The total size of unread events above which the client gives up the connection with an error.
-
-It is reached if an application keeps awaiting replies without consuming its events.
-"""
+"""The total size of unread events, in bytes, above which the client closes the connection with an error."""
 
 EVENT_COST_BYTES: Final = 256
 """The estimated memory in bytes that a queued event takes in addition to its encoded size."""
@@ -137,8 +136,7 @@ class ClientProtocol:
         return request_id, _encode(request_id, request)
 
     def post(self, request: Request[None]) -> bytes:
-        """Encode a request that expects no reply, and return the bytes to send. The daemon replies only if it rejects
-        it."""
+        """Encode a fire-and-forget request, to which the daemon replies only on error. Return the bytes to send."""
         return _encode(POST, request)
 
     @property

@@ -204,18 +204,21 @@ class FailureTimeout:
     seconds: float
     """This node's setting for how long a host may be unreachable before it is declared failed, in seconds.
 
-    0 turns off totemd's failure detector and its quorum lease (the time limit on counting another member's vote).
+    A value of 0 turns off totemd's failure detector. It also turns off quorum leases, under which a member's vote
+    counts only while the member keeps renewing it.
     """
     source: str
     """Where this node's failure timeout comes from. More values may be added.
 
-    "silence" and "token" name the corosync.conf option that determined it. "managed" is the default for clusters whose
-    configuration totemd replicates, and "managed_guest" is that default in a virtual machine.
+    - "silence" or "token": the corosync.conf option of that name.
+    - "managed": the default for a cluster whose configuration totemd replicates.
+    - "managed_guest": the default for such a cluster when this node is a virtual machine.
     """
     ring_seconds: float | None
-    """The failure timeout that the ring uses, in seconds: the longest of its members' settings.
+    """The failure timeout in effect for the whole ring, in seconds: the longest of its members' settings.
 
-    None if the ring runs without quorum leases (the time limit on counting another member's vote).
+    The value is None if the ring does not use quorum leases. With these leases, a member's vote counts only while the
+    member keeps renewing it.
     """
     failover_seconds: float
     """The time from a host failure until the other nodes start to install a ring without that host."""
@@ -236,18 +239,21 @@ class QuorumLease:
 
     granted_by: tuple[NodeId, ...]
     withheld_by: tuple[NodeId, ...]
-    """The members whose votes do not count for quorum yet, because nodes outside this ring may still be counting
-    them.
+    """The members whose votes do not count for quorum yet.
+
+    Nodes from a member's previous ring may keep counting its vote for a limited time. The vote is withheld here until
+    then, so that two partitions never count it at once.
     """
     own_vote_in_s: float
-    """Seconds until this node's vote counts for quorum again. Until then, nodes outside the ring may still be
-    counting it.
+    """Seconds until this node's vote counts for quorum again after a membership change.
+
+    Nodes from the previous ring may keep counting the vote until then. The wait keeps two partitions from counting it
+    at once.
     """
     blocks_quorum: str = ""
-    """A message that explains why a ring with enough votes still has no quorum.
+    """A message that explains why quorum leases currently deny quorum to a ring with enough votes; otherwise empty.
 
-    It is empty unless the cause is the quorum lease, under which a member's vote counts only while the member keeps
-    renewing it.
+    With quorum leases, a member's vote counts only while the member keeps renewing it.
     """
 
 
@@ -367,8 +373,7 @@ class NodeState:
 
 @record
 class QuorumStatus:
-    """An event that reports whether `ring` has quorum, with the vote counts, when quorum is gained, lost or
-    confirmed."""
+    """An event with the ring's quorum state and vote counts, sent when quorum is gained, lost or confirmed."""
 
     quorate: bool
     ring: Annotated[RingId, IfEmpty(NO_RING)]
@@ -380,8 +385,9 @@ class QuorumStatus:
 
 @record
 class Reloaded:
-    """The result of a cluster-wide configuration reload that succeeded here: which other nodes refused or did not
-    answer.
+    """The result of a cluster-wide configuration reload: the other nodes that rejected it or did not answer.
+
+    This record is returned only if the reload succeeded on the local node.
     """
 
     refused: tuple[tuple[NodeId, str], ...]
@@ -650,9 +656,8 @@ def decode_event(name: str, data: object) -> Event | None:
 
 
 def decode_reloaded(value: object) -> Reloaded:
-    """Decode the result of a configuration reload. Its node lists are empty if the daemon (0.1.0) does not report
-    them.
-    """
+    """Decode the daemon's reply to a configuration reload request."""
+    # totemd 0.1.0 does not report the other nodes' results, so its reply gives empty node lists.
     refusals = decode_list(Refusal, value, "refused")
     return decode(Reloaded, value, refused=tuple((refusal.nodeid, refusal.reason) for refusal in refusals))
 

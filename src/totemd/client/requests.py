@@ -157,10 +157,8 @@ def cpg_groups() -> Request[tuple[GroupInfo, ...]]:
 
 
 def _of_map(arguments: dict[str, object], map_name: str) -> dict[str, object]:
-    """Add the map name (such as "stats") to a cmap request's `arguments`.
-
-    The default map, "icmap", is not named, because older daemons do not accept the argument.
-    """
+    """Add the name of the selected map, such as "stats", to a cmap request's `arguments`."""
+    # The name of the default map, "icmap", is left out, because older daemons do not accept the argument.
     return arguments if map_name == "icmap" else {**arguments, "map": map_name}
 
 
@@ -218,21 +216,24 @@ def pause(seconds: int) -> Request[None]:
 
 
 def presence_watch(timeout_s: float) -> Request[None]:
-    """Ask the daemon to close this connection if this process sends no `presence_confirm` request for `timeout_s`.
+    """Start a watchdog: the daemon closes this connection if the client sends no heartbeat for `timeout_s`.
 
-    totemd-files uses this so that, if it freezes, the other nodes see it leave and can expire its clients' locks.
+    The heartbeat is the `presence_confirm` request.
     """
+    # If totemd-files freezes, closing its connection removes it from its process groups. The other nodes see it leave,
+    # and can then expire its clients' locks.
     return Request("presence_watch", {"timeout_ms": round(timeout_s * 1000)}, records.nothing)
 
 
 def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]]:
-    """Tell the daemon that this process (totemd-files) is alive, and ask whether a majority still counts it as a
-    member.
+    """Send the daemon a heartbeat, and ask whether a majority of the nodes still counts this node as a member.
 
-    This restarts the timeout set with `presence_watch`. Returns (term, nodes). `term` is a number that stays the same
-    as long as this node has a majority's support without a break; it is 0 if membership cannot be confirmed now.
-    `nodes` are the nodes that currently give that support, through a quorum lease.
+    totemd-files sends this to reset the watchdog that it started with `presence_watch`.
+
+    Returns (term, nodes). `term` identifies the current unbroken period of confirmed membership, and is 0 if membership
+    cannot be confirmed now. `nodes` are the nodes that currently confirm it.
     """
+    # A node confirms the membership by granting this node a quorum lease.
 
     def decode(value: object) -> tuple[int, tuple[NodeId, ...]]:
         fields = records.as_map(value)
@@ -242,11 +243,10 @@ def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]
 
 
 def readmit(nodeid: NodeId) -> Request[None]:
-    """Let a node that was quarantined for network faults try to rejoin now. Its links must still prove healthy.
+    """End the waiting period of a node that was excluded from the ring (quarantined) for network faults.
 
-    The request ends the node's waiting time on all members.
-
-    Raises Refused ("not_exist") if the node is not quarantined.
+    The request takes effect on all members. The node rejoins only after its links have passed a health test. Raises
+    Refused ("not_exist") if the node is not quarantined.
     """
     return Request("readmit", {"nodeid": nodeid}, records.nothing)
 
@@ -362,7 +362,7 @@ def _joined(words: object) -> str:
 
 
 def history_note(kind: str, text: str) -> Request[None]:
-    """Add an event to the cluster history, on behalf of one of totemd's own services.
+    """Add an event to the cluster history. This request is meant for totemd's own programs, such as totemd-files.
 
     The daemon prefixes `text` with "node N", where N is this node's id.
     """

@@ -26,9 +26,7 @@ class Port(Protocol):
         """Whether the client has read-only access."""
 
     def respond(self, message: bytes) -> None:
-        """Send the client a response that its request's handler had deferred. Do nothing if the client has
-        disconnected.
-        """
+        """Send the client a delayed response to an earlier request. Do nothing if the client has disconnected."""
 
     def send_event(self, message: bytes) -> None:
         """Send an event to the client, after all earlier ones. A client that leaves too much unread is disconnected."""
@@ -38,10 +36,9 @@ class Port(Protocol):
 
 
 class Front(Protocol):
-    """The interface of the object that handles one libqb connection's requests to a service, such as cpg or cmap.
+    """The interface of the object that handles one libqb connection's requests to a service, such as cpg or cmap."""
 
-    If the service has events, the object is also a `services.base.Listener`.
-    """
+    # If the service has events, this object receives them too, by implementing `services.base.Listener`.
 
     def handle(self, function: int, message: bytes) -> bytes | None:
         """Serve one libqb request and return the response. Return None if the response is sent later or none is needed.
@@ -55,12 +52,12 @@ class Front(Protocol):
         """Release all of a disconnected client's state. Called once."""
 
 
+# A request handler may offer such a method for requests that need no response. Flow control still applies. The method
+# stops at the first request that is invalid or cannot be batched, and the caller handles that request individually.
 HandleBatch: TypeAlias = Callable[[Sequence[bytes], int], int]
-"""The type of an optional method with which a libqb request handler serves several requests in one call.
+"""The type of a function that serves several requests of a libqb client in one call.
 
-The method takes a list of unvalidated requests and the index to start at, and returns how many it served. It stops at
-the first request that is invalid or cannot be batched; the caller then handles that request individually. Only requests
-that need no response can be batched, and flow control still applies.
+The function takes a list of unvalidated requests and the index to start at, and returns how many it served.
 """
 
 

@@ -110,20 +110,15 @@ class CfgFront:
         return self._handlers[function](message)
 
     def close(self) -> None:
-        """Clean up after a libcfg client has disconnected.
-
-        If this client requested a shutdown, the shutdown is cancelled. If it was asked to agree to one, it counts as
-        having agreed.
-        """
+        """Clean up after a libcfg client has disconnected."""
+        # If this client requested a shutdown of the daemon, the shutdown is cancelled. If the client was asked to agree
+        # to a shutdown, it counts as having agreed.
         self._cfg.disconnect(self)
 
     def push(self, event: object) -> None:
-        """Ask the libcfg client whether it agrees to a shutdown of the daemon, or tell it that the time to answer is
-        up.
-
-        The client is not told when a shutdown is cancelled because its requester disconnected: libcfg would present
-        that event as a new shutdown request.
-        """
+        """Send the libcfg client a shutdown event: a request for its consent, or notice that the request timed out."""
+        # A shutdown is also cancelled when its requester disconnects. That event is not passed on, because libcfg would
+        # present it as a new shutdown request.
         if isinstance(event, ShutdownTested) and not event.caller_gone:
             code = Code.TIMEOUT if event.cancelled else Code.OK
             self._port.send_event(response(Reply.TESTSHUTDOWN, code, _TESTSHUTDOWN.pack(event.kind)))
@@ -139,8 +134,11 @@ class CfgFront:
         return response(Reply.RINGSTATUSGET, body=body)
 
     def _link_state(self, link: LinkStatus) -> str:
-        """Return a link's status string, with one character per node in the nodelist: "n" for this node, "3" if
-        connected, "1" if not. A link that is not monitored has the status "OK"."""
+        """Return a link's status string in libcfg's format.
+
+        The string has one character per configured node: "n" for this node, "3" for a connected node, "1" for a
+        disconnected one. If the transport does not monitor the link, the whole string is "OK".
+        """
         if link.connected is None:
             return LINK_OK
         own = self._cfg.local_nodeid

@@ -99,15 +99,13 @@ class CmapFront:
         self._map = self._maps[0]
         self._handles = 0
         self._iterators: dict[int, Iterator[tuple[str, CmapEntry]]] = {}
+        # Each value holds the cmap service's own handle for the subscription, and the tracker.
         self._trackers: dict[int, tuple[int, _Tracker]] = {}
-        """This client's subscriptions to key changes, as {handle given to the client: (cmap service's handle,
-        tracker)}.
-        """
+        """This client's subscriptions to cmap key changes, keyed by the handle that the client was given."""
 
     def handle(self, function: int, message: bytes) -> bytes | None:
-        """Serve a libcmap request and return its response. An error response is zero-padded to the response
-        structure's size.
-        """
+        """Serve a libcmap request and return its response."""
+        # An error response is padded with zeros to the size of the request's normal response structure.
         request = _REQUESTS[function]
         try:
             demand_size(message, request.size_min)

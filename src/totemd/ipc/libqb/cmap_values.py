@@ -30,9 +30,8 @@ _TYPES: Final = {kind.value: kind for kind in CmapType}
 
 
 def encode_value(entry: CmapEntry) -> bytes:
-    """Encode a stored cmap value in libcmap's format. The value is not validated again: that was done when it was
-    stored.
-    """
+    """Encode a stored cmap value in libcmap's format."""
+    # The value was validated when it was stored.
     value = entry.value
     if isinstance(value, str):
         return value.encode() + b"\0"
@@ -77,16 +76,14 @@ def _text(data: bytes) -> str:
 
 
 def encode_name(key: str) -> bytes:
-    """Encode a key as a field of 264 bytes."""
+    """Encode a cmap key name as the fixed-size (264-byte) name field of a libcmap message."""
     raw = key.encode()
     return NAME.pack(len(raw), raw)
 
 
 def decode_name(message: bytes, offset: int) -> str:
-    """Decode the cmap key name at `offset` in a request. Raise ServiceError (NAME_TOO_LONG) if the name is too long.
-
-    The name ends at its declared length or at the first NUL. Its characters are validated later, by the cmap service.
-    """
+    """Decode the cmap key name at `offset` in a request. Raise ServiceError (NAME_TOO_LONG) if the name is too long."""
+    # The name ends at its declared length or at the first NUL. The cmap service validates its characters later.
     length, room = NAME.unpack_from(message, offset)
     if length > CMAP_KEY_MAX:
         raise ServiceError(Code.NAME_TOO_LONG, f"cmap key is too long: {length} characters, limit {CMAP_KEY_MAX}")

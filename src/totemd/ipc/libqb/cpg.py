@@ -1,7 +1,7 @@
 """Serves clients of corosync's libcpg. A connection can be in one process group at a time (protocol/, [LIB-301]).
 
-It improves on corosync in two ways: a connection may join again after its leave has been delivered, and a multicast
-with the guarantee "safe" is delivered only once every member has it.
+Two things differ from corosync. A connection that has left its group may join again, once it has been sent the event
+that reports the leave. A multicast with the guarantee "safe" is delivered only once every member has received it.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -25,11 +25,10 @@ from totemd.wire.groups import Buffer
 
 _Entries = Iterator[tuple[bytes, NodeId, int]]
 
+# Simulated nodes in one process share this encoder too. They cannot get each other's events from its cache, because the
+# cache compares events by object identity.
 _ENCODER: Final = EventEncoder()
-"""The encoder of cpg events, shared by all libcpg connections so that each event is encoded only once.
-
-Sharing is also safe between simulated nodes in one process, because the cache compares events by object identity.
-"""
+"""The encoder of cpg events, shared by all libcpg connections so that each event is encoded only once."""
 _MULTICAST: Final = int(CpgRequest.MULTICAST)
 _MULTICAST_SIZE: Final = messages.MULTICAST.size
 _WHOLE_MULTICAST: Final = messages.WHOLE_MULTICAST
@@ -152,11 +151,9 @@ class CpgFront:
         self._cpg.multicast(self, data, safe=guarantee == _SAFE)
 
     def _report(self, error: ServiceError) -> None:
-        """Log a warning that a client's multicast was dropped. The client itself is not told: multicasts get no
-        response.
-
-        The warning has no per-message details, so that the log can suppress identical repeats.
-        """
+        """Log a warning that a client's multicast was dropped."""
+        # The client cannot be told, because multicasts get no response. The warning has no per-message details, so that
+        # the log can suppress identical repeats.
         if error.code is not Code.TRY_AGAIN:
             text = f"dropped a multicast of process {self._credentials.pid}: {error.code.name}"
             self._node.log("warning", "CPG", text)
@@ -169,8 +166,8 @@ class CpgFront:
         if len(fragment) < size or kind is None:
             raise ServiceError(
                 Code.INVALID_PARAM,
-                f"invalid cpg message fragment: it has type {part} and {len(fragment)} bytes, "
-                f"expected type 1 to 3 and {size} bytes",
+                f"invalid cpg message fragment: its type is {part} (must be 1 to 3), "
+                f"and {len(fragment)} of its {size} declared bytes are present",
             )
         self._cpg.partial_multicast(self, fragment, kind, total, safe=guarantee == _SAFE)
         return response(answer)
@@ -233,17 +230,15 @@ class CpgFront:
 
 
 def _in_order(groups: tuple[CpgGroup, ...]) -> list[CpgGroup]:
-    """Sort process groups into the order in which corosync's cpg iteration lists them (protocol/, [LIB-303]).
-
-    The order is descending by the node id and pid of each group's first member. On a tie, the newest group is first.
-    """
+    """Sort process groups into the order in which corosync's cpg iteration lists them."""
+    # Descending by the node id and pid of each group's first member. On a tie, the newest group is first (protocol/,
+    # [LIB-303]).
     return sorted(groups, key=lambda known: (known.members[0].nodeid, known.members[0].pid))[::-1]
 
 
 def _processes(groups: Sequence[CpgGroup]) -> _Entries:
-    """List the members of process groups in corosync's iteration order: each group's first member, then the others
-    in descending order.
-    """
+    """List the members of process groups in the order in which corosync's cpg iteration returns them."""
+    # Each group's first member comes first, and the others follow in descending order.
     return (
         (known.group, member.nodeid, member.pid)
         for known in groups

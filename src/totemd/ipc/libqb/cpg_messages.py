@@ -1,7 +1,7 @@
-"""Layouts of libcpg's messages (protocol/, chapter "Library messages", section cpg).
+"""The binary layouts and encoders of libcpg's messages (protocol/, chapter "Library messages", section cpg).
 
-Sizes, counts and offsets are in bytes. The front end validates all client input; the data encoded here comes from the
-service.
+Sizes, counts and offsets are in bytes. The encoders trust their input, which comes from the daemon's cpg service. Input
+from clients is validated in `ipc.libqb.cpg`.
 """
 
 from collections.abc import Callable, Sequence
@@ -63,9 +63,9 @@ class IterationType(IntEnum):
 
 FLAG_INITIAL_CONFIGURATION: Final = 1
 """The flag in a cpg join request that asks for an initial event with the ring's current membership."""
+# The values 0 (none), 1 (fifo) and 2 (agreed) all get agreed order.
 GUARANTEE_SAFE: Final = 3
-"""The value of a multicast's guarantee field that asks for safe delivery. 0 (none), 1 (fifo) and 2 (agreed) all get
-agreed order."""
+"""The value of a cpg multicast's guarantee field that asks for safe delivery."""
 
 SMALL: Final = 2048
 """The payload size in bytes up to which copying the data is cheaper than creating a memoryview."""
@@ -110,7 +110,8 @@ def group_name(length: int, padded: bytes) -> bytes:
 
 
 def membership_response(ident: int, members: Sequence[CpgMember]) -> bytes:
-    """Encode the fixed-size reply to cpg_membership_get: a group's members, each with a join/leave reason of 0."""
+    """Encode the fixed-size reply to cpg_membership_get, which lists a process group's members."""
+    # Each member's join/leave reason is 0.
     shown = members[:LIST_MAX]
     body = _U32.pack(len(shown)) + bytes(4) + b"".join(_ADDRESS.pack(m.nodeid, m.pid, 0) for m in shown)
     return response(ident, body=body.ljust(_MEMBERSHIP_SIZE - RESPONSE_HEADER.size, b"\0"))
@@ -127,9 +128,8 @@ def handle_response(ident: int, handle: int) -> bytes:
 
 
 def entry_response(ident: int, group: bytes, nodeid: NodeId, pid: int) -> bytes:
-    """Encode the reply to cpg_iteration_next: a group name, then a node id and a pid without the usual 8-byte
-    padding.
-    """
+    """Encode the reply to cpg_iteration_next: a group name, a node id and a pid."""
+    # Unlike most libcpg fields, the node id and the pid are not padded to 8 bytes.
     return response(ident, body=_ITERATION_ENTRY.pack(len(group), group, nodeid, pid))
 
 
@@ -159,9 +159,8 @@ def delivered(event: CpgDelivered) -> bytes:
 
 
 def delivered_run(run: CpgRun) -> list[bytes]:
-    """Encode a libcpg delivery event for each message in the batch `run`, and cache the events there for other
-    clients.
-    """
+    """Encode a libcpg delivery event for each message in a batch of received multicasts."""
+    # The events are cached in `run`, so that the group's other local clients can reuse them.
     if not run.encoded:
         last, start = None, b""
         bodies = run.bodies
@@ -175,11 +174,9 @@ def delivered_run(run: CpgRun) -> list[bytes]:
 
 
 def _delivered_head(head: McastHead, nodeid: NodeId) -> bytes:
-    """Encode the header of a libcpg delivery event: group name, payload size and sender.
-
-    The result is cached in `head`, the message's parsed cpg header. Caching the sender's node id is safe, because
-    messages from different nodes never share that object.
-    """
+    """Encode the header of a libcpg delivery event: group name, payload size and sender."""
+    # The result is cached in `head`, although it includes the sender's node id. That is safe because messages from
+    # different nodes never share a `head`.
     group, size = head.group, head.size
     head.encoded = _DELIVERED.pack(
         _DELIVERED_ID, _DELIVERED.size + size, _OK, len(group), group, size, nodeid, head.pid
@@ -208,10 +205,8 @@ def partial_delivered(event: CpgPartialDelivered) -> bytes:
 
 
 def totem_membership_changed(event: TotemMembershipChanged) -> bytes:
-    """Encode the libcpg event that reports a new ring's id and members.
-
-    The node ids follow the member count directly, and the four bytes of alignment padding come at the end.
-    """
+    """Encode the libcpg event that reports a new ring's id and members."""
+    # The node ids follow the member count directly, and the four bytes of alignment padding come at the end.
     members = event.members[:LIST_MAX]
     body = ring_id(event.ring) + Struct(f"={len(members) + 1}I4x").pack(len(members), *members)
     return response(CpgEvent.CONFIGURATION_CHANGED, body=body)
@@ -226,10 +221,9 @@ _ENCODINGS: Final[dict[type, Callable[[Any], bytes]]] = {
 
 
 class EventEncoder:
-    """Encodes cpg events for libcpg clients, and caches the latest result.
+    """Encodes cpg events for libcpg clients, with a cache so that an event for several clients is encoded only once."""
 
-    An event goes to all local group members before the next one does, so each event is encoded only once.
-    """
+    # Caching the latest event is enough: each event goes to all local group members before the next one does.
 
     def __init__(self) -> None:
         self._last: object = None

@@ -1,4 +1,4 @@
-"""Helpers shared by the libqb front ends: reading request fields, and deferred responses."""
+"""Helpers shared by the handlers of libqb requests, for reading request fields and for responding later."""
 
 from struct import Struct
 from typing import Any
@@ -41,20 +41,18 @@ class DeferredResponse:
         self._answer: bytes | None = None
 
     def give(self, message: bytes) -> None:
-        """Supply the response to a libqb request. Call this once.
-
-        If the request's handler has already returned, the response is sent now; otherwise the handler returns it.
-        """
+        """Supply the response to a libqb request, now that the requested operation has finished. Call this once."""
+        # If the request's handler has already returned, the response is sent now. Otherwise it is stored for the
+        # handler to return.
         if self._open:
             self._port.respond(message)
         else:
             self._answer = message
 
     def result_or_defer(self) -> bytes | None:
-        """Return the request's response if it is ready. Otherwise return None; the response is then sent when it is
-        supplied.
+        """Return the response to a libqb request if it is ready, or None if it will be sent to the client later.
 
-        A request handler calls this last and returns the result.
+        A request handler must call this last and return the result.
         """
         self._open = True
         return self._answer

@@ -15,8 +15,9 @@ DISCONNECT: Final = -3
 _REQUEST: Final = Struct("=i4xi4xI4x")
 REQUEST_SIZE: Final = _REQUEST.size
 _REPLY: Final = Struct("=i4xi4xi4xiIQ4096s4096s4096s")
+# Also the lowest value to which a connection's message size limit is set.
 REPLY_SIZE: Final = _REPLY.size
-"""The size of the libqb handshake reply, in bytes. A connection's message size limit is never set lower than this."""
+"""The size of the libqb handshake reply, in bytes."""
 
 
 class ConnectionType(IntEnum):

@@ -111,10 +111,8 @@ def nodelist(event: MembershipChanged) -> bytes:
 
 
 def _list(counts: Sequence[int], nodes: Sequence[NodeId]) -> bytes:
-    """Encode node lists for a libquorum event: first the length of each list, then all node ids.
-
-    Four bytes of padding separate the lengths, and four more follow the last node id.
-    """
+    """Encode node lists for a libquorum event: first the length of each list, then all node ids."""
+    # Four bytes of padding separate the lengths, and four more follow the last node id.
     return Struct("=" + "4x".join("I" * len(counts)) + f"{len(nodes)}I4x").pack(*counts, *nodes)
 
 

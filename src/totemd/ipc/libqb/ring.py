@@ -1,9 +1,10 @@
 """libqb's shared-memory ring buffer, for one direction of a connection (protocol/, chapter "libqb sockets").
 
-The client shares the memory, and may overwrite it or truncate the files at any time. The daemon therefore keeps its own
-read and write positions in private memory. It validates every message and client position that it reads. All access
-uses file reads and writes, which fail with an error on a truncated file, whereas access to mapped memory would kill the
-process.
+The client can overwrite the shared memory at any time. The daemon therefore keeps its own read and write positions in
+private memory, and validates everything that it reads from the buffer.
+
+The client can also truncate the files behind the shared memory. Accessing a truncated file through mmap would kill the
+daemon with SIGBUS, so this module uses ordinary file reads and writes.
 """
 
 from collections.abc import Sequence
@@ -24,11 +25,9 @@ CHUNK_SPARE: Final = 12
 
 READ_POSITION: Final = 4
 """The byte offset of the read position field in a libqb ring buffer's header. The field counts 4-byte words."""
+# A client sends requests only while the count is 2, which means that both it and the daemon have the buffer open.
 REFERENCES: Final = 8204
-"""The byte offset of the reference count in a libqb ring buffer's header.
-
-A client sends requests only while the count is 2, which means that both it and the daemon have the buffer open.
-"""
+"""The byte offset of the reference count in a libqb ring buffer's header."""
 SEMAPHORE: Final = 8208
 """The byte offset, in a libqb ring buffer's header, of the shared semaphore that counts the unread messages."""
 SEMAPHORE_SIZE: Final = 32
@@ -47,11 +46,11 @@ READ_AT_ONCE: Final = 65536
 REQUEST_SIZE_ESTIMATE: Final = 256
 LARGE: Final = 65536
 """The size in bytes from which a request is read on its own instead of in a batch with others."""
+# `RingWriter.place` computes the free space from a cached read position. The client may have read much more since, so
+# the buffer can seem fuller than it is.
 READ_AHEAD: Final = 65536
-"""When a ring buffer seems to have fewer free bytes than this, the daemon checks again how far the client has read.
-
-This applies before direct writes to the buffer. The free space is computed from a cached read position, which may be
-long out of date.
+"""The free space in a ring buffer, in bytes, below which the daemon refreshes its copy of the client's read
+position.
 """
 WRITE_AT_ONCE: Final = 65536
 """The number of bytes of outgoing messages to collect before writing them to a client's ring buffer in one call."""
@@ -59,12 +58,10 @@ WRITE_AT_ONCE: Final = 65536
 _PADDING: Final = tuple(bytes(-size % WORD) for size in range(WORD))
 
 
+# The first change lowers the reference count, which the client checks before sending. The second lifts flow control,
+# which would otherwise keep the client waiting forever.
 ABANDONED: Final[tuple[tuple[int, bytes], ...]] = ((REFERENCES, _POSITION.pack(1)), (FLOW, _POSITION.pack(0)))
-"""The changes to a ring buffer's header that tell a libqb client that the daemon is gone, as (offset, bytes) pairs.
-
-They lower the reference count, which the client checks before sending, and lift flow control, which would otherwise
-keep the client waiting forever.
-"""
+"""The changes to a ring buffer's header that tell a libqb client that the daemon is gone, as (offset, bytes) pairs."""
 
 
 class File(Protocol):
@@ -93,11 +90,9 @@ class Semaphore(Protocol):
 
 
 def data_size(message_max: int, page_size: int) -> int:
-    """Return the size in bytes that a ring buffer needs to hold a message of `message_max` bytes.
-
-    The size is rounded up to whole pages, because libqb maps the buffer twice at adjacent addresses to handle
-    wraparound.
-    """
+    """Return the size in bytes that a ring buffer needs to hold a message of `message_max` bytes."""
+    # libqb handles wraparound by mapping the buffer twice at adjacent addresses. Mappings consist of whole pages, so
+    # the size is rounded up.
     return -(-(message_max + CHUNK_SPARE + 1) // page_size) * page_size
 
 
@@ -112,7 +107,7 @@ class RingReader:
     """Reads the client's messages from a ring buffer."""
 
     def __init__(self, header: File, data: File, semaphore: Semaphore, size: int, message_max: int) -> None:
-        """Create a reader for `size` bytes of data. A message longer than `message_max` is an error."""
+        """Create a reader for a ring buffer of `size` bytes. The reader rejects messages over `message_max` bytes."""
         self._header = header
         self._data = data
         self._semaphore = semaphore
@@ -124,10 +119,9 @@ class RingReader:
         """The number of messages read from the ring buffer whose space `release` has not freed yet."""
         self._available = 0
         """The number of unread messages in the ring buffer, as of the last time the semaphore was read."""
+        # The estimate is the size of the previous request, subject to a fixed minimum.
         self._size_estimate = REQUEST_SIZE_ESTIMATE
-        """The estimated size in bytes of the next request, which determines how much is read at once. It is the size
-        of the previous request, subject to a fixed minimum.
-        """
+        """The estimated size in bytes of the client's next request, used to decide how much to read at once."""
 
     def take(self) -> bytes | None:
         """Return the client's next message, or None if there is none. Call `release` soon afterwards to free its space.
@@ -212,11 +206,9 @@ class RingReader:
         return found
 
     def release(self) -> None:
-        """Free the ring buffer space of the messages read so far, so that the client can reuse it.
-
-        The semaphore is updated before the read position: with equal read and write positions and a non-zero count, the
-        buffer looks full to the client.
-        """
+        """Free the ring buffer space of the messages read so far, so that the client can reuse it."""
+        # Lower the semaphore first. Otherwise the client could see equal read and write positions together with a
+        # non-zero message count, which means a full buffer.
         if self._taken:
             self._semaphore.take(self._taken)
             self._taken = 0
@@ -302,10 +294,10 @@ class RingWriter:
             self._data.write(0, data[room:])
 
     def place(self, least: int) -> tuple[int, int, int] | None:
-        """Return the ring buffer's size, write offset and free bytes, for a caller that writes to the buffer directly.
+        """Return the ring buffer's (size, write offset, free bytes), so that the caller can write to it directly.
 
-        Returns None if fewer than `least` bytes are free, or if earlier messages have not been signalled to the client
-        yet. May raise BadRing.
+        Returns None if fewer than `least` bytes are free. Also returns None if the buffer holds messages of which the
+        client has not been notified yet. Raises BadRing if the buffer is corrupt.
         """
         if self.unannounced:
             return None
@@ -330,11 +322,9 @@ class RingWriter:
         self.unannounced = unannounced
 
     def announce(self) -> None:
-        """Make the messages added to the ring buffer visible to the client, by flushing them and posting the semaphore.
-
-        The write position in the buffer's header is not updated: libqb's readers ignore it, and storing it would cost
-        another system call. Raises BadRing if the buffer is corrupt.
-        """
+        """Make newly added messages visible to the client. Raise BadRing if the ring buffer is corrupt."""
+        # The write position in the buffer's header is not updated: libqb's readers ignore it, and storing it would cost
+        # another system call.
         count, self.unannounced = self.unannounced, 0
         if self._parts:
             self._write_parts()
@@ -351,9 +341,8 @@ class RingWriter:
         return True
 
     def _free(self) -> int:
-        """Return the ring buffer's free space in bytes. One word stays unused, to tell a full buffer from an empty
-        one.
-        """
+        """Return the ring buffer's free space in bytes."""
+        # One word stays unused, to tell a full buffer from an empty one.
         if self._at == self._read_at:
             return self._size
         return (self._read_at - self._at) % self._size - WORD

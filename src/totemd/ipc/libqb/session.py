@@ -1,11 +1,11 @@
-"""The daemon's state for one libqb client, from connect to disconnect. The caller does all IO.
+"""The daemon's state for one libqb client, from connect to disconnect (protocol/, chapter "libqb sockets").
 
 A session validates each request, applies flow control and passes the request to its service's handler. Responses and
-events are written to the client immediately if they fit, and are otherwise queued in order, up to a limit.
+events that do not fit into the client's buffer are queued in order, up to a limit.
 
-A session that cannot continue marks itself as `closing` and adds itself to `QbSessions.with_work`. The caller then
-closes the connection and calls `closed`, but never while a service is delivering an event (protocol/, chapter "libqb
-sockets").
+The daemon's socket code does all IO. A session asks to be disconnected by setting `closing` and adding itself to
+`QbSessions.with_work`. The socket code then closes the connection and calls the session's `closed` method. That call
+must not happen while a service is delivering an event.
 """
 
 from collections import deque
@@ -25,20 +25,17 @@ from totemd.services.base import ServiceId
 # The third flow control value, 1, blocks all requests and is not used.
 RUN: Final = 0
 """The libqb flow control value that lets a client send all requests."""
+# The client's other requests are only delayed by this value.
 HOLD: Final = 2
-"""The libqb flow control value that tells a client to stop sending multicasts. Its other requests are only delayed."""
+"""The libqb flow control value that tells a client to stop sending multicasts."""
 
+# An empty ring buffer has room for tens of thousands of messages, and writing them all would delay everything else.
 FLUSH_MAX: Final = 64
-"""The maximum number of queued messages written to one client at a time, before the daemon turns to other work.
+"""The maximum number of queued messages written to one client at a time, before the daemon turns to other work."""
 
-Without a limit, an empty ring buffer would accept tens of thousands at once.
-"""
-
+# Some clients read only after they have finished sending. Without a time limit, they would stay paused forever.
 THROTTLE_MAX_S: Final = 0.1
-"""The longest time for which a client's requests are paused because it sends faster than it reads its events.
-
-The pause must end even if the client reads nothing, because some clients read only after they have finished sending.
-"""
+"""The longest time for which the daemon pauses the requests of a client that has too many unread events, in seconds."""
 
 _REFUSED: Final = 0
 """The response id used when a request is rejected before it reaches its service."""
@@ -121,11 +118,9 @@ class QbSession:
         *,
         reads_only: bool = False,
     ) -> None:
-        """Create the session for a newly accepted client. `reads_only` marks a client with read-only access.
-
-        The session adds itself to `with_work`, the set of sessions that need the daemon's attention, when it has queued
-        output, has postponed a request, or must be closed.
-        """
+        """Create the session for a newly accepted client. `reads_only` marks a client with read-only access."""
+        # The session adds itself to `with_work` when it needs the daemon's attention: it has queued output, has
+        # postponed a request, or must be closed.
         self.service = service
         self.counters = Counters()
         self.flow = RUN
@@ -133,17 +128,13 @@ class QbSession:
         """The reason for closing the connection; "" if the client requested it, None while it is open."""
         self._backlog = services.backlog
         self._account = Account(services.backlog, credentials.uid, self.cut)
+        # 0 if the client is not throttled. Throttling also ends after THROTTLE_MAX_S.
         self._unread_bytes = 0
-        """The number of bytes of queued output that a throttled client must read before its requests are accepted
-        again.
-
-        It is 0 if the client is not throttled. Throttling also ends after a timeout.
-        """
+        """How many bytes of output a throttled client must read before the daemon handles its requests again."""
         self._throttled_until = 0.0
+        # True if the last `flush` stopped at FLUSH_MAX messages, and not at a full buffer.
         self.goes_on = False
-        """Whether more queued output can be written to the client immediately: the last flush only reached its batch
-        limit.
-        """
+        """Whether more queued output can be written to the client immediately."""
         self._credentials = credentials
         self._reads_only = reads_only
         self.channel = channel
@@ -208,9 +199,10 @@ class QbSession:
         return self._serve(ident, message)
 
     def receive_all(self, messages: Sequence[bytes]) -> int:
-        """Handle the client's requests in order until flow control or a close intervenes. Return how many were handled.
+        """Handle the client's requests in order, and return how many were handled.
 
-        The caller must first check that the session `accepts` requests.
+        Stops early if flow control pauses the client or the connection starts to close. Call this only while the
+        `accepts` property is true.
         """
         handle_batch = self._handle_batch
         done, end = 0, len(messages)
@@ -261,9 +253,10 @@ class QbSession:
     def set_flow(self, *, synchronizing: bool, critical: bool) -> None:
         """Tell the client to stop or resume sending multicasts.
 
-        Every client must stop while the send queue is nearly full (`critical`). All but votequorum clients must also
-        stop while the ring is `synchronizing`.
+        `critical` means that the send queue is nearly full. `synchronizing` means that the services are synchronizing
+        after a membership change.
         """
+        # A nearly full send queue stops every client. Synchronization stops all but votequorum clients.
         waits_for_sync = synchronizing and self.service.service_id != ServiceId.VOTEQUORUM
         word = HOLD if critical or waits_for_sync else RUN
         if word == self.flow or self.closing is not None:
@@ -343,9 +336,8 @@ class QbSession:
         return None
 
     def events_written(self, count: int) -> None:
-        """Update the client's statistics for `count` events that the caller wrote directly, while the queue was
-        empty.
-        """
+        """Count events in the client's statistics that the caller wrote directly to the client's ring buffer."""
+        # Such writes bypass this session's event queue, so they happen only while that queue is empty.
         self.counters.dispatched += count
         self.counters.sent += count
 
@@ -358,11 +350,9 @@ class QbSession:
         return self._front.handle(function, message)
 
     def _throttle(self, sent_bytes: int) -> None:
-        """Pause the requests of a client that has just sent `sent_bytes`, if too much output is waiting to be read.
-
-        The client may continue after reading a multiple of what it sent. The multiple grows with the output queued for
-        this client and for all clients, so the queues level off however many clients send.
-        """
+        """Pause the handling of this client's requests if the daemon has queued too much unread output."""
+        # The client may continue after reading a multiple of the bytes that it has just sent. The multiple grows with
+        # the output queued for this client and for all clients, so the queues level off however many clients send.
         times = self._account.queued_bytes // QB_UNREAD_BYTES + self._backlog.total_bytes // QB_UNREAD_TOGETHER_BYTES
         if times:
             self._unread_bytes = sent_bytes * times
@@ -385,10 +375,8 @@ class QbSession:
         return None
 
     def _try_later(self, ident: int, message: bytes) -> None:
-        """Handle a request that the ring cannot accept now, by replying TRY_AGAIN.
-
-        A request that has no response (a multicast) is kept and retried instead, because its client considers it sent.
-        """
+        """Handle a request that the ring cannot accept now: postpone a multicast, or reply TRY_AGAIN to any other."""
+        # A multicast gets no response, so its client considers it sent and would never retry it.
         self.counters.overload += 1
         if ident in self.service.unanswered:
             self._postponed = message

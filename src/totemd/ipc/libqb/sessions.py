@@ -64,12 +64,10 @@ class QbSessions:
     def open(
         self, service: QbService, credentials: Credentials, channel: Channel, *, process_name: str = ""
     ) -> QbSession:
-        """Create a session for an accepted client. `process_name` is used in the statistics.
-
-        Unlike in corosync, a client that connects during synchronization does not wait for its end. That can take as
-        long as a quorum device does, and an operator may want to inspect the node meanwhile. Requests that need the
-        ring get TRY_AGAIN.
-        """
+        """Create a session for an accepted client. `process_name` is used in the statistics."""
+        # Unlike in corosync, a client that connects during synchronization is served at once. Synchronization may wait
+        # a long time for a quorum device, and an operator may want to inspect the node meanwhile. Requests that need
+        # the ring get TRY_AGAIN.
         reads_only = self._services.access.reads_only(credentials)
         session = QbSession(
             service, self._services, credentials, channel, self._node, self.with_work, reads_only=reads_only
@@ -89,9 +87,10 @@ class QbSessions:
             self._statistics.closing(session)
 
     def update_flow_control(self) -> bool:
-        """Tell all libqb clients to stop or resume sending if the send queue or synchronization state has changed.
+        """Tell all libqb clients to stop or resume sending, depending on whether the node can accept multicasts.
 
-        Return whether it has changed. Call this after each packet, timer or request that the node handles.
+        Returns True if the flow control state has changed. Call this after each packet, timer or request that the node
+        handles.
         """
         state = (self._node.synchronizing, self._node.queue_critical)
         if state == self._flow_state:

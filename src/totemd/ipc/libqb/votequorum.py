@@ -114,8 +114,9 @@ class VotequorumFront:
         return self._handlers[function](message)
 
     def close(self) -> None:
-        """Stop sending quorum events to a client that has disconnected. A quorum device that it registered stays
-        registered; its vote expires when it misses a poll."""
+        """Stop sending quorum events to a client that has disconnected."""
+        # If the client registered a quorum device, the device stays registered. The device's vote expires when the next
+        # poll fails to arrive.
         if self._tracking:
             self._tracking = False
             self._votes.track_stop(self)

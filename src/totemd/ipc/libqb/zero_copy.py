@@ -1,8 +1,10 @@
 """Support for libcpg's zero-copy multicasts, whose data is passed in a shared-memory file (protocol/, [LIB-305]).
 
-The client creates the file and sends its path. The daemon opens it, unlinks it, and writes into it a handle that the
-client uses from then on. The client can modify or truncate the file at any time, so the daemon reads it instead of
-mapping it, and validates and uses only that copy.
+The client creates the file and sends its path. The daemon opens and unlinks the file, and writes a handle into it. The
+client's later requests name the file by that handle.
+
+The client can modify or truncate the file at any time. The daemon therefore does not map the file: it reads each
+message into private memory before validating and sending it.
 """
 
 from struct import Struct

@@ -1,14 +1,15 @@
-"""Access control for the daemon's sockets, based on the peer credentials that the kernel reports.
+"""Access control for the daemon's sockets, decided once per connection from the client's uid and gid.
 
-Access is decided once per connection. It is granted to root, the daemon's own user, the users and groups in the
-configuration's `uidgid` sections (corosync.conf(5)), and those that an administrator's client has allowed at run time
-by setting the cmap key uidgid.uid.NUMBER or uidgid.gid.NUMBER to 1 (u8). Everybody else is rejected with a message that
-tells the operator what to configure.
+There are three levels of access:
 
-An admitted client may use all of the ring's features, and so can disrupt it. The exception is a user listed only in the
-`readers` section, who has read-only access (`Request.for_readers`, `QbService.for_readers`). Only root and the
-daemon's own user, the *administrators*, may make lasting changes: to cluster membership, quorum, access rights, and the
-files that are written. Only they may send or receive in the groups of totemd's own programs.
+- Administrators are root and the daemon's own user. Only they may make lasting changes: to cluster membership, quorum,
+  access rights and the files that the daemon writes. Only they may use the process groups reserved for totemd.
+- Users with full access may use all other features, and so can disrupt the ring. They are listed in the `uidgid`
+  sections of corosync.conf. An administrator can add more at run time, by setting the cmap key uidgid.uid.NUMBER or
+  uidgid.gid.NUMBER to 1 (u8).
+- Users listed only in the `readers` section have read-only access: they may send the requests marked `for_readers`.
+
+Everybody else is rejected with a message that tells the operator what to configure.
 """
 
 from collections.abc import Callable
@@ -27,15 +28,14 @@ RESERVED: Final = b"totemd."
 FILES: Final = RESERVED + b"files"
 """The name of the process group through which the replicas of the shared files communicate."""
 
+# By joining, a process declares that it renews its own clients' locks, and that it will not expire the locks of the
+# other group members' clients.
 LOCKS: Final = RESERVED + b"locks"
-"""The name of the process group joined by each totemd-files process that renews its own clients' cluster locks.
+"""The name of the process group that totemd-files processes join to agree on how cluster locks expire."""
 
-By joining, a process also declares that it will not expire the locks of the other members' clients.
-"""
-
+# The user configured for alerts may join this group even with read-only access.
 ALERTS: Final = b"totemd.alerts"
-"""The name of the process group in which the nodes' alert processes agree on which of them sends the alerts. The user
-configured for alerts may join it even with read-only access."""
+"""The name of the process group in which the nodes' alert processes agree on which of them sends the alerts."""
 
 
 class AccessPolicy:
@@ -116,20 +116,16 @@ class AccessPolicy:
             raise ServiceError(Code.ACCESS, f"only root and the daemon's own user may change {key}")
 
     def check_library_votes(self, peer: Credentials) -> None:
-        """Raise ServiceError (ACCESS) unless the client may change votes through corosync's libraries.
-
-        Normally any client with full access may, as in corosync. In a managed cluster (totemd nodes only, with a
-        replicated configuration), only root and the daemon's own user may.
-        """
+        """Raise ServiceError (ACCESS) unless the client may change votes through corosync's libraries."""
+        # An unmanaged cluster behaves like corosync, where any client with full access may change votes. A managed
+        # cluster has only totemd nodes, and allows only administrators.
         if self._managed:
             self.check_administers(peer)
 
     def check_library_key(self, peer: Credentials, key: str) -> None:
-        """Raise ServiceError (ACCESS) unless the client may change this cmap key through libcmap.
-
-        Only root and the daemon's own user may change administrative keys, such as access rights. If totemd replicates
-        the cluster's configuration, the same restriction applies to keys that affect quorum.
-        """
+        """Raise ServiceError (ACCESS) unless the client may change this cmap key through libcmap."""
+        # Only administrators may change administrative keys, such as access rights. In a managed cluster, the same goes
+        # for keys that affect quorum.
         if is_administrative(key):
             self.check_key(peer, key)
         elif decides_quorum(key):

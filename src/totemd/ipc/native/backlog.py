@@ -1,11 +1,11 @@
 """Limits the memory used by output that is queued for slow clients, on totemd's own socket and on the libqb sockets.
 
-A client that keeps reading may have a large backlog. A client is disconnected if its backlog exceeds the per-client
-limit and it reads nothing for CLIENT_SILENCE_MAX_S seconds.
+There is a limit per client. A client may exceed it as long as the client keeps reading, but is disconnected after
+CLIENT_SILENCE_MAX_S seconds without a read.
 
-The total for all clients has a limit too. While it is exceeded, the daemon disconnects clients of the user with the
-most queued output, so no user can get another's clients disconnected. Clients that have stopped reading go first, and
-among them the one with the largest backlog.
+There is also a limit on the total for all clients. While the total is too high, the daemon picks the user with the most
+queued output and disconnects one of that user's clients. This protects the clients of other users. Clients that have
+stopped reading are disconnected first, starting with the largest backlog.
 """
 
 from collections import Counter
@@ -14,9 +14,9 @@ from typing import Final
 
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, CLIENT_SILENCE_MAX_S, CLIENTS_BACKLOG_BYTES_MAX
 
+# When clients must be disconnected to free memory, stalled ones go first.
 STALLED_AFTER_S: Final = 1.0
-"""How long a client with too much queued output may go without reading before it counts as stalled. When clients must
-be disconnected to free memory, stalled ones go first."""
+"""How long a client with too much queued output may go without reading before it counts as stalled, in seconds."""
 
 
 class Backlog:
@@ -36,8 +36,10 @@ class Backlog:
         return self.total_bytes > CLIENTS_BACKLOG_BYTES_MAX
 
     def enforce(self) -> None:
-        """Disconnect clients until the output queued for all of them is within the limit. Call this after writing all
-        that can be written."""
+        """Disconnect clients until the total of their queued output is within the limit.
+
+        The caller should first write as much output as the clients' sockets accept.
+        """
         while self.over_limit:
             by_user: Counter[int] = Counter()
             for account in self._waiting:
@@ -114,18 +116,16 @@ class Account:
             self._backlog.remove(self, size_bytes)
 
     def cut_off(self, reason: str, *, added_bytes: int = 0) -> None:
-        """Disconnect the client and subtract its queued output from the total for all clients.
-
-        `added_bytes` is the part of its queued output that has not been added to that total yet.
-        """
+        """Disconnect the client and subtract its queued output from the total for all clients."""
+        # `added_bytes` are counted for this client but not yet in the total, so they must not be subtracted from it.
         self.queued_bytes -= added_bytes
         self.close()
         self.queued_bytes += added_bytes
         self._cut(reason)
 
     def close(self) -> None:
-        """Subtract this client's queued output from the total for all clients, because it will be freed soon. Safe to
-        call twice."""
+        """Subtract a disconnecting client's queued output from the total for all clients. Safe to call twice."""
+        # The output may still be queued, but it will be freed soon.
         if not self._closed:
             self._closed = True
             self._backlog.forget(self)

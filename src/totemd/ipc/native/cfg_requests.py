@@ -14,9 +14,9 @@ from totemd.services.pauses import PAUSE_MAX_S
 from totemd.services.reload_results import ReloadOutcome
 
 _SHUTDOWN_KINDS: Final = {kind.name.lower(): kind for kind in ShutdownKind}
+# This is only a first check. The cfg service enforces a lower limit, in bytes, with its own error message.
 _REASON_CHARACTERS_MAX: Final = 4096
-"""Maximum length in characters of the reason in a `kill` request. The cfg service enforces a lower limit, in bytes,
-with its own error message."""
+"""The maximum length, in characters, of the reason that a client gives for killing a node."""
 
 
 def _kill(services: Services, client: Client, ident: int, given: Arguments) -> object:

@@ -34,9 +34,8 @@ class ShutdownCaller:
     """The object that identifies a client to the cfg service when that client requests a shutdown."""
 
     def push(self, event: object) -> None:
-        """Discard an event from the cfg service: a client that only requests a shutdown is never asked to agree to
-        one.
-        """
+        """Ignore an event from the cfg service."""
+        # The service's events ask for consent to a shutdown. A client that only requests a shutdown is never asked.
 
 
 class Client:
@@ -121,8 +120,10 @@ class Client:
         self._deferred[ident] = lambda: None
 
     def when_gone(self, ident: int, end: Callable[[], None]) -> None:
-        """Register `end` to be called if the client disconnects before the request with the id `ident` is answered.
-        Call it immediately if the client is already gone."""
+        """Register the callback `end`, to run if the client disconnects before request `ident` is answered.
+
+        If the client has already disconnected, the callback runs immediately.
+        """
         if self._disconnected:
             end()
         elif ident in self._deferred:
@@ -152,8 +153,7 @@ class Client:
             )
 
     def end_group(self, ident: int, group: bytes, endpoint: Listener) -> None:
-        """Remove the client's subscription to a process group once it has left the group, so that the id `ident` can be
-        reused."""
+        """Remove the client's subscription to a process group that it has left, freeing the subscription id `ident`."""
         self.subscriptions.pop(ident, None)
         if self.groups.get(group) is endpoint:
             del self.groups[group]

@@ -150,10 +150,9 @@ def fragment_map(event: CpgPartialDelivered) -> dict[str, object]:
 
 
 class GroupEventEncoder:
-    """Encodes process group messages and membership changes as msgpack for clients, and caches the latest result.
+    """Encodes process group events as msgpack, with a cache so that an event for several clients is encoded once."""
 
-    An event goes to all local group members before the next one does, so each event is encoded only once.
-    """
+    # Caching the latest event is enough: each event goes to all local group members before the next one does.
 
     def __init__(self) -> None:
         self._last: CpgDelivered | CpgMembershipChanged | None = None

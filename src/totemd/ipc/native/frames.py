@@ -34,12 +34,11 @@ class FrameBounds:
     map_entries_max: int
 
 
+# msgpack allocates an array's declared length before reading its items, at up to 1024 nesting levels. A small request
+# with nested arrays could therefore exhaust memory. The largest map is in the request that adds a link, which has one
+# address per node.
 REQUEST_BOUNDS: Final = FrameBounds(array_entries_max=0, map_entries_max=PROCESSOR_COUNT_MAX)
-"""The size limits for msgpack arrays and maps in a client's request.
-
-Arrays are forbidden: msgpack preallocates their declared length at up to 1024 nesting levels, so a small request could
-exhaust memory. A map may have one entry per node, which the request that adds a link needs for the addresses.
-"""
+"""The size limits for msgpack arrays and maps in a client's request. Arrays are not allowed at all."""
 
 REPLY_BOUNDS: Final = FrameBounds(array_entries_max=FRAME_SIZE_MAX, map_entries_max=FRAME_SIZE_MAX)
 """The limits on arrays and maps in frames from the daemon. They are generous, because the client trusts its daemon."""
@@ -50,8 +49,9 @@ class FrameDecoder:
 
     def __init__(self, bounds: FrameBounds = REQUEST_BOUNDS) -> None:
         self._bounds = bounds
+        # The bytes are copied only if a frame arrives in several pieces, which is rare.
         self._buffer: bytes | bytearray = b""
-        """The received bytes. They are copied only if a frame arrives in several pieces, which is rare."""
+        """The received bytes from which frames are decoded."""
         self._start = 0
         self._broken: str | None = None
 

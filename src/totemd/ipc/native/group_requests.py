@@ -50,9 +50,9 @@ def _multicast(services: Services, client: Client, ident: int, given: Arguments)
 
 
 def multicast_fast_path(services: Services, client: Client, frame: Frame) -> bool:
-    """Handle an ordinary cpg_multicast request without the general argument validation, for speed, and return True.
+    """Try to handle a cpg_multicast request without the slower general validation. Return whether it was handled.
 
-    If the request is unusual, do nothing and return False; the normal path then validates it and reports any error.
+    After False, nothing has been done, and the caller must validate and handle the request normally.
     """
     given = frame.get("with")
     if type(given) is not dict or len(frame) != 3:
@@ -81,10 +81,8 @@ def multicast_fast_path(services: Services, client: Client, frame: Frame) -> boo
 
 
 def is_quiet(frame: Frame) -> bool:
-    """Return whether a request is a multicast with the "quiet" flag, which asks for no reply on success.
-
-    If the send queue is full, such a request waits in the daemon instead of being rejected.
-    """
+    """Return whether a request is a multicast with the "quiet" flag, which asks for no reply on success."""
+    # If the send queue is full, such a request waits in the daemon instead of being rejected.
     given = frame.get("with")
     return type(given) is dict and given.get("quiet") is True and frame.get("do") == "cpg_multicast"
 
@@ -92,9 +90,10 @@ def is_quiet(frame: Frame) -> bool:
 def multicast_batch(services: Services, client: Client, frames: Sequence[Frame]) -> int:
     """Queue the multicast requests at the start of `frames` as one batch, and return how many were queued.
 
-    A batch has only valid requests that go to the same group, use agreed order and ask for no reply. It also ends when
-    the send queue is full. The caller must handle the next request individually, so that any error is reported.
+    This function reports no errors. The caller must handle the first remaining request individually.
     """
+    # A batch has only valid requests that go to the same group, use agreed order and ask for no reply. The batch also
+    # ends when the send queue is full.
     group = frames[0]["with"].get("group")
     endpoint = client.groups.get(group) if type(group) is bytes else None
     if endpoint is None:

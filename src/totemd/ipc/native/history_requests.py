@@ -64,11 +64,8 @@ def _note(services: Services, client: Client, ident: int, given: Arguments) -> o
 
 
 def _noted_kind(value: object) -> str:
-    """Validate the kind of an event that a client wants to add to the cluster history.
-
-    Only the kind FILE_RESCUED is accepted, so that clients cannot forge the events that the diagnostic commands rely
-    on.
-    """
+    """Validate the kind of an event that a client wants to add to the cluster history."""
+    # Only FILE_RESCUED is accepted, so that clients cannot forge the events that the diagnostic commands rely on.
     if value != EventKind.FILE_RESCUED:
         raise ValueError
     return str(value)
@@ -84,9 +81,8 @@ def _time(value: object) -> float:
 
 
 def _words(value: object) -> tuple[str, ...]:
-    """Split a comma-separated request argument into its items. The client protocol allows no lists in requests
-    ([NAT-1]).
-    """
+    """Split a comma-separated request argument into its items."""
+    # The client protocol allows no lists in requests ([NAT-1]).
     return tuple(text(_LIST_CHARACTERS_MAX, empty=True).convert(value).replace(",", " ").split())
 
 

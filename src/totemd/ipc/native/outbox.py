@@ -9,23 +9,22 @@ from totemd.ipc.native.backlog import Account
 
 
 class Outbox:
-    """The queue of byte strings (chunks) waiting to be written to one client. A protocol frame may span two chunks."""
+    """The queue of byte strings waiting to be written to one client's socket."""
+
+    # One protocol frame may span two of these byte strings (chunks).
 
     __slots__ = ("_account", "_chunks")
 
     def __init__(self, account: Account) -> None:
         self._chunks: list[bytes] = []
+        # Bytes that `take` has returned still count, until `written` reports them.
         self._account = account
-        """The counter of this client's output bytes that have not been written to its socket yet, even if already
-        dequeued.
-        """
+        """The counter of this client's output bytes that have not been written to its socket yet."""
 
     def put(self, *chunks: bytes) -> None:
-        """Queue one whole protocol frame for the client, given as one or more byte strings.
-
-        The client's output limit is checked only after all parts are queued, so that a disconnect notice never lands in
-        the middle of a frame.
-        """
+        """Queue one whole protocol frame for the client, given as one or more byte strings."""
+        # Counting the bytes may disconnect the client, which queues a final notice. All chunks are queued first, so
+        # that the notice never lands in the middle of a frame.
         self._chunks += chunks
         self._account.add(sum(map(len, chunks)))
 

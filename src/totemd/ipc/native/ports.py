@@ -61,9 +61,10 @@ class SharedBuffers(Protocol):
 
 
 class PresencePort(Protocol):
-    """The interface through which the local totemd-files process reports that it is alive, and checks that a
-    majority of the nodes still counts it as a member. Implemented in `node.presence`.
-    """
+    """The interface through which the daemon monitors the liveness of totemd-files, the server of the shared files."""
+
+    # totemd-files reports that it is alive, and checks that a majority of the nodes still counts it as a member.
+    # Implemented in `node.presence`.
 
     def watch(self, pid: int, timeout_s: float, evict: Callable[[], None]) -> bool: ...
 
@@ -96,7 +97,7 @@ class NodePort(Protocol):
         """
 
     def log(self, level: str, subsystem: str, text: str) -> None:
-        """Write a log line. Most repeats of an identical line are only counted."""
+        """Write a line to the daemon's log. Repeats of an identical line are rate-limited."""
 
     def status(self) -> Mapping[str, object]:
         """Return the node's current status, as the reply to a client's `status` request."""
@@ -166,9 +167,9 @@ class ClusterPort(Protocol):
 class ConfigurationPort(Protocol):
     """The interface through which client requests show or change the cluster's replicated configuration.
 
-    A change's outcome is passed to the callback `done`. A ServiceError, raised or passed to `done`, means that this
-    node rejected the request without asking the others. The argument `who` names the requesting user, for the
-    configuration history.
+    Methods that make a change take `who`, the requesting user to record in the history, and `done`, a callback for the
+    outcome. If this node rejects a request without asking the other nodes, the method raises ServiceError or passes one
+    to `done`.
     """
 
     def show(self, version: int | None) -> Mapping[str, object]:

@@ -80,9 +80,9 @@ class Services:
         self.readmissions = readmissions
         self.presence = presence
         self.history = history
+        # This default rejects every file. The daemon replaces it with a real implementation.
         self.shared_buffers: SharedBuffers = NoSharedBuffers()
-        """The object that opens clients' shared-memory files for zero-copy multicasts. The daemon replaces the default,
-        which rejects every file."""
+        """The object that opens clients' shared-memory files for zero-copy multicasts."""
         self.cluster: ClusterPort | None = None
         """The handler for requests that add or remove nodes and links. None if corosync.conf is maintained by hand."""
         self.replicated: ConfigurationPort | None = None
@@ -98,25 +98,22 @@ class Services:
         self.waiting: dict[QueueWaiter, None] = {}
         """The clients that wait for the send queue to accept messages again after a try_again error, in request
         order."""
+        # The daemon's socket code removes the entries.
         self.resumable: dict[Client, None] = {}
-        """The clients whose requests were blocked by a full send queue and can now be retried. The daemon's socket code
-        removes them from this set."""
+        """The clients whose requests were blocked by a full send queue and can now be retried."""
+        # The daemon's socket code removes the entries.
         self.with_output: dict[Client, None] = {}
-        """The clients that have new output to be written. The daemon's socket code removes them from this set."""
+        """The clients that have new output to be written to their sockets."""
 
     def has_room_for(self, *, reader: bool) -> bool:
-        """Return whether another client may connect. Only the number of read-only clients (`reader`) is limited
-        here.
-        """
+        """Return False if a new client is read-only (`reader`) and too many read-only clients are connected."""
         return not reader or len(self.readers) < READERS_MAX
 
     def queue_became_ready(self) -> None:
-        """Tell all clients whose requests were rejected as busy (try_again) that they may retry.
-
-        The node calls this when synchronization completes, and from then on after each token visit that finds room in
-        the send queue. It does so even if the queue was never full, because try_again has other causes too, such as a
-        process group leave in progress. The call costs nothing while no client waits.
-        """
+        """Tell all clients whose requests were rejected as busy (try_again) that they may retry."""
+        # The node calls this when synchronization completes, and then after each token visit that finds room in the
+        # send queue. It does so even if the queue was never full, because try_again has other causes too, such as a
+        # process group leave in progress. The call costs nothing while no client waits.
         waiting, self.waiting = self.waiting, {}
         for session in waiting:
             session.queue_became_ready()

@@ -42,10 +42,9 @@ FEATURES: Final = ("quiet", "whisper", "presence")
 FRAMES_PER_TURN_MAX: Final = 256
 """Maximum requests of one client that are handled before other clients and the ring get their turn."""
 
+# The limit is low because these clients send expensive requests, such as status queries.
 READERS_FRAMES_PER_TURN_MAX: Final = 8
-"""Maximum requests of a read-only client that are handled before other clients and the ring get their turn. The
-limit is low because such clients' requests, like status queries, are expensive.
-"""
+"""The maximum number of a read-only client's requests that the daemon handles before it turns to other work."""
 
 _REQUEST_KEYS: Final = frozenset(("id", "do", "with"))
 
@@ -146,11 +145,9 @@ class Session(Client):
             end()
 
     def queue_became_ready(self) -> None:
-        """Let the client continue, now that the send queue accepts messages again.
-
-        Send it a "ready" event if one of its requests failed with try_again, and add this session to
-        `Services.resumable` if it has postponed requests.
-        """
+        """Let the client continue, now that the send queue accepts messages again."""
+        # A client that got try_again is sent a "ready" event and retries by itself. Postponed requests are retried by
+        # the daemon, which finds this session in `Services.resumable`.
         if self._owes_ready:
             self._owes_ready = False
             self.event(0, "ready", {})
@@ -191,11 +188,8 @@ class Session(Client):
         self._fail("protocol", message, supported=[PROTOCOL_VERSION])
 
     def _handle_next(self, frames: deque[Frame]) -> bool:
-        """Handle the client's next request and remove it from `frames`. Return False if a full send queue blocks
-        progress.
-
-        Consecutive multicasts that ask for no reply are handled together.
-        """
+        """Handle the client's next request and remove it from `frames`. Return False if a full send queue blocks it."""
+        # Consecutive multicasts that ask for no reply are handled together.
         if not is_quiet(frames[0]):
             self._handle(frames.popleft())
             return True

@@ -25,9 +25,9 @@ from totemd.services.cpg import (
 )
 from totemd.wire.cpg import MCAST_OVERHEAD
 
+# Up to this size, the extra copy is cheaper than writing two buffers.
 JOINED_BYTES_MAX: Final = 16384
-"""The size up to which an event's header and data are joined into one buffer. Up to this size, the extra copy is
-cheaper than writing two buffers."""
+"""The size in bytes up to which an event's header and data are copied into one buffer for sending to a client."""
 
 SHARED_BYTES_MIN: Final = 256
 """The size above which a membership event's encoded data is shared by all local group members instead of being copied
@@ -89,9 +89,8 @@ class GroupSubscription:
         self._put(self._deliver_prefix, self._services.group_events.encode(event), joined_max=JOINED_BYTES_MAX)
 
     def _put(self, prefix: bytes, encoded: bytes, *, joined_max: int) -> None:
-        """Queue an encoded event for the client. Above `joined_max` bytes its data is not copied, so clients can
-        share it.
-        """
+        """Queue an encoded process group event for the client."""
+        # Data longer than `joined_max` bytes is queued without copying, so that all clients share one buffer.
         size_bytes = len(prefix) + len(encoded)
         if size_bytes > FRAME_SIZE_MAX:
             self._client.close(f"an event of {size_bytes} bytes does not fit into a frame")

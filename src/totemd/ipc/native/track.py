@@ -36,7 +36,8 @@ class TrackSubscription:
             services.votequorum.track_stop(self)
 
     def push(self, event: object) -> None:
-        """Queue a membership or quorum event for the client. votequorum's nodelist events are skipped as duplicates."""
+        """Queue a membership or quorum event for the client."""
+        # votequorum's nodelist events are skipped, because they repeat what the membership events say.
         if type(event) is RingMembership:
             self._client.event(self._ident, "membership", membership_map(event))
         elif type(event) is Synchronized:
