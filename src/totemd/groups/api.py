@@ -8,12 +8,11 @@ from totemd.totem.api import RingMembership
 
 
 class RingPort(Protocol):
-    """The interface of the Totem ring through which the groups layer (corosync's totempg) sends its packets.
+    """The interface of the Totem ring through which the groups layer (corosync's totempg) sends its packets."""
 
-    The ring has two send queues. It uses the transitional queue at startup and while the services synchronize after a
-    ring change, and the regular queue otherwise. It switches to the transitional queue only after it has delivered the
-    transitional configuration.
-    """
+    # The ring has two send queues. It uses the transitional queue at startup and while the services synchronize after a
+    # ring change, and the regular queue otherwise. It switches to the transitional queue only after it has delivered
+    # the transitional configuration.
 
     @property
     def send_queue_free(self) -> int:

@@ -49,11 +49,9 @@ from totemd.wire.groups import (
 HELD_BYTES_MAX: Final = SEND_QUEUE_BYTES // 2
 """Maximum total size of the outgoing messages that are held back while the services synchronize after a ring change."""
 
+# Sent before that message is resent from its start. It contains only an empty message to a group that nobody uses.
 _RESTART: Final = encode_group_packet(0, 0, [group_header(b"void")])
-"""The packet that tells receivers to discard the fragments they have of this node's message, before it is resent.
-
-It contains only an empty message to a group that nobody uses.
-"""
+"""The packet that tells receivers to discard their partly received message from this node."""
 
 _SPARE_PACKETS: Final = 2
 _FLOW_CONTROL_OVERHEAD: Final = 24
@@ -111,9 +109,9 @@ class Groups:
         self._held: deque[tuple[bytes, bool]] = deque()
         self._held_bytes = 0
         self._level = QueueLevel.LOW
+        # The level is recomputed only when the free space changes.
         self._level_free = -1
-        """The free space in the send queue when its fill level was last computed. The level is recomputed only if this
-        changes."""
+        """The free space that the send queue had when its fill level was last computed."""
         self._left: tuple[NodeId, ...] = ()
 
     # Called by the layer above
@@ -121,10 +119,13 @@ class Groups:
     def multicast(self, group: bytes, body: bytes, *, safe: bool = False, after_sync: bool = False) -> bool:
         """Send `body` to `group` on all members, including this node. Return False if the send queue has no room.
 
-        With `after_sync`, the message waits for the end of any running service synchronization. Set it for all but
-        synchronization messages, or the message could overtake earlier ones. Raise ValueError if the body is longer
-        than MESSAGE_SIZE_MAX.
+        With `after_sync`, the message waits until any running service synchronization has ended. Callers must set
+        `after_sync` unless the message is itself part of the synchronization.
+
+        Raise ValueError if the body is longer than MESSAGE_SIZE_MAX.
         """
+        # Without `after_sync`, a message sent during synchronization uses the transitional queue, and could overtake
+        # earlier ones that wait in the regular queue.
         if len(body) > MESSAGE_SIZE_MAX:
             raise ValueError(f"message too large to multicast: {len(body)} bytes, at most {MESSAGE_SIZE_MAX}")
         header = group_header(group)
@@ -270,10 +271,8 @@ class Groups:
     # Sending
 
     def _has_room(self, size: int) -> bool:
-        """Return whether the ring's send queue has room for a message of `size` bytes.
-
-        The estimate is conservative, and reserves room for small messages that are still being packed.
-        """
+        """Return whether the ring's send queue has room for a message of `size` bytes."""
+        # The estimate is conservative, and reserves room for small messages that are still being packed.
         available = self._ring.send_queue_free - _SPARE_PACKETS
         return available >= size // self._per_packet + 1
 
@@ -303,10 +302,8 @@ class Groups:
         self._ring.request_token()
 
     def _flush(self) -> None:
-        """Move the packet that is being filled with small messages to the ring's send queue.
-
-        If the queue is full, which can happen right after a ring change, the packet is kept for later.
-        """
+        """Move the partly filled packet of small messages to the ring's send queue, if the queue has room."""
+        # The queue can be full right after a ring change. The packer then keeps the packet for later.
         if not self._packer.empty and self._ring.send_queue_free:
             payload = self._packer.flush()
             if payload is not None:

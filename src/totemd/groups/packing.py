@@ -22,22 +22,22 @@ from totemd.wire.groups import (
     encode_part,
 )
 
+# 0 is skipped because it marks a message's last fragment.
 FRAGMENT_NUMBER_MAX: Final = 255
-"""The highest sequence number of a message's fragments. Numbers then wrap to 1, because 0 marks the last fragment."""
+"""The highest fragment number, after which the numbering wraps around to 1."""
 
+# With smaller packets, flow control would find that a 1 MiB message needs more packets than the send queue holds.
 PAYLOAD_SIZE_MIN: Final = 48
-"""The smallest supported payload size of a ring packet, in bytes.
+"""The smallest supported payload size of a ring packet, in bytes."""
 
-With smaller packets, flow control would never find room in the send queue for a 1 MiB message.
-"""
-
+# Length fields have 16 bits, as in UDP.
 PAYLOAD_SIZE_MAX: Final = 65535
-"""The largest supported payload size of a ring packet, in bytes. Length fields have 16 bits, as in UDP."""
+"""The largest supported payload size of a ring packet, in bytes."""
 
 
 @record
 class Payload:
-    """A finished packet for the ring's send queue. `goes_on` means that the next packet continues its message."""
+    """A finished packet for the ring's send queue. `goes_on` is true if more fragments of the same message follow."""
 
     data: bytes
     safe: bool

@@ -59,11 +59,10 @@ _Set: TypeAlias = dict[NodeId, _Unfinished]
 
 
 class Reassembly:
-    """The reassembly buffers for fragmented messages, one per sender.
+    """The buffers in which each sender's fragmented messages are reassembled."""
 
-    There are two sets, because synchronization messages can interrupt a fragmented message. The transitional set is
-    used at startup and during service synchronization, and the regular set otherwise.
-    """
+    # There are two sets of buffers, because synchronization messages can interrupt a fragmented message. The
+    # transitional set is used at startup and during service synchronization, and the regular set otherwise.
 
     def __init__(self) -> None:
         self.stats = ReassemblyStats()
@@ -85,9 +84,8 @@ class Reassembly:
         self.current = self._transitional if transitional else self._regular
 
     def forget(self, nodes: Iterable[NodeId]) -> None:
-        """Drop the partly received messages of nodes that have left the ring. A returning node resends from the
-        start.
-        """
+        """Drop the partly received messages of nodes that have left the ring."""
+        # A node that returns resends its message from the first fragment.
         for node in nodes:
             self._regular.pop(node, None)
             self._transitional.pop(node, None)
@@ -98,10 +96,10 @@ class Reassembly:
         return sum(one.size for part in (self._regular, self._transitional) for one in part.values())
 
     def take_middle(self, sender: NodeId, payload: bytes) -> bool:
-        """Store a packet that holds only the next fragment of its sender's message, but not the last one (fast path).
-
-        Return True if the packet was stored. For any other packet, change nothing and return False.
+        """Store a packet if it holds just the expected middle fragment of a message, and return whether it was
+        stored.
         """
+        # This is a fast path. Any other packet changes nothing here.
         waiting = self.current.get(sender)
         if waiting is None:
             return False

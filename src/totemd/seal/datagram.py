@@ -13,11 +13,9 @@ MAGIC: Final = b"tSD\x01"
 _HEADER: Final = Struct("<4sB4sI16sQ")
 _PREFIX: Final = Struct("<4sB4sI16s")
 HEADER_SIZE: Final = _HEADER.size
+# This part of the header stays the same for a given sending daemon, key and datagram type.
 PREFIX_SIZE: Final = _PREFIX.size
-"""Size in bytes of an encrypted datagram's header without its last field, the packet counter.
-
-This part stays the same for a given sending daemon, key and datagram type.
-"""
+"""Size in bytes of an encrypted datagram's header without its last field, the packet counter."""
 NONCE_AT: Final = 25
 """Offset of the 12-byte encryption nonce in a datagram's header.
 
@@ -29,11 +27,9 @@ SESSION_SIZE: Final = 16
 
 
 class Kind(IntEnum):
-    """The type of an encrypted datagram, stored in header byte 4.
+    """The type of an encrypted datagram: a Totem packet or a control message, sent to all nodes or to one."""
 
-    It says whether the content is a Totem packet or a control message (such as a handshake), and whether it is for all
-    nodes or for one. A datagram for one node is encrypted under a key derived from that node's id.
-    """
+    # The type is stored in header byte 4. A datagram for one node is encrypted under a key derived from that node's id.
 
     RING = 1
     CONTROL = 2
@@ -73,7 +69,7 @@ def encode_header(header: Header) -> bytes:
 
 
 def decode_header(data: bytes) -> Header:
-    """Decode the header of an encrypted datagram. Raise BadPacket if it is not one, or is truncated."""
+    """Decode the header of an encrypted datagram. Raise BadPacket if the datagram is unencrypted or malformed."""
     if data[: len(MAGIC)] != MAGIC:
         raise BadPacket("not sealed", f"expected an encrypted datagram, but it starts with {data[:4].hex()}")
     if len(data) < OVERHEAD_BYTES:

@@ -21,28 +21,25 @@ from totemd.seal.messages import NONCE_SIZE, Body, Challenge, Credentials, Hello
 from totemd.seal.peers import HandshakeState, Peer, Peers, Session
 from totemd.seal.verdict import Reason, Verdict, refused
 
+# A later attempt may succeed, because the peer's configuration or ours may have changed since.
 ASK_REFUSED_INTERVAL_S: Final = 1.0
-"""Interval between authentication requests to a peer daemon that was rejected. It is retried because its configuration
-or ours may have changed since."""
+"""Interval between attempts to authenticate a peer daemon that this node has rejected."""
 NONCE_LIFETIME_S: Final = 2.0
 """Time within which a peer must answer an authentication request by echoing its nonce."""
 TAKEOVER_S: Final = 0.3
 """Time that an authenticated peer daemon has to prove that it is alive when another daemon claims the same node id."""
+# The check is repeated so that one lost packet does not evict a live daemon.
 PROBE_INTERVAL_S: Final = 0.06
-"""Interval between liveness checks of an authenticated peer daemon while another daemon claims its node id. The check
-is repeated so that one lost packet does not evict a live daemon."""
+"""Interval between liveness checks of an authenticated peer daemon while another daemon claims its node id."""
 NONCES_ANSWERED: Final = 4
+# The peer drops our packets. If we still accepted the peer's, traffic would flow in only one direction, and the
+# membership would never stabilize. The period ends early if the peer admits this node.
 SHUNNED_S: Final = 5.0
-"""How long this node ignores the packets of a peer that has rejected it, unless the peer admits it sooner.
-
-Otherwise traffic would flow in only one direction, and the membership would never stabilize.
-"""
+"""The longest time for which this node ignores a peer's packets after that peer has rejected this node's handshake."""
+# After this time, this node accepts the packets of the peer that had rejected it. It cannot wait for the peer's success
+# message, which is sent only once and may be lost.
 RULING_S: Final = 0.1
-"""How long this node waits for a new rejection after it has re-authenticated to a peer that had rejected it.
-
-If none arrives, this node assumes success and accepts the peer's packets again. It cannot rely on the success message,
-which is sent only once and may be lost.
-"""
+"""How long this node waits for another rejection before it assumes that its retried handshake has succeeded."""
 
 
 class Environment(Protocol):
@@ -96,9 +93,8 @@ class Handshake:
     def ask(
         self, nodeid: NodeId, session: bytes, key_ident: bytes, retired: bool, now: float, *, eager: bool = False
     ) -> None:
-        """Send an authentication request to a node that has the cluster key but is not admitted yet, if rate limits
-        allow.
-        """
+        """Send an authentication request to a node that is not admitted yet, unless a rate limit forbids it."""
+        # The node has already shown that it has the cluster key.
         peer = self.peers.remember(nodeid)
         if peer is None:
             self._counters["too many nodes"] += 1
@@ -123,9 +119,10 @@ class Handshake:
     ) -> tuple[bytes, Credentials] | None:
         """Handle a decrypted handshake message or configuration update from a peer.
 
-        Return (data, sender's credentials) for a configuration update, and otherwise None. `session` is the sender's
-        authenticated session, or None if it has none. With a session, the caller must already have checked for a
-        replay.
+        Return (data, sender's credentials) for a configuration update, and otherwise None.
+
+        `session` is None if the sender has not authenticated. For an authenticated sender, the caller must already have
+        checked that the message is not a replay.
         """
         if isinstance(message, Response):
             self._handle_response(header, message, session, retired, now)
@@ -244,10 +241,8 @@ class Handshake:
         self._logger.admitted(session, now)
 
     def _refuse(self, peer: Peer, dealings: HandshakeState, session: Session, nonce: bytes, now: float) -> None:
-        """Reject a peer daemon, tell it why, and log the rejection.
-
-        If the reason is an older or newer configuration, the two nodes can still exchange configuration updates.
-        """
+        """Reject a peer daemon, send it the reason, and log the rejection."""
+        # If the reason is an older or newer configuration, the two nodes can still exchange configuration updates.
         self._demote(peer, dealings, session)
         self._send_verdict(session, nonce)
         self._logger.refused(peer, session.verdict, f"{who(session)} is refused", now, here=True)
@@ -299,11 +294,11 @@ class Handshake:
     # Local changes
 
     def recheck(self, activated: Collection[NodeId]) -> None:
-        """Check the credentials of all admitted peers against a changed configuration, and reject those no longer
-        acceptable.
+        """Check the credentials of all admitted peers after a configuration change, and reject those no longer valid.
 
-        The nodes in `activated` have made the same change, so they are treated as having this node's configuration.
+        `activated` lists the peers that are known to have switched to the same new configuration.
         """
+        # The credentials of those peers predate the change, so they are treated as having this node's configuration.
         mine = self._credentials()
         self.forget_rejections()
         for peer in self.peers:

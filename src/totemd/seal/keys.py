@@ -25,11 +25,9 @@ SECRET_SIZE_MIN: Final = 32
 SECRET_SIZE_MAX: Final = 4096
 SECRET_SIZE: Final = 32
 """Size in bytes of a newly generated key."""
+# The threshold is raised slightly for long keys. For comparison, 32 random digits compress to 25 bytes.
 DEFLATED_SIZE_MIN: Final = 20
-"""The threshold of the weak key check: a key that compresses to fewer bytes than this is too repetitive to be random.
-
-The threshold is raised slightly for long keys. For comparison, 32 random digits compress to 25 bytes.
-"""
+"""The compressed size in bytes below which a key is considered too repetitive to be random."""
 IDENT_SIZE: Final = 4
 KEYS_MAX: Final = 8
 """Maximum number of cluster keys that a node keeps: the current key, the next one, and a few from earlier rotations."""
@@ -70,10 +68,10 @@ def new_key(random_bytes: Callable[[int], bytes]) -> Key:
 
 @dataclass(frozen=True, slots=True)
 class KeyRing:
-    """A node's cluster keys: the key that it sends with, others that it accepts, and those retired by key rotation.
+    """A node's cluster keys: the key that it sends with, others that it accepts, and those retired by key rotation."""
 
-    Each group is ordered newest first. If there are too many keys, the oldest retired ones are dropped.
-    """
+    # The accepted and the retired keys are each ordered newest first. If there are too many keys, the oldest retired
+    # ones are dropped.
 
     sending: Key
     accepted: tuple[Key, ...] = ()

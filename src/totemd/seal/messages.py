@@ -65,10 +65,10 @@ class Challenge:
 
 @record
 class Response:
-    """The reply to an authentication request, with the echoed `nonce` and the sender's credentials.
+    """The reply to an authentication request, with the echoed `nonce` and the sender's credentials."""
 
-    The receiver rejects as replays all packets that the sender encrypted before this reply.
-    """
+    # The reply proves freshness only from its own packet counter on. The receiver therefore rejects as replays all
+    # packets that the sender encrypted earlier.
 
     nonce: bytes
     credentials: Credentials
@@ -76,9 +76,9 @@ class Response:
 
 @record
 class Ruling:
-    """The message that tells a daemon whether it was admitted or rejected.
+    """The handshake message that tells a peer daemon whether it was admitted or rejected.
 
-    `session` identifies that daemon's run, and `nonce` the authentication request that it answered.
+    `session` is the peer daemon's session id. `nonce` is the nonce of the handshake that led to this decision.
     """
 
     session: bytes
@@ -199,7 +199,10 @@ def _nonce(data: bytes) -> bytes:
 def _text(data: bytes, start: int, length: int) -> str:
     """Decode `length` bytes of UTF-8 at offset `start`."""
     if len(data) < start + length:
-        raise BadPacket("control message truncated", f"a text field has {len(data) - start} bytes, expected {length}")
+        raise BadPacket(
+            "control message truncated",
+            f"a text field in the peer's handshake has {len(data) - start} bytes, expected {length}",
+        )
     try:
         return data[start : start + length].decode()
     except UnicodeDecodeError:

@@ -11,11 +11,9 @@ from totemd.seal.suite import Aead
 from totemd.seal.verdict import Reason, Verdict
 from totemd.seal.window import Window
 
+# This is above the largest supported ring size. When the table is full, a peer that has not been admitted is evicted.
 PEERS_MAX: Final = 512
-"""Maximum number of peers whose authentication state is kept. It is above the largest supported ring size.
-
-When the table is full, a peer that has not been admitted is evicted.
-"""
+"""Maximum number of peers whose authentication state is kept."""
 
 
 class Session:
@@ -30,19 +28,19 @@ class Session:
         self.ident = ident
         self.credentials = credentials
         self.verdict = verdict
+        # This node encrypts its replies to the peer with the same key.
         self.key_ident = key_ident
-        """The id of the key that the peer daemon last used to respond. Replies to it use the same key."""
+        """The id of the cluster key that the peer used in its last handshake response."""
         self.window = Window(counter)
         self.openers: dict[tuple[bytes, bool], Aead] = {}
         """The cached ciphers that decrypt this peer's datagrams, by (key id, whether the datagram is a unicast)."""
 
 
 class HandshakeState:
-    """The progress of the authentication handshake with one peer.
+    """The progress of the authentication handshake with one peer."""
 
-    Each peer has one instance for current cluster keys and one for keys retired by rotation. That way, a sender with an
-    old key can neither block nor impersonate a daemon that has a current key.
-    """
+    # Each peer has one instance for current cluster keys and one for keys retired by rotation. A sender with an old key
+    # thus cannot touch the handshake of a daemon that has a current key, to block or impersonate it.
 
     __slots__ = ("answered", "answers_to_known", "answers_to_unknown", "asked_s", "asks", "limited", "made_s", "nonce",
                  "refused")  # fmt: skip
@@ -52,21 +50,19 @@ class HandshakeState:
         """The nonce in our unanswered authentication request to the node, or None."""
         self.made_s = -inf
         self.asked_s = -inf
+        # It allows a burst: the first request may be lost, or wasted on a replayed packet, and the next should not have
+        # to wait.
         self.asks = Limiter(10, 4)
-        """Rate limit on authentication requests to the node. It allows a burst, because the first request may be lost
-        or triggered by a replay."""
+        """The rate limiter for authentication requests to the peer."""
+        # Handshakes with that daemon are retried less often.
         self.refused = b""
-        """The session id of the peer's daemon that this node last rejected. Handshakes with it are retried less
-        often.
-        """
+        """The session id of the peer's daemon that this node last rejected."""
+        # Only its control messages are accepted, so that the node with the older configuration can fetch the newer one.
         self.limited: Session | None = None
-        """A peer daemon that was rejected because its configuration is older or newer than ours. Only its control
-        messages are accepted, so that the side that is behind can update."""
+        """The session of a peer daemon that was rejected because its configuration is older or newer than ours."""
+        # An admission or rejection from the peer is valid only if it quotes one of these nonces.
         self.answered: list[bytes] = []
-        """The nonces of the peer's recent authentication requests that this node has answered.
-
-        An admission or rejection from the peer is valid only if it quotes one of these nonces.
-        """
+        """The nonces of the peer's recent authentication requests that this node has answered."""
         self.answers_to_known = Limiter(50, 20)
         self.answers_to_unknown = Limiter(20, 8)
 
@@ -83,11 +79,9 @@ class Peer:
         self.nodeid = nodeid
         self.full: Session | None = None
         """The peer's daemon that is authenticated and admitted, so that its Totem packets are accepted; or None."""
+        # It takes over unless the admitted daemon proves in time that it is alive.
         self.candidate: Session | None = None
-        """A new daemon that claims this node id while another one is still admitted under it; or None.
-
-        The new daemon takes over unless the admitted one proves in time that it is alive.
-        """
+        """A second daemon that claims this peer's node id and is waiting to replace the admitted daemon; or None."""
         self.candidate_nonce = b""
         self.candidate_until_s = inf
         self.probe_at_s = inf
@@ -95,8 +89,9 @@ class Peer:
         """The two handshake states for this peer: one for current cluster keys, one for keys retired by rotation."""
         self.shunned_until_s = -inf
         """The time until which the peer's packets are ignored, because it has rejected this node."""
+        # Configuration updates for the peer are sent to this session.
         self.talking: Session | None = None
-        """The peer's daemon that most recently sent a control message. Configuration updates are sent to it."""
+        """The session in which this peer most recently sent a control message."""
         self.told: dict[tuple[Reason, bool], float] = {}
         """When each kind of failed handshake with this peer was last logged, by (reason, whether this node
         rejected).
@@ -105,9 +100,9 @@ class Peer:
     def session(self, ident: bytes, retired: bool) -> Session | None:
         """Return the peer's authenticated session (one run of its daemon) with the id `ident`, or None.
 
-        `retired` says whether the session uses a key that was retired by rotation. A new daemon that has yet to replace
-        the admitted one is not returned.
+        `retired` says whether the session uses a key that was retired by rotation.
         """
+        # `candidate` is not returned, because it has yet to replace the admitted session.
         full = self.full
         if full is not None and not retired and full.ident == ident:
             return full
@@ -115,10 +110,8 @@ class Peer:
         return limited if limited is not None and limited.ident == ident else None
 
     def sessions(self) -> list[Session]:
-        """Return the peer's authenticated daemons with which this node may exchange configuration updates.
-
-        These are the admitted daemon, and any that were rejected only for an older or newer configuration.
-        """
+        """Return the peer's authenticated sessions with which this node may exchange configuration updates."""
+        # These are the admitted session, and any that were rejected only for an older or newer configuration.
         found = (self.full, self.dealings[False].limited, self.dealings[True].limited)
         return [session for session in found if session is not None]
 

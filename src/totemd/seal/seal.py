@@ -36,11 +36,9 @@ _COUNTER_SIZE: Final = HEADER_SIZE - PREFIX_SIZE
 OWN_MAX: Final = 1024
 """Maximum number of cached per-receiver ciphers, so that a peer that invents node ids cannot exhaust the memory."""
 
+# These datagrams are encrypted in advance and sent after the crash. Ordinary datagrams never reach this value.
 WILL_COUNTER: Final = 1 << 62
-"""The first packet counter value reserved for crash notices, which are encrypted in advance and sent after a crash.
-
-Ordinary datagrams never reach this value.
-"""
+"""The start of the packet counter range that is reserved for the datagrams that announce this daemon's crash."""
 
 Encrypt = Callable[[bytes, bytes, bytes], bytes]
 _counter_of: Final = Struct("<Q").unpack_from
@@ -88,16 +86,18 @@ class Seal:
         self.counters: Counter[str] = Counter()
         """Counts of dropped datagrams and rejected sessions, by reason."""
         self.outbox: list[tuple[NodeId | None, bytes]] = []
-        """The encrypted control datagrams that the caller must send, as (node id or None for all nodes, datagram).
+        """The encrypted control datagrams that the caller must send, as (target node id, datagram).
 
-        If the node is not in the nodelist, the caller sends to the source address of the datagram that it received
-        last.
+        A target of None means all nodes. A target outside the nodelist has no configured address, so the caller must
+        reply to the source address of the last received datagram.
         """
         self.on_control: Callable[[NodeId, bytes, Credentials], None] = _ignore_body
         """Callback that receives configuration update data from a peer, with the peer's node id and credentials."""
+        # Polled before each encryption or decryption.
         self.renewal: Callable[[], bytes | None] | None = None
-        """Callback that detects cloning of this process, such as a restored VM snapshot. It is polled before each
-        encryption or decryption, and returns a new session id if the memory may have been cloned."""
+        """Callback that returns a new session id if this process may have been cloned, for example from a VM
+        snapshot.
+        """
         self.on_resealed: Callable[[], None] = _ignore_change
         """Callback that runs when the keys or the session id change, so that prepared datagrams can be re-encrypted."""
         self._log = log
@@ -133,11 +133,9 @@ class Seal:
         return header + encrypt(header[NONCE_AT:], data, header)
 
     def seal_will(self, data: bytes) -> bytes:
-        """Encrypt in advance the leave message that is sent to all nodes if this daemon crashes.
-
-        It gets a higher packet counter than any ordinary datagram. Once it arrives, peers therefore reject the crashed
-        daemon's remaining packets as too old.
-        """
+        """Encrypt in advance the leave message that is sent to all nodes if this daemon crashes."""
+        # The counter is far above that of any ordinary datagram. It moves the peers' replay windows forward, so that
+        # they reject the crashed daemon's remaining packets as too old.
         if self.renewal is not None:
             self._check_for_clone()
         counter = self._will_counter = self._will_counter + 1
@@ -228,10 +226,10 @@ class Seal:
         self.send_message(None, Hello(), self._keys.sending.ident)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
-        """Queue configuration update data, at most CONTROL_SIZE_MAX bytes, for a peer. Delivery is not guaranteed.
+        """Queue up to CONTROL_SIZE_MAX bytes of a configuration update for a peer. Delivery is not guaranteed.
 
-        The peer must be admitted, or have been rejected only for an older or newer configuration. Otherwise, return
-        False.
+        Return False if the peer has not authenticated, or was rejected for a reason other than its configuration
+        version.
         """
         if len(body) > CONTROL_SIZE_MAX:
             raise ValueError(f"control message payload too large: {len(body)} bytes, at most {CONTROL_SIZE_MAX}")
@@ -272,7 +270,7 @@ class Seal:
     # Changes
 
     def set_keys(self, keys: KeyRing) -> None:
-        """Replace the encryption keys. Peers stay authenticated, and packet counters continue."""
+        """Replace the encryption keys, without repeating handshakes or resetting packet counters."""
         self._take_keys(keys)
 
     def accept_key(self, key: Key) -> None:
@@ -285,11 +283,9 @@ class Seal:
         return self._keys
 
     def renew(self, session: bytes) -> None:
-        """Switch to a new session id, as if the daemon had restarted, for example after a VM snapshot was restored.
-
-        The old id is never used again. All peers must re-authenticate, because this node's replay windows may be
-        outdated.
-        """
+        """Switch to a new session id, as if the daemon had restarted, and make all peers authenticate again."""
+        # The old id is never used again. After a VM snapshot is restored, the replay windows no longer show which
+        # packets were already received, so the peers' sessions cannot be kept either.
         self._session = session
         self._counter = 0
         self._will_counter = WILL_COUNTER
@@ -309,12 +305,11 @@ class Seal:
             self.renew(session)
 
     def recheck(self, activated: Collection[NodeId] = ()) -> None:
-        """Check the credentials of all admitted peers against a changed configuration, and reject those no longer
-        acceptable.
+        """Check the credentials of all admitted peers after a configuration change, and reject those no longer valid.
 
-        The nodes in `activated` made the same change at the same position in the total order, so they are treated as
-        having this node's configuration.
+        `activated` lists the peers that are known to have switched to the same new configuration.
         """
+        # Those peers made the change at the same position in the total order as this node.
         self._handshake.recheck(activated)
 
     def forget(self, nodeid: NodeId) -> None:

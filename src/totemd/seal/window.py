@@ -6,19 +6,18 @@ See protocol/, chapter "Sealed datagrams", section "Replay".
 from array import array
 from typing import Final
 
+# Tokens and messages share one packet counter but arrive on different sockets. A token can therefore overtake thousands
+# of the same sender's messages.
 WINDOW_SIZE: Final = 4096
-"""Size of the replay window: a datagram is still accepted if fewer than this many later ones arrived before it.
-
-It is this large because a token can overtake thousands of the same sender's messages that wait in another socket.
-"""
+"""Size of the replay window: a datagram is still accepted if fewer than this many later ones arrived before it."""
 _MASK: Final = WINDOW_SIZE - 1
 
 
 class Window:
-    """A sliding window of the packet counters received from one sender, for detecting replays and duplicates.
+    """A sliding window of the packet counters received from one sender, for detecting replays and duplicates."""
 
-    Each slot holds the last counter that maps to it, so a check takes constant time regardless of loss or reordering.
-    """
+    # Counter n is stored in slot n modulo the window size, so a check takes constant time regardless of loss or
+    # reordering.
 
     __slots__ = ("_highest", "_slots")
 

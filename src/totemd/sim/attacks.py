@@ -22,11 +22,9 @@ from totemd.record import record
 ATTACKS: Final = ("replay", "old", "swap", "reflect", "flip", "truncate", "forge", "other")
 """The kinds of forged datagram that the simulated attacker can send."""
 
+# There are two buffers: one for recent traffic, and one for the traffic of daemons that have ended.
 HEARD_MAX: Final = 3000
-"""Maximum number of captured datagrams that the simulated attacker keeps for replay.
-
-The limit applies separately to recent traffic and to the traffic of daemons that have ended.
-"""
+"""Maximum number of datagrams in each of the simulated attacker's capture buffers."""
 
 
 @record
@@ -43,7 +41,7 @@ class Attacker:
     """A simulated attacker that captures and forges datagrams. The run's seed determines its choices."""
 
     def __init__(self, seed: int, other_cluster: bytes) -> None:
-        """Create the attacker. `other_cluster` is a datagram encrypted by another cluster, which it can inject."""
+        """Create the attacker. `other_cluster` is a datagram from a foreign cluster, for use in attacks."""
         self._random: Final = Random(f"{seed} attacker")
         self._other_cluster: Final = other_cluster
         self._heard: deque[Heard] = deque(maxlen=HEARD_MAX)

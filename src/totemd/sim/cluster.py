@@ -32,12 +32,12 @@ from totemd.sim.stores import FileChecker
 from totemd.sim.trace import Trace
 from totemd.totem.core import RING_SEQ_MARGIN, State
 
+# Each simulation picks one. With a small value, the reserve runs out and new rings must wait for a disk write, which is
+# rare with the production value.
 MARGINS: Final = 0, 8, RING_SEQ_MARGIN
-"""The amounts by which a simulated daemon may reserve ring sequence numbers ahead on disk; each simulation picks one.
+"""The possible values for how many ring sequence numbers a simulated daemon reserves with one disk write."""
 
-The small values force new rings to wait for a disk write, which is rare with the production value.
-"""
-
+# Unlike faults, these actions also run during the final recovery.
 WORKLOAD: Final = frozenset(
     [
         "send",
@@ -61,7 +61,7 @@ WORKLOAD: Final = frozenset(
         "work",
     ]
 )
-"""The names of the simulator actions that model normal use. Unlike faults, they also run during the final recovery."""
+"""The names of the simulator actions that model normal use of the cluster, as opposed to faults."""
 
 
 class Cluster(Simulation):
@@ -195,11 +195,9 @@ class Cluster(Simulation):
         return False
 
     def probe_host(self, asker: Incarnation, target: NodeId, *, wants_daemon: bool) -> None:
-        """Simulate the probe with which daemon `asker` tests whether the host of node `target` is up.
-
-        The host's kernel answers if the probe and the reply get past the network cuts and the network faults of both
-        nodes.
-        """
+        """Simulate the probe with which daemon `asker` tests whether the host of node `target` is up."""
+        # The host's kernel answers. Both the probe and the reply must get past the network cuts and the network faults
+        # of the two nodes.
         host, life = self.hosts[target], self.lives.get(target)
         pairs = {(asker.nodeid, target), (target, asker.nodeid)}
         # On knet, hosts are probed on all links.
@@ -223,10 +221,8 @@ class Cluster(Simulation):
         return next((nodeid for nodeid, known in self._addresses.items() if known == where), None)
 
     def arrive(self, source: NodeId, target: NodeId, data: bytes, sent: float, unicast: bool) -> None:
-        """Deliver a datagram from node `source` to the daemon of node `target`.
-
-        Once the simulation's faults have ended, datagrams that are still delayed by them are dropped.
-        """
+        """Deliver a datagram from node `source` to the daemon of node `target`."""
+        # Once the simulation's faults have ended, datagrams that those faults have delayed for too long are dropped.
         life = self.lives.get(target)
         if life is not None and not self.is_too_late(sent):
             life.arrive(data, self._addresses[source], unicast=unicast)

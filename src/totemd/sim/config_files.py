@@ -28,8 +28,8 @@ def configuration_text(
 ) -> str:
     """Return the text of a corosync.conf for a simulated cluster with one node for each entry of `votes`.
 
-    If `listed` is given, only those nodes appear. `renumbered` is (node id, the id to write instead). If `links` is not
-    0, the ring runs on knet with that many links.
+    `listed` restricts the nodelist to the given nodes. `renumbered` is a pair (real id, false id) that lists one node
+    under a false id. A nonzero `links` selects knet with that many links.
     """
     ids = {renumbered[0]: renumbered[1]}
     nodes = "".join(
@@ -69,8 +69,9 @@ class ConfigFiles:
         self._nodes = range(1, schedule.nodes + 1)
         self._totem = {nodeid: dict(schedule.totem) for nodeid in self._nodes}
         self._device_votes: dict[NodeId, str] = {}
+        # A node without an entry here lists all nodes.
         self._listed: dict[NodeId, tuple[NodeId, ...]] = {}
-        """The node ids that each node's corosync.conf lists. A node without an entry here lists all nodes."""
+        """The node ids in the nodelist of each node's corosync.conf."""
         self._renumbered: dict[NodeId, tuple[NodeId, NodeId]] = {}
 
     def configuration(self, nodeid: NodeId) -> Configuration:

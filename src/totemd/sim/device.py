@@ -14,11 +14,9 @@ from totemd.sim.simulation import Daemon, Simulation, running
 from totemd.wire.votequorum import NODE_QDEVICE_CAST_VOTE
 
 NAME: Final = b"simulated"
+# A real client polls less often, because it is also notified of each new ring.
 POLL_S: Final = 0.02
-"""The interval at which the quorum device's client polls the daemon.
-
-A real client polls less often, but is notified of each new ring.
-"""
+"""The interval at which the simulated quorum device's client polls the daemon."""
 TIMES_MS: Final = (1000, 2000)
 """The values of quorum.device.timeout and quorum.device.sync_timeout in simulated clusters."""
 

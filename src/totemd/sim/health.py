@@ -26,11 +26,10 @@ timeout.
 CLOCK_RATES: Final = (0.99, 1.01)
 """The range of clock speeds, relative to true time, that the quorum lease tolerates."""
 
+# A stalled daemon cannot run its timers, so the checkers allow it to give up quorum late. Shorter iterations are
+# covered by the safety margin of the quorum lease.
 LONG_TURN_S: Final = 0.002
-"""The duration above which a slow event loop iteration counts as a stall, which excuses giving up quorum late.
-
-Shorter iterations are covered by the safety margin of the quorum lease.
-"""
+"""The duration above which a simulated daemon's event loop iteration counts as a stall."""
 
 _NO_ONSET: Final = frozenset({"start", "heal", "mend", "cure", "stay", "watch", "attack"})
 
@@ -70,11 +69,8 @@ class HealthLog:
     # Events
 
     def started(self, nodeid: NodeId) -> None:
-        """Record that a daemon has started.
-
-        It counts as healthy only after one quorum lease period, because a restarted node's vote may not count until
-        then.
-        """
+        """Record that a daemon has started, and count it as unhealthy for an initial period."""
+        # A restarted node's vote may not count until one quorum lease period has passed.
         self._suspend(nodeid, self._timeouts.lease_s)
 
     def fault(self, action: Action) -> None:
@@ -118,10 +114,8 @@ class HealthLog:
             self._exemptions.append(Exemption(nodeid, self._stalled_since.pop(nodeid), self._sim.now))
 
     def busy(self, nodeid: NodeId, until: float) -> None:
-        """Record that a slowed-down daemon is busy up to the time `until`.
-
-        If that is long, the checkers allow it to give up quorum late, because it cannot run its timers meanwhile.
-        """
+        """Record that a slowed-down daemon is busy up to the time `until`."""
+        # A busy daemon cannot run its timers. If that lasts long, the checkers must allow it to give up quorum late.
         if until - self._sim.now > LONG_TURN_S:
             self._exemptions.append(Exemption(nodeid, self._sim.now, until))
 
@@ -130,10 +124,9 @@ class HealthLog:
         self._stopping_since.setdefault(nodeid, self._sim.now)
 
     def ended(self, nodeid: NodeId) -> None:
-        """Record that a daemon has ended.
-
-        This counts as a new fault even if the node was already unhealthy, because it may still have been a ring member.
-        """
+        """Record that a daemon has exited or crashed."""
+        # This is a new fault even if the node was already unhealthy: it may still have been a member, so the others
+        # need time to form a new ring.
         self._onset(0.0)
         self.sample()
         if nodeid in self._stopping_since:
@@ -151,9 +144,7 @@ class HealthLog:
 
     @property
     def exemptions(self) -> tuple[Exemption, ...]:
-        """The periods in which a node is not blamed for a stale claim of quorum, because of a stall, clock fault or
-        shutdown.
-        """
+        """The periods in which the split brain check ignores a node, because of a stall, clock fault or shutdown."""
         ongoing = (*self._stalled_since.items(), *self._stopping_since.items())
         return (*self._exemptions, *(Exemption(nodeid, since, inf) for nodeid, since in ongoing))
 
@@ -173,10 +164,8 @@ class HealthLog:
 
     @property
     def _recovery_s(self) -> float:
-        """The time after a fault ends until the node counts as healthy again.
-
-        It allows for packets that are still delayed, an eviction in progress, and a vote that does not count yet.
-        """
+        """The time after a node's fault ends until the node counts as healthy again."""
+        # Allow for packets that are still delayed, an eviction in progress, and a vote that does not count yet.
         return 2 * self._timeouts.failure_s + LATE_MAX_S
 
     def _suspend(self, nodeid: NodeId, seconds: float) -> None:
@@ -217,11 +206,9 @@ class HealthLog:
         )
 
     def _badly_connected(self) -> set[NodeId]:
-        """Return the nodes that count as unhealthy because of network faults, so that the ring may exclude them.
-
-        These are the nodes that cannot reach a majority, and both ends of any cut link between the other nodes. If a
-        fault such as packet loss affects a whole network, all nodes are returned.
-        """
+        """Return the nodes that count as unhealthy because of network faults."""
+        # The ring may exclude the nodes that cannot reach a majority, and both ends of any cut link between the other
+        # nodes. If a fault such as packet loss affects a whole network, it may exclude any node.
         sim = self._sim
         networks, votes = self._networks, sim.schedule.votes
         if any(each.path.loss or each.path.late or each.mtu_bytes < INTERFACE_MTU for each in networks):

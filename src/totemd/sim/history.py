@@ -11,14 +11,13 @@ from totemd.ids import NodeId, RingId
 from totemd.record import record
 from totemd.totem.api import MembershipKind
 
+# Node ids are not enough, because virtual synchrony treats a restarted node as a different process.
 LifeId: TypeAlias = int
-"""The id of an incarnation (one run of a node's daemon, from start to exit), unique within a recorded history.
+"""The id of an incarnation (one run of a node's daemon, from start to exit), unique within a recorded history."""
 
-For virtual synchrony, a restarted node is a different process.
-"""
-
+# The simulator uses the id of the daemon's incarnation as the pid.
 Process: TypeAlias = tuple[NodeId, int]
-"""A member of a process group: node id and pid. The simulator uses the incarnation's id as the pid."""
+"""A member of a process group, as (node id, pid)."""
 
 MessageId: TypeAlias = tuple[LifeId, int]
 """The id of a test message: (id of the sending daemon's run, sequence number within that run, from 0)."""
@@ -45,7 +44,7 @@ class Started:
 
 @record
 class Ended:
-    """A daemon ended. This is the last event of its incarnation."""
+    """An event: a daemon exited or crashed. No further events of that daemon process follow."""
 
     time: float
     node: NodeId
@@ -106,8 +105,7 @@ class Delivered:
 
 @record
 class GroupChanged:
-    """An event: the membership of the process group changed. Its position among the message deliveries is
-    significant."""
+    """An event: the membership of the process group changed. It is recorded in order with the message deliveries."""
 
     time: float
     node: NodeId
@@ -172,9 +170,9 @@ class Calm:
 
 @record
 class Stopping:
-    """An event: `nodes` were told to stop almost simultaneously, in the absence of faults.
+    """An event: `nodes` were told to shut down almost simultaneously, while the cluster had no faults.
 
-    The remaining nodes must be in one synchronized ring without them `within_s` later.
+    The remaining nodes must form a synchronized ring within `within_s` seconds.
     """
 
     time: float
@@ -199,11 +197,12 @@ class LinksStay:
 
 @record
 class LinksChanged:
-    """An event: a knet link was cut or repaired. It is recorded only for rings with production timeouts.
+    """An event: a knet link was cut or repaired.
 
-    `links` is the number of links per node. `cuts` lists all current cuts as (sender, receiver, link number). Links
-    that are not listed deliver nearly all packets.
+    `links` is the number of links per node. `cuts` lists all current cuts as (sender, receiver, link number).
     """
+
+    # Recorded only for rings with production timeouts. Links that are not listed deliver nearly all packets.
 
     time: float
     links: int
@@ -214,9 +213,11 @@ class LinksChanged:
 class Watched:
     """An event that starts a test period for the failure detector, which lasts up to the time `until`.
 
-    In this period, the only faults are crashes and stalls that are short enough to tolerate. Crashed nodes must
-    therefore be excluded, and all others must stay. The event also implies that the ring uses production timeouts.
+    In this period, the ring must exclude the nodes that crash, and keep all others.
     """
+
+    # The only other faults in the period are stalls that are short enough to tolerate. The ring uses production
+    # timeouts.
 
     time: float
     until: float
@@ -275,11 +276,10 @@ class Exemption:
     node: NodeId
     time: float
     until: float
+    # Set if the node's clock ran fast. The node then considers the quorum leases that it granted expired too early, and
+    # may give its vote to a new ring while the old ring still counts it.
     as_grantor: bool = False
-    """Whether the split brain check also ignores every ring that has this node as a member.
-
-    This is set if the node's clock ran fast, because the node may then give its vote to a new ring too early.
-    """
+    """Whether the split brain check ignores not only this node, but every ring that has this node as a member."""
 
 
 @record
@@ -306,18 +306,17 @@ class Limits:
     """The time after the last fault within which the nodes must form one ring and deliver all messages."""
     apart: frozenset[NodeId] = frozenset()
     """Nodes whose configuration permanently differs from the others'. They may or may not be in the final ring."""
+    # The strict check needs exact event times, and quorum leases on all nodes. It is therefore off for recordings of
+    # real daemons, rings with corosync members or a quorum device, and `silence 0`. A weaker split brain check always
+    # applies.
     leases: bool = False
-    """Whether to check strictly that two partitions never claim quorum at the same instant.
-
-    This needs exact event times and quorum leases on all nodes. It is therefore off for recordings of real daemons,
-    rings with corosync members or a quorum device, and `silence 0`. A weaker split brain check still applies then.
-    """
+    """Whether to check strictly that two partitions never claim quorum at the same instant."""
     exemptions: tuple[Exemption, ...] = ()
     quorum_wait_s: float = 0.0
     """The time within which a synchronized ring with enough votes must become quorate."""
+    # If this is empty, the checker `healthy_majority` is skipped.
     health: tuple[Health, ...] = ()
-    """The changes in the set of healthy nodes, in time order. If empty, the guarantees of a healthy
-    majority are not checked."""
+    """The changes in the set of healthy nodes, in time order."""
     delivery_s: float = 0.0
     """The longest time that the delivery of a message may take among healthy nodes that form a majority."""
     refusals: tuple[tuple[float, NodeId], ...] = ()

@@ -36,13 +36,13 @@ class Host:
         """Whether the next write of a ring sequence number fails."""
         self.full_until = 0.0
         """The time until which the disk is full, so that the replicated configuration cannot be stored."""
+        # The daemon replaces files by renaming, so a write takes effect either completely or not at all.
         self.in_flight_survives = True
-        """Whether a disk write in progress survives a crash. Files are replaced by renaming, so
-        they are never half written."""
+        """Whether a disk write that is in progress during a crash takes effect."""
         self.rejects_config_until = 0.0
         """The time until which this host rejects every new configuration."""
         self.is_on = True
-        """Whether the host has power. Without it, its daemon is dead too."""
+        """Whether the simulated host is powered on."""
         # The interface
         self.link_up = True
         self.choke_until = 0.0
@@ -94,10 +94,8 @@ class Host:
         return now < max(self.choke_until, self.full_until, self.rejects_config_until)
 
     def free_at(self, now: float) -> float:
-        """Return the time at which to retry an action that has to wait because this host's daemon is busy or paused.
-
-        Long pauses are polled at short intervals, because they may end sooner than planned.
-        """
+        """Return the time at which to retry an action that is waiting for this host's busy or paused daemon."""
+        # Poll a long pause at short intervals, because it may end sooner than planned.
         return min(self.busy_until, now + LOOK_AGAIN_S)
 
     def chokes(self, now: float) -> bool:

@@ -41,7 +41,7 @@ class Impairment:
         self.inbound.loss, self.outbound.loss = inbound, outbound
 
     def delay(self, now: float, inbound_s: float, outbound_s: float, jitter_s: float) -> None:
-        """Delay packets. Jitter applies in both directions and reorders packets."""
+        """Delay the packets to and from the node by fixed times, plus a random jitter that may reorder them."""
         self.inbound.delay_s, self.outbound.delay_s = inbound_s, outbound_s
         self.inbound.jitter_s = self.outbound.jitter_s = jitter_s
 
@@ -86,10 +86,9 @@ _SOUND: Final = Impairment()
 
 
 class Impairments:
-    """The network faults of all nodes in one simulation.
+    """The network faults of all nodes in one simulation."""
 
-    They use a separate random number generator, so that they do not affect other traffic.
-    """
+    # These faults have their own random number generator, so that they do not change the random fate of other packets.
 
     def __init__(self, seed: int) -> None:
         self.nodes: dict[NodeId, Impairment] = {}

@@ -104,11 +104,9 @@ class Incarnation(Daemon):
     ) -> None:
         super().__init__(sim, host, number)
         self.env = env
+        # Each entry is (datagram, whether to send it several times).
         self.wills: deque[tuple[bytes, bool]] = deque([(b"", False)], maxlen=WILLS_MAX)
-        """The latest crash notices that this daemon has prepared for its peers, oldest first.
-
-        Each is (datagram, whether to send it several times).
-        """
+        """The latest datagrams that this daemon has prepared to tell its peers if it crashes, oldest first."""
         self._tokens: deque[tuple[bytes, str]] = deque()
         self._inbox: deque[tuple[bytes, str]] = deque()
         self._inbox_bytes = 0
@@ -255,10 +253,8 @@ class Incarnation(Daemon):
         self.call(lambda: self.node.machine_answered(nodeid, host.clock(sim.now), has_daemon=has_daemon))
 
     def _schedule_turn(self, at: float) -> None:
-        """Schedule the daemon's next event loop iteration for the time `at`, unless an earlier one is scheduled.
-
-        The earlier iteration then schedules its own successor, so no wake-up is lost.
-        """
+        """Schedule the daemon's next event loop iteration for the time `at`, unless an earlier one is scheduled."""
+        # No wake-up is lost by this, because every iteration schedules the next one.
         if at < self._turn_at:
             self._turn_at = at
             self.sim.at(at, self._run_scheduled_turn, at)
@@ -306,11 +302,11 @@ class Incarnation(Daemon):
         self._wake()
 
     def _receive(self) -> tuple[list[Datagram], bool]:
-        """Read at most one token and then a batch of messages from the simulated sockets.
+        """Read at most one token and one batch of messages from the simulated sockets.
 
-        The messages are left unread if the node already has all those that the token covers. Return the datagrams read,
-        and whether the message socket was drained.
+        Return the datagrams read, and whether the message socket was drained.
         """
+        # The message socket is skipped if the node already has all messages up to the token's sequence number.
         datagrams: list[Datagram] = []
         while self._tokens and not datagrams:
             self._open(*self._tokens.popleft(), datagrams)

@@ -212,10 +212,9 @@ class Links:
             self._sim.violated("only what was sent", "KNET-4", text)
 
     def _are_connected(self, one: NodeId, other: NodeId) -> bool:
-        """Return whether two nodes have been connected steadily enough that knet must filter out duplicate packets.
-
-        After an outage or a stall, knet may assume that the peer has restarted, and accept old sequence numbers again.
-        """
+        """Return whether two nodes are known to have had a working link for a while."""
+        # Only then must knet filter out duplicate packets. After an outage or a stall, knet may assume that the peer
+        # has restarted, and accept old sequence numbers again.
         return self._strict and any(self._must_be_up(one, other, number) for number in range(len(self.networks)))
 
     def _must_be_up(self, one: NodeId, other: NodeId, number: int) -> bool:
@@ -226,10 +225,12 @@ class Links:
         return self._sim.now - max(begins) > USED_S
 
     def check_used(self, *, lossless: bool = False) -> None:
-        """Check that nodes mark a link as up once it has worked for a while, and use the one with the highest priority.
+        """Check that nodes mark a link as up once it has worked for a while, and use the working link of highest
+        priority.
 
-        Unless `lossless` is set, a node may avoid a working link on which it has just lost a ping.
+        `lossless` says that the network drops no packets.
         """
+        # On a lossy network, a node may avoid a working link on which it has just lost a ping.
         for life in running(self._lives):
             settings = life.node.configuration.transport.knet
             assert settings is not None

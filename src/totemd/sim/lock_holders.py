@@ -15,10 +15,10 @@ LOOK_S: Final = 0.1
 
 
 class Holder:
-    """A simulated client that acquires the test lock whenever it is free and renews it, until it is killed at
-    `killed_at`.
+    """A simulated client that acquires the test lock whenever the lock is free, and keeps renewing it.
 
-    Losing the lock before `survives_until` is reported as a violation.
+    The client is killed at the time `killed_at`. It reports a violation if it loses the lock before the time
+    `survives_until`.
     """
 
     def __init__(
@@ -89,8 +89,9 @@ def expect_failover(sim: Simulation, witness: FileChecker, seconds: float) -> No
     """Check that the lock is taken from its current holder, which has failed, within `seconds`."""
 
     def tokens() -> list[tuple[int, int]]:
-        """Return (version, fencing token of the test lock) for each running replica. The token is 0
-        if the lock is free."""
+        """Return each running replica's data version and the test lock's fencing token there (0 if the lock is
+        free).
+        """
         states = [store.replica.state for store in witness.current_stores()]
         return [(state.version, lock.token if (lock := state.locks.get(NAME)) else 0) for state in states]
 

@@ -9,22 +9,22 @@ from totemd.ids import NodeId
 from totemd.limits import DATAGRAM_SIZE_MAX
 from totemd.sim.schedules.schedule import NetworkPath
 
+# This is far above the short ring timeouts that most simulations use.
 LATE_MAX_S: Final = 2.0
-"""The maximum extra delay of a randomly delayed packet. It is far above the simulator's usual, short ring timeouts."""
+"""The maximum extra delay of a randomly delayed packet."""
 
 QUICK_S: Final = 0.0002
 _HEADERS_MIN_S: Final = 0.00005
 
 
 class Network:
-    """A simulated network, which decides for each packet whether it is lost or duplicated, and when it arrives.
+    """A simulated network, which decides for each packet whether it is lost or duplicated, and when it arrives."""
 
-    Each sender has its own random stream, so a change in one node's traffic does not affect the others' packets. That
-    makes failing schedules easier to minimize.
-    """
+    # Each sender has its own random stream, so a change in one node's traffic does not affect the others' packets. That
+    # makes failing schedules easier to minimize.
 
     def __init__(self, seed: int, nodes: int, path: NetworkPath, name: str = "") -> None:
-        """Create a network with the latency and loss given by `path`. Each `name` gets its own random numbers."""
+        """Create a network with the latency and loss given by `path`. `name` is mixed into the random seed."""
         self.path = path
         self._usual = path
         self.blocked: frozenset[tuple[NodeId, NodeId]] = frozenset()

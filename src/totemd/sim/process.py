@@ -20,8 +20,10 @@ RETRY_S: Final = 0.05
 """The delay before retrying a request to join or leave the process group that the daemon was too busy for."""
 
 _HEAD: Final = Struct("<HIB")
+# The padding repeats these bytes. Their number is prime, so that each fragment of a message starts at a different
+# offset in them, and mixed-up fragments are detected.
 _NOISE: Final = Random("what messages are made of").randbytes(65_521)
-"""Random bytes with which test messages are padded. The length is prime, so that a message's fragments all differ."""
+"""Random bytes with which test messages are padded."""
 _REASON_NAMES: Final = {
     CpgReason.JOIN: "join",
     CpgReason.LEAVE: "leave",
@@ -32,11 +34,9 @@ _REASON_NAMES: Final = {
 
 
 class Process:
-    """A simulated client that joins the process group, multicasts test messages and records what it receives.
+    """A simulated client that joins the process group, multicasts test messages and records what it receives."""
 
-    Its pid is the number that identifies its daemon's run. Every test message starts with a seven-byte identifying
-    header.
-    """
+    # The pid is the id of the daemon's incarnation. Every test message starts with a seven-byte identifying header.
 
     def __init__(self, life: Daemon) -> None:
         self._life = life

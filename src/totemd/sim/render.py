@@ -215,7 +215,8 @@ def _mcast_line(message: Mcast) -> str:
 
 
 def _old_message_text(payload: bytes) -> str:
-    """Format the old ring's message that is encapsulated in a recovery message. Only one level is unwrapped."""
+    """Format the old ring's message that is encapsulated in a recovery message."""
+    # Only one level of encapsulation is unwrapped.
     try:
         inner = decode_packet(payload)
     except BadPacket as error:

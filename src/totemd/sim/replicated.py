@@ -117,7 +117,9 @@ class Replicated:
         life.call(lambda: life.node.change_stored(effect.ident, error or None, life.host.clock(sim.now)))
 
     def crashed(self, *, survives: bool) -> None:
-        """Drop the queued writes after a crash. With `survives`, the write in progress completes."""
+        """Drop the queued disk writes after a crash. The write in progress reaches the disk only if `survives` is
+        true.
+        """
         host = self.life.host
         if survives and self._disk and self.life.sim.now >= host.full_until:
             name = self._disk[0].name

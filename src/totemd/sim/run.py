@@ -21,17 +21,13 @@ SETTLE_TOKENS: Final = 30
 By then all running nodes must be in one synchronized ring, and every message must be delivered.
 """
 
+# Such a cluster may have to resolve undecided configuration changes, and commit a rollback as a new version.
 SETTLE_CHANGES_S: Final = 60.0
-"""Extra time that a managed cluster gets to recover after the last fault.
+"""Extra time that a simulated cluster with a replicated configuration gets to recover after the last fault."""
 
-It is needed to resolve undecided configuration changes and to commit a rollback as a new version.
-"""
-
+# This covers the longest quarantine, and the link test that the node must pass before it rejoins.
 SETTLE_QUARANTINE_S: Final = 330.0
-"""Extra time that a simulated cluster gets to recover if a node may have been quarantined for bad links.
-
-It covers the longest quarantine and the link test that the node must pass before it rejoins.
-"""
+"""Extra time that a simulated cluster gets to recover if a node may have been kept out of the ring for bad links."""
 
 SETTLE_PER_NODE_S: Final = 0.5
 """Extra recovery time per node after the last fault, because the nodes may be declared failed one after another."""
@@ -139,10 +135,8 @@ def _own_checks(world: World) -> list[Violation]:
 
 
 def _expects_other_votes(world: World) -> list[Violation]:
-    """Check that the expected votes return to the configured total after a temporary override (`force`) has ended.
-
-    Nothing is checked if other actions or options may have changed the votes.
-    """
+    """Check that the expected votes return to the configured total after an operator's temporary override has ended."""
+    # Nothing is checked if options, or actions other than `force`, may have changed the votes.
     schedule = world.schedule
     verbs = {action.verb for action in schedule.actions}
     if "force" not in verbs or verbs & {"expect", "vote"} or schedule.quorum or world.apart:
@@ -180,16 +174,14 @@ def constant_votes(schedule: Schedule) -> tuple[int, ...]:
 
 
 def quorum_gives_up(schedule: Schedule) -> str:
-    """Return the options and requests of a schedule that allow a split brain; empty if there are none.
-
-    - `two_node` makes one vote enough, so both halves of a partition are quorate.
-    - `last_man_standing` and `allow_downscale` lower the expected votes of the remaining nodes, which the departed
-      nodes do not learn.
-    - `auto_tie_breaker` alone does not stop a node that was cut off earlier from remembering another tie breaker.
-    - Votes and expected votes that were changed at run time are known only where they were set, and are lost at a
-      restart.
-    - While votes change, a half that wins a tie by the old votes may be partitioned from a majority by the new ones.
-    """
+    """Return the quorum options and vote changes in a simulation's schedule that make a split brain possible."""
+    # - `two_node` makes one vote enough, so both halves of a partition are quorate.
+    # - `last_man_standing` and `allow_downscale` lower the expected votes of the remaining nodes, which the departed
+    #   nodes do not learn.
+    # - `auto_tie_breaker` alone does not stop a node that was cut off earlier from remembering another tie breaker.
+    # - Votes and expected votes that were changed at run time are known only where they were set, and are lost at a
+    #   restart.
+    # - While votes change, a half that wins a tie by the old votes may be partitioned from a majority by the new ones.
     options = [key for key, value in schedule.quorum if value == "1"]
     given_up: list[str] = [key for key in ("two_node", "last_man_standing", "allow_downscale") if key in options]
     if "auto_tie_breaker" in options and "wait_for_all" not in options:

@@ -36,12 +36,10 @@ class Seals:
         """The origin of every genuine packet, as authentication tag -> (node id, daemon run, plaintext hash)."""
         self._opened: dict[int, set[bytes]] = {}
         """The authentication tags of the packets that each daemon incarnation has accepted, for detecting replays."""
+        # The key is (receiving daemon, peer's node id). This detects the acceptance of packets from before a peer's
+        # restart.
         self._last_incarnation: dict[tuple[int, NodeId], int] = {}
-        """Which run of each peer's daemon a receiver last accepted a packet from, by (receiving daemon, peer's node
-        id).
-
-        It is used to detect the acceptance of packets from before a peer's restart.
-        """
+        """The newest daemon process of each peer from which each receiver has accepted a packet."""
         other_cluster = self._make(
             1, bytes(16), "stranger", _no_credentials, lambda shown: ADMITTED, lambda level, text: None
         )
@@ -116,8 +114,9 @@ class Seals:
         self._sealed[_tag(data)] = life.nodeid, life.number, _digest(plain)
 
     def opened(self, life: Daemon, data: bytes, opened: Datagram) -> None:
-        """Report a violation if a packet that a daemon has decrypted and accepted is forged,
-        replayed or from an old incarnation."""
+        """Check that a packet that a daemon has accepted is not forged, replayed or from before its sender's
+        restart.
+        """
         plain, claimed_sender = opened
         known = self._sealed.get(_tag(data))
         if known is None or known[2] != _digest(plain):

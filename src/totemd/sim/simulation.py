@@ -23,11 +23,9 @@ from totemd.sim.trace import NETWORK, Trace
 LOOK_S: Final = 0.05
 """The interval, in virtual time, at which the simulator checks queue sizes and whether it may stop."""
 
+# Packets that would arrive later are dropped, so that they do not disturb the recovery.
 CLEAR_S: Final = 0.05
-"""How long packets that are still in flight may take to arrive once a simulation's faults have ended.
-
-Packets that would arrive later are dropped, so that they do not disturb the recovery.
-"""
+"""How long packets that are still in flight may take to arrive once a simulation's faults have ended."""
 
 
 class Simulation(ABC):
@@ -77,10 +75,8 @@ class Simulation(ABC):
         """Run the simulator's periodic checks, such as of queue sizes. Return whether the simulation may continue."""
 
     def is_too_late(self, sent: float) -> bool:
-        """Return whether to drop a delayed datagram that is left over from the simulation's period of faults.
-
-        Such a packet from an old ring would trigger a membership change while the cluster is expected to be stable.
-        """
+        """Return whether a datagram was sent before the simulation's faults ended and is now too old to deliver."""
+        # Such a packet from an old ring would trigger a membership change while the cluster is expected to be stable.
         return self.is_calm and sent < self.schedule.calm_s and self.now > self.schedule.calm_s + CLEAR_S
 
     def note(self, event: Event) -> None:
@@ -101,9 +97,9 @@ class Simulation(ABC):
 
 
 class Daemon(ABC):
-    """One incarnation of a simulated daemon, as seen by its clients and by the simulator's checks.
+    """The interface of a simulated daemon process, as seen by its clients and by the simulator's checks.
 
-    `number` identifies the incarnation, and is unique in the simulation.
+    `number` is a unique id of the process; a restarted daemon gets a new one.
     """
 
     node: Node
@@ -121,7 +117,7 @@ class Daemon(ABC):
 
     @abstractmethod
     def call(self, action: Callable[[], object]) -> None:
-        """Run `action`, a call into the node, now.
+        """Immediately run `action`, a function that calls the simulated node.
 
         A ServiceError is passed on to the caller. Any other exception is reported as a violation and ends the daemon.
         """

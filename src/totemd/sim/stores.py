@@ -61,11 +61,10 @@ TIMEOUT_S: Final = 2.0
 
 LEASE_S: Final = 0.5
 
+# Renewing a lock locally is safe only with correct clocks. Simulations with these actions therefore replicate every
+# renewal.
 CLOCK_FAULTS: Final = frozenset({"stall", "jump", "drift"})
-"""The names of the simulator actions that make a host's clock wrong.
-
-In simulations that use them, every lock renewal is replicated, because purely local renewal needs correct clocks.
-"""
+"""The names of the simulator actions that make a host's clock wrong."""
 
 _DIRECTORIES: Final = ("", "a", "b", "a/c", "b/c")
 _LOCKS: Final = "lm"
@@ -133,9 +132,7 @@ class FileChecker:
         self.answers = 0
 
     def current_stores(self) -> list["SimulatedStore"]:
-        """Return the file stores of all nodes whose daemon is running, sorted by node id. Killed stores are
-        included.
-        """
+        """Return the latest file store process, alive or killed, of each node whose daemon runs, sorted by node id."""
         return [store for _, store in sorted(self.stores.items()) if store.life.alive]
 
     def disk(self, host: Host) -> Disk:
@@ -150,11 +147,11 @@ class FileChecker:
             )
 
     def answered(self, store: "SimulatedStore", number: int, version: int, code: str) -> None:
-        """Record the result of a file operation that was reported to a client.
-
-        If the operation got a `version`, check that all synchronized replicas have applied it and that a majority have
-        it on disk.
+        """Record the result that a client received for a file operation, and check that an acknowledged write is
+        durable.
         """
+        # If the operation got a `version`, all synchronized replicas must have applied it, and a majority must have it
+        # on disk.
         self.answers += 1
         name = store.identity.life, number
         if code in ("busy", "no_quorum") and not version:
@@ -173,11 +170,12 @@ class FileChecker:
                 self._sim.violated("what was answered stays", "FIL-3", text)
 
     def holds(self, name: str, token: int, until: float) -> None:
-        """Record that a client believes that it holds lock `name` with `token` up to `until`.
+        """Record that a client holds lock `name` up to the time `until`, and check that the lock is exclusive.
 
-        Report a violation if a newer token has already been used, or an older token's client still believes that it
-        holds the lock.
+        `token` is the client's fencing token.
         """
+        # It is a violation if a newer token has already been used, or if the client with an older token still believes
+        # that it holds the lock.
         if until <= self._sim.now:
             return
         last, last_until = self._held.get(name, (0, 0.0))
@@ -251,10 +249,12 @@ _DISCONNECTED: Final = object()
 class SimulatedStore:
     """A simulated file store: the process that holds a node's replica of the shared files and locks.
 
-    `restarts` counts the store's restarts since its daemon started. With `is_old`, the store handles locks as releases
-    up to commit 7ea02d0 do. Those never renew a lock locally, time every lease on their own, and restart the lease
-    timers whenever the replicas resynchronize.
+    `restarts` counts the store's restarts since its daemon started. With `is_old`, the store handles locks like an
+    earlier totemd release.
     """
+
+    # Releases up to commit 7ea02d0 never renew a lock locally, time every lease on their own, and restart the lease
+    # timers whenever the replicas resynchronize.
 
     def __init__(self, life: Daemon, witness: FileChecker, restarts: int = 0, *, is_old: bool = False) -> None:
         self.restarts = restarts
@@ -581,8 +581,10 @@ class SimulatedStore:
         self._set_timer()
 
     def submit(self, operation: Operation, granted: Callable[[int], None] | None = None) -> None:
-        """Submit a client's file or lock operation to the replica. If it yields a fencing token,
-        call `granted` with it."""
+        """Submit a client's file or lock operation to the replica.
+
+        If the operation obtains a lock, `granted` is called with the lock's fencing token.
+        """
         if isinstance(operation, Release):
             self._witness.lock_released(operation.name, operation.token)
         try:
@@ -645,10 +647,8 @@ class SimulatedStore:
     # Queries for the simulator
 
     def companions(self) -> list["SimulatedStore"]:
-        """Return the file stores that must apply a write before this store may acknowledge it to the client.
-
-        These are all stores with an up-to-date replica, except those that have been marked as too slow to wait for.
-        """
+        """Return the file stores that must apply a write before this store may acknowledge the write to the client."""
+        # These are all stores with an up-to-date replica, except those that have been marked as too slow to wait for.
         return [store for store in self._witness.current_stores() if self.replica.awaits(store._me)]
 
     @property
@@ -666,14 +666,10 @@ class SimulatedStore:
 
 
 class SimulatedPresence:
-    """The keepalive exchange between a simulated file store and its daemon.
+    """The keepalive exchange between a simulated file store and its daemon, for the duration of one connection."""
 
-    While the daemon confirms the keepalives, the store may renew its clients' locks locally, without a replicated
-    write.
-
-    An instance lasts for one connection to the daemon. In production, this logic is in `files.store.presence` and
-    `files.store.lock_requests`.
-    """
+    # While the daemon confirms the keepalives, the store may renew its clients' locks locally, without a replicated
+    # write. In production, this logic is in `files.store.presence` and `files.store.lock_requests`.
 
     def __init__(self, sim: Simulation, store: SimulatedStore) -> None:
         self._sim = sim
@@ -706,9 +702,9 @@ class SimulatedPresence:
         store.confirm(extensions.timeout_s, answered)
 
     def hold(self, operation: Acquire | Renew, lease_s: float, granted: Callable[[int], None]) -> None:
-        """Acquire or renew a lock for a client, and call `granted` with the fencing token at most once.
+        """Try to acquire or renew a lock for a client.
 
-        A failure is not reported.
+        On success, `granted` is called once with the fencing token. On failure, nothing is called.
         """
         sim, store, extensions, asked_at = self._sim, self._store, self._extensions, self._sim.now
         done = False

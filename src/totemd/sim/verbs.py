@@ -107,7 +107,9 @@ def expect(world: Cluster, life: Incarnation, votes: float) -> None:
 
 
 def force(world: Cluster, life: Incarnation, votes: float, seconds: float, yes: float) -> None:
-    """Override the expected votes of the nodes in the ring for `seconds`. `yes` is the operator's confirmation."""
+    """Override the ring's expected votes for `seconds`. `yes` means that the operator accepts the risk of split
+    brain.
+    """
     if life.node.votequorum is not None:
         votequorum = life.node.votequorum
         life.call(lambda: votequorum.force_expected(int(votes), int(seconds), yes=bool(yes)))
@@ -223,7 +225,7 @@ def _choke(world: Cluster, host: Host, share: float, seconds: float) -> None:
 def _announce(world: Cluster, life: Incarnation, seconds: float, stall_s: float) -> None:
     """Simulate a planned pause: the daemon warns the ring that it may be unresponsive for up to `seconds`.
 
-    Once all members have the warning, its host stalls for `stall_s`.
+    Once all members have received the warning, the daemon's host stalls for `stall_s` seconds.
     """
     host = life.host
     life.call(

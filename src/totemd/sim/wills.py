@@ -46,11 +46,9 @@ def _send_will(world: Cluster, life: Incarnation, data: bytes) -> None:
 
 
 def kill_each(world: Cluster) -> None:
-    """Test last wills (crash notices) by killing and restarting each node in turn, in the absence of other faults.
-
-    Check that the will lets the other nodes form a new ring without waiting for a timeout, and that the node rejoins as
-    fast as usual although stale copies of the will keep arriving.
-    """
+    """Kill and restart each node in turn, to test the notices (last wills) that tell the other nodes of a crash."""
+    # There are no other faults. The will must let the other nodes form a new ring without waiting for a timeout. The
+    # node must then rejoin as fast as usual, although stale copies of its will keep arriving.
     living = world.living
     if len(living) < 2:
         return

@@ -48,24 +48,23 @@ configuration_text = config_files.configuration_text
 CLEAR_S, LOOK_S, MARGINS = simulation.CLEAR_S, simulation.LOOK_S, cluster.MARGINS
 
 STEPS_MAX: Final = 5_000_000
-"""Maximum number of event loop iterations in one run. A run that needs more is in a livelock."""
+"""The number of event loop iterations after which a simulation is considered to be in a livelock."""
 
 
 LINGER_S: Final = 0.3
 """How long the simulation continues after the cluster has recovered, to check that it stays in one idle ring."""
 
+# The rings are then watched for the same time again, to check that they no longer change.
 LINGER_APART_S: Final = 4.0
-"""The time that a simulated cluster with inconsistent nodelists gets to form its final rings.
-
-The rings are then watched for the same time, to check that they no longer change.
-"""
+"""The time that a simulated cluster with inconsistent nodelists gets to form its final rings."""
 
 HISTORY_S: Final = 10.0
 """The time that the nodes get at the end of a simulation to bring their logs of cluster events into agreement."""
 
 
+# This allows for two attempts to form a new ring.
 NOTICED_TOKENS: Final = 4.0
-"""The time that a ring gets to adapt to a cut link, in multiples of the token timeout. It allows for two attempts."""
+"""The time that a ring gets to adapt to a cut link, in multiples of the token timeout."""
 
 STOP_TOKENS: Final = 0.5
 """The time, in token timeouts, within which the remaining nodes must form a ring without those that
@@ -164,11 +163,9 @@ class World(Cluster):
         return found
 
     def _check_votes(self) -> None:
-        """Check that all nodes finally agree on votes and quorum.
-
-        This does not hold with a quorum device, whose votes are local to each node, or with a tie breaker, which a
-        freshly started node does not know.
-        """
+        """Check that all running nodes agree on the total votes and on quorum at the end of the simulation."""
+        # The caller skips this check in two cases where nodes may rightly disagree. Each node counts a quorum device's
+        # votes on its own. With auto_tie_breaker, a freshly started node does not know which node breaks the tie.
         by_result: dict[tuple[int, int, bool], NodeId] = {}
         for life in self.living:
             if life.node.votequorum is not None:
@@ -283,9 +280,8 @@ class World(Cluster):
         self.note(Calm(self.now, tuple(stay)))
 
     def _stop_removed_nodes(self) -> None:
-        """Stop the daemons that are unaware that their node was removed from the cluster, or they would try to
-        rejoin forever.
-        """
+        """Stop the daemons that still run although their nodes have been removed from the cluster's configuration."""
+        # These daemons have not learned of their removal, and would try to rejoin forever.
         for life in taken_out(self.living):
             self.lives[life.nodeid].end(End.LEAVE, f"switched off: it {TAKEN_OUT}")
 

@@ -24,7 +24,8 @@ class Synchronizable(Protocol):
     def sync_process(self) -> bool:
         """Multicast this service's state to the ring, and return True when done.
 
-        Return False (queue full, or waiting) to be called again after the next token.
+        Return False if the service cannot finish yet, for example because the send queue is full. The method is then
+        called again after the next token.
         """
 
     def sync_activate(self) -> None:

@@ -35,11 +35,10 @@ from totemd.wire.sync import Barrier, ServiceBuild, decode_sync, encode_barrier,
 _COROSYNC_ONLY_NAMES: Final = {4: "pload"}
 """Display names, by service id, of the services that only corosync has."""
 
+# The configuration sets the votes, so the members must agree on it before they compute quorum. Corosync does not have
+# this service.
 FIRST_SERVICE: Final = 32
-"""The id of the service that is synchronized first: the replicated configuration, on which the votes depend.
-
-Corosync does not have this service.
-"""
+"""The id of the service that is synchronized first: the one that replicates the cluster's configuration."""
 
 
 def _in_order(services: Iterable[int]) -> list[int]:
@@ -118,17 +117,12 @@ class SyncEngine:
 
         It becomes False as soon as any member turns out not to support this.
         """
+        # Such a barrier counts only if all members turn out to support synchronizing their services together.
         self._early: set[NodeId] = set()
-        """The members whose barrier message arrived while this node was still collecting the members' service lists.
-
-        Such a barrier is valid only if all members support synchronizing their services together.
-        """
+        """The members whose barrier message arrived while this node was still collecting the members' service lists."""
+        # Until the other members' service lists have arrived, only this node's services are included.
         self._turns: tuple[tuple[int, ...], ...] = ()
-        """The steps of the current synchronization, in order. Each step is the ids of the services that share a
-        barrier.
-
-        Until the other members' service lists have arrived, only this node's services are included.
-        """
+        """The service ids to synchronize, as an ordered list of batches that each end with a barrier."""
         self._turn = 0
         self._state_sent: set[int] = set()
         """The ids of the services that have multicast their state in the current synchronization."""
@@ -170,7 +164,9 @@ class SyncEngine:
             self._start(change)
 
     def message_received(self, sender: NodeId, body: bytes) -> None:
-        """Handle a message of the group "sync", delivered in total order. Never raises because of its content."""
+        """Handle a synchronization message that the ring has delivered. Invalid messages are ignored without
+        raising.
+        """
         try:
             message = decode_sync(body)
         except BadPacket as error:
@@ -185,10 +181,8 @@ class SyncEngine:
             self._barrier_received(sender, message)
 
     def token_sent(self) -> None:
-        """Advance the synchronization after this node has forwarded the token.
-
-        Retry a message that did not fit into the send queue, or else let the current services multicast their state.
-        """
+        """Advance the service synchronization after this node has forwarded the token."""
+        # Retry a message that did not fit into the send queue, or else let the current services multicast their state.
         if self._unsent is not None:
             self._send_unsent()
         elif self._phase is _PROCESS or self._sends_state_early:

@@ -62,8 +62,9 @@ ALL: Final[tuple[Checker, ...]] = (
     Checker("bounds", "GRP-19", liveness.bounds),
 )
 
+# One early error causes many more, which would only clutter the report.
 FINDINGS_MAX: Final = 20
-"""Maximum number of violations that one checker reports for a history. One early error causes many more."""
+"""Maximum number of violations that one checker reports for a test run."""
 
 
 def check(checkers: tuple[Checker, ...], history: History, limits: Limits) -> list[Violation]:

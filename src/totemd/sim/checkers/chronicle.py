@@ -50,21 +50,17 @@ class Piece:
     transitional: list[Delivered] = field(default_factory=list)
     process: Process | None = None
     ordinal: int = 0
-    """How often the client had joined the process group in this ring when this period of membership began."""
+    """The number of times that the client had joined the process group in this ring, up to the start of this stay."""
+    # The key is (joining process, n) for the n-th join of that process.
     joins: dict[tuple[Process, int], int] = field(default_factory=dict)
-    """The position of each group join that this client saw, as the number of messages that it had received before.
-
-    The key is (joining process, n) for the n-th join of that process.
-    """
+    """For each group join that this client saw, the number of messages that the client had received before it."""
     parted: set[Process] = field(default_factory=set)
     """The processes that left the group in this ring."""
 
     def heard_from(self, other: "Piece") -> int | None:
-        """Return how many messages this client had received when the client of `other` joined the process group.
-
-        Return None if this client did not see the join. Also return None if it may have missed an earlier join of the
-        same client, because it then cannot tell the joins apart.
-        """
+        """Return how many messages this client had received when another client joined the group; None if unknown."""
+        # Joins are identified by counting them. If this client may have missed an earlier join of the other client, its
+        # count cannot be trusted.
         if other.process is None or other.from_start or (not self.from_start and other.process in self.parted):
             return None
         return self.joins.get((other.process, other.ordinal))
@@ -99,7 +95,7 @@ class Span:
 
     @property
     def last_piece(self) -> Piece | None:
-        """The messages that the client received during its final stay in the process group in this ring.
+        """The messages that the client received in this ring since it last joined the process group.
 
         None if the client was not in the group when the ring ended.
         """
@@ -119,9 +115,9 @@ class Span:
 
 @dataclass(slots=True, eq=False)
 class IncarnationLog:
-    """The events of one daemon incarnation, from its start to its end.
+    """The recorded events of one daemon process, from its start to its exit.
 
-    `process` is the daemon's client in the process group, once that has joined.
+    `process` identifies the daemon's test client, and is set when that client joins the process group.
     """
 
     life: LifeId
@@ -161,8 +157,9 @@ class IndexedHistory:
     history: History
     stories: dict[LifeId, IncarnationLog]
     by_node: dict[NodeId, list[IncarnationLog]]
+    # The daemons are listed in the order in which they first appear in the history.
     by_ring: dict[RingId, list[Span]]
-    """The events recorded in each ring, as one entry per member daemon. Daemons are in order of first appearance."""
+    """For each ring, the events that each member daemon recorded in it."""
     calm: Calm | None
     """The last `Calm` event, which marks the end of all faults; None if there is none."""
     stops: list[Stopping]

@@ -13,12 +13,10 @@ TRANSITIONAL = MembershipKind.TRANSITIONAL
 
 
 def transitional_first(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that each membership change is a transitional configuration followed by the same ring's regular one.
-
-    The transitional members come from the previous regular configuration. Every regular member was reported as staying
-    or joining, and a node is a member of each configuration that it installs. A recording of a daemon that was already
-    running may begin with a regular configuration.
-    """
+    """Check that each membership change is delivered as a transitional configuration and then a regular one."""
+    # Both must have the same ring id, and include the node that installs them. The transitional members must come from
+    # the previous regular configuration. Every regular member must be reported as staying or joining. A recording of a
+    # daemon that was already running may begin with a regular configuration.
     for story in chronicle.stories.values():
         yield from _check_alternation(story)
 
@@ -73,10 +71,8 @@ def _wrong_regular(event: Configured, transitional: Configured | None) -> Iterat
 
 
 def transitional_members(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a transitional configuration consists of nodes that come from the same ring.
-
-    All of them must get the same member list, and each one that installs the new ring must come from that old ring.
-    """
+    """Check that the members of a transitional configuration agree on its member list and come from one old ring."""
+    # The old ring is checked only for the members that go on to install the new ring.
     for spans in chronicle.by_ring.values():
         transitions: dict[RingId, Configured] = {}
         came: dict[RingId, dict[NodeId, RingId | None]] = {}
@@ -110,11 +106,8 @@ def _origins(chronicle: IndexedHistory, ring: RingId) -> dict[NodeId, RingId | N
 
 
 def ring_ids_grow(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that no ring id is reused.
-
-    A node's ring sequence numbers must increase across all its incarnations, and the number on its disk at startup must
-    be at least that of its last ring.
-    """
+    """Check that each node's ring sequence numbers always increase, even across restarts."""
+    # To rule out the reuse of a ring id, the number on disk at startup must be at least that of the node's last ring.
     for nodeid, stories in chronicle.by_node.items():
         last: RingId | None = None
         for story in stories:

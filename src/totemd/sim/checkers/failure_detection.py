@@ -1,4 +1,4 @@
-"""Checkers for the failure detector, in periods where it is known which hosts have failed and which only stalled."""
+"""Checkers that the failure detector excludes crashed nodes in time, and keeps nodes that only stall briefly."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -30,7 +30,8 @@ def gone_in_time(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]
 
 
 def healthy_stay(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that the failure detector excludes no running node, in the test periods that have only tolerable stalls."""
+    """Check that the failure detector does not exclude a running node because of a brief stall."""
+    # This is checked only in the periods that a `Watched` event announces.
     for watch in chronicle.watches:
         for story in chronicle.stories.values():
             for event in story.events:

@@ -82,9 +82,9 @@ def reasons(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def _wrong_reasons(story: IncarnationLog, event: GroupChanged, stayed: set[NodeId] | None) -> Iterator[Finding]:
-    """Yield a finding for each process in the group change `event` that joins or leaves with the wrong reason.
+    """Yield a violation for each join or leave in the group change `event` that has the wrong cpg reason.
 
-    During synchronization, `stayed` holds the nodes that stayed in the ring. At other times it is None.
+    `stayed` is the set of nodes that survived the ring change, or None if no service synchronization is running.
     """
     where = str(story)
     for nodeid, pid, word in event.left:
@@ -97,12 +97,12 @@ def _wrong_reasons(story: IncarnationLog, event: GroupChanged, stayed: set[NodeI
 
 
 def same_views(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that the group members in a ring see the same views.
-
-    When synchronization ends, all have the same view, which contains only processes on the ring's members. After that
-    they see the same changes, each between the same two messages. This holds for all members during the regular
-    configuration, and up to the next ring for those that move to it together.
+    """Check that all members of a process group see the same membership changes, at the same points in message
+    order.
     """
+    # When synchronization ends, all must have the same view, which contains only processes on the ring's members.
+    # During the regular configuration, all members are compared. Members that move to the next ring together are also
+    # compared during the transitional configuration.
     for ring, spans in chronicle.by_ring.items():
         regular = _SameViews(ring, whole=False)
         together: defaultdict[RingId, list[Span]] = defaultdict(list)

@@ -21,11 +21,9 @@ from totemd.sim.history import (
 )
 from totemd.totem.api import MembershipKind
 
+# One change adapts the ring to the cut. A second is allowed in case the first ring formed before the cut was detected.
 MEMBERSHIPS_MAX: Final = 2
-"""Maximum number of ring changes that a lasting link cut may cause.
-
-One change adapts the ring to the cut. A second is allowed in case the first ring formed before the cut was detected.
-"""
+"""Maximum number of ring changes that a lasting link cut may cause."""
 
 SHARE_MIN: Final = 0.95
 
@@ -72,12 +70,11 @@ def rest_under_a_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
 
 
 def largest_ring(nodes: Collection[NodeId], cuts: Collection[tuple[NodeId, NodeId]]) -> int:
-    """Return the size of the largest ring that `nodes` can form while the (sender, receiver) pairs in `cuts` are
+    """Return the size of the largest ring that `nodes` can form if the (sender, receiver) pairs in `cuts` are
     blocked.
-
-    In node id order, each member must receive from its predecessor, for the token. The first member must receive from
-    all others, for their join messages.
     """
+    # The token travels in node id order, so each member must receive from its predecessor. The lowest member must also
+    # receive the join messages of all others.
     for size in range(len(nodes), 1, -1):
         for ring in combinations(sorted(nodes), size):
             needed = {*pairwise(ring), (ring[-1], ring[0]), *((nodeid, ring[0]) for nodeid in ring[1:])}
@@ -143,10 +140,11 @@ def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def _rings(chronicle: IndexedHistory) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Connectivity"]]:
-    """Yield the ring changes that only link faults can explain, because no node has recently started or exited.
+    """Yield the ring changes that were not preceded by a recent start or exit of a node.
 
     Each item is (the change, the previous members, the state of the links).
     """
+    # Only link faults can explain these changes.
     connectivity: _Connectivity | None = None
     members: dict[LifeId, tuple[NodeId, ...]] = {}
     for event in chronicle.history:
@@ -174,8 +172,9 @@ class _Connectivity:
         self._numbers = range(first.links)
         self._works_since: dict[tuple[NodeId, NodeId, int], float] = {}
         """When each link that was ever cut began to work again; inf while it is cut."""
+        # Updated whenever a link is cut or repaired.
         self._connected_since: dict[tuple[NodeId, NodeId], float] = {}
-        """The start of each node pair's uninterrupted connection. It is updated whenever a link is cut or repaired."""
+        """For each pair of nodes, the time since which they have always had a working link."""
 
     def nodes_changed(self, event: Started | Ended) -> None:
         """Record that a node has started or ended."""

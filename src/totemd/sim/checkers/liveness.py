@@ -82,10 +82,9 @@ def _synchronized(span: Span, members: tuple[NodeId, ...]) -> float | None:
 
 
 def all_delivered(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that once all faults have ended, each surviving sender receives all its messages within `limits.settle_s`.
-
-    All processes in the group must also have delivered the same messages in the last ring, and have the same view.
-    """
+    """Check that the messages of all surviving senders are delivered in time after the last fault."""
+    # Each sender must receive its own messages within `limits.settle_s`. All processes in the group must also have
+    # delivered the same messages in the last ring, and have the same view.
     calm = chronicle.calm
     if calm is None:
         return

@@ -19,7 +19,7 @@ LATE_SHARE_MAX: Final = 0.05
 def healthy_majority(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that healthy, connected nodes with a majority of the votes gain quorum, keep it and deliver messages.
 
-    Needs `limits.health` and `limits.votes`.
+    `limits` must say which nodes were healthy when (`health`), and how many votes each has (`votes`).
     """
     yield from _gains_quorum(chronicle, limits)
     yield from _keeps_quorum(chronicle, limits)
@@ -64,10 +64,9 @@ def _keeps_quorum(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that 95 % of the healthy majority's messages reach all its nodes within `limits.delivery_s`.
-
-    This applies once the grace period after the last fault is over. A multicast that the daemon rejects counts as late.
-    """
+    """Check that a majority of healthy nodes delivers 95 % of its messages within `limits.delivery_s` seconds."""
+    # A message must reach all nodes of that majority, and a multicast that the daemon rejects counts as late. Messages
+    # in the grace period after a fault are not counted.
     windows = [window for window in _windows(chronicle, limits) if window[1] < window[2] - limits.delivery_s]
     if not windows:
         return
@@ -95,11 +94,11 @@ def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
 
 
 def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
-    """Return the first time after `since` at which the silent loss of oversized packets stalled the ring; inf if never.
+    """Return the first time after `since` at which an MTU black hole stalled the ring; inf if it never did.
 
-    `late` holds the send times of the messages that were delivered late. Losses that delayed no message are ignored,
-    because the ring has no reason to evict the faulty node until it stalls.
+    `late` holds the send times of the messages that were delivered late.
     """
+    # Drops that delayed no message are ignored: until the ring stalls, it has no reason to evict the faulty node.
     begin = previous = -inf
     for drop in (time for time in limits.oversize_drops if time >= since):
         if drop - previous > limits.delivery_s:
@@ -113,11 +112,9 @@ def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
 def _with_majority(
     chronicle: IndexedHistory, limits: Limits
 ) -> Iterator[tuple[Health | Ended | Configured | QuorumChanged, frozenset[NodeId]]]:
-    """Yield each membership, quorum or health event together with the set of nodes that must have quorum at that time.
-
-    The set forms when healthy nodes with a majority of the votes are quorate in one ring. Nodes drop out of it when
-    they become faulty. It is empty while there is no such majority.
-    """
+    """Yield each membership, quorum or health event, together with the nodes that must have quorum at that time."""
+    # That set of nodes forms when healthy nodes with a majority of the votes are quorate in one ring. Nodes drop out
+    # when they become faulty. The set is empty while there is no such majority.
     if not limits.health or not limits.votes:
         return
 
@@ -148,7 +145,7 @@ def _with_majority(
 def _windows(chronicle: IndexedHistory, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float, float]]:
     """Yield the time intervals in which a majority of healthy nodes must deliver its messages promptly.
 
-    Each item is (nodes, start, end, start of the preceding grace period in which delays were still allowed).
+    Each item is (nodes, start, end, grace start). Delays are still allowed between grace start and start.
     """
     current, since = frozenset[NodeId](), 0.0
     progress_from = 0.0

@@ -8,13 +8,9 @@ from totemd.sim.history import Accepted, Delivered, GroupChanged, Limits, Messag
 
 
 def integrity(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that each delivered message was accepted by its sender's daemon, and is delivered once per incarnation.
-
-    Its bytes, its delivery guarantee and its sender must be unchanged.
-
-    `Accepted` may come after the deliveries, because a client learns late that its message was accepted. A request
-    whose reply was lost with the daemon is recorded as accepted when that incarnation ends.
-    """
+    """Check that each delivered message was really sent, is unchanged, and reaches each daemon process at most once."""
+    # Collect all `Accepted` events first: a client may learn that its message was accepted only after the deliveries.
+    # If the daemon ends before it replies, the request is recorded as accepted at that point.
     accepted = {event.message: event for story in chronicle.stories.values() for event in story.accepted}
     first: dict[MessageId, Delivered] = {}
     for story in chronicle.stories.values():
@@ -48,10 +44,8 @@ def _word(safe: bool) -> str:
 
 
 def self_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a process gets its own messages in the order accepted, without gaps, and before its own leave.
-
-    Whether its last messages arrive at all is checked in the module `liveness`.
-    """
+    """Check that a process receives its own messages in sending order, without gaps, and before it leaves the group."""
+    # Whether its last messages arrive at all is checked in the module `liveness`.
     for story in chronicle.stories.values():
         yield from _own_messages(story)
 
@@ -75,8 +69,6 @@ def _own_messages(story: IncarnationLog) -> Iterator[Finding]:
 
 
 def _before(story: IncarnationLog, accepted: Accepted, left: GroupChanged) -> bool:
-    """Return whether a client's message was accepted for sending before the client left the process group.
-
-    Equal times do not count, because the client may have rejoined and sent the message in the same instant.
-    """
+    """Return whether a client's message was accepted for sending before the client left the process group."""
+    # Equal times do not count, because the client may have left, rejoined and sent the message in the same instant.
     return accepted.time < left.time

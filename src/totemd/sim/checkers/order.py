@@ -11,10 +11,9 @@ from totemd.sim.history import Delivered, LifeId, Limits, MessageId
 
 
 def agreed_order(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that the deliveries of all incarnations are consistent with one total order.
-
-    This is stronger than pairwise agreement: it also rules out a cycle among three incarnations.
-    """
+    """Check that the message deliveries of all daemons are consistent with one total order."""
+    # Comparing the daemons in pairs would miss a cycle, in which one delivers a before b, another b before c, and a
+    # third c before a.
     after: dict[MessageId, dict[MessageId, Delivered]] = defaultdict(dict)
     waits_for: dict[MessageId, int] = defaultdict(int)
     for story in chronicle.stories.values():

@@ -9,11 +9,12 @@ from totemd.sim.history import Ended, Exemption, LifeId, Limits, QuorumChanged
 
 
 def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a node has stopped claiming quorum by the time that a ring without it claims quorum.
+    """Check that a node has stopped claiming quorum by the time that a ring without that node claims quorum.
 
-    Merges are allowed: a member of the new ring may briefly still claim quorum for its previous ring. The check runs
-    only if the nodes use quorum leases; otherwise only the weaker `quorum.one_quorate` applies.
+    The check is skipped if quorum leases are off, or if a quorum option allows split brain.
     """
+    # Merges are allowed: a member of the new ring may briefly still claim quorum for its previous ring. Without leases,
+    # only the weaker `quorum.one_quorate` applies.
     if not limits.leases or limits.quorum_gives_up:
         return
     exemptions = sorted(limits.exemptions, key=lambda exemption: exemption.time)
@@ -29,10 +30,8 @@ def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
-    """Return whether the quorum report `claim` makes the report `other` obsolete.
-
-    It does if its ring is at least as new, and does not contain the node that reported `other`.
-    """
+    """Return whether the quorum report `claim` makes another node's quorum report `other` obsolete."""
+    # It does if the ring of `claim` is at least as new, and does not contain the node that reported `other`.
     return other.node not in claim.members and claim.ring.seq >= other.ring.seq
 
 

@@ -11,13 +11,13 @@ from totemd.sim.history import Ended, LifeId, Limits, QuorumChanged, Synchronize
 
 
 def one_quorate(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that there is no split brain: nodes in unrelated rings are never quorate at the same time.
+    """Check that there is no split brain, in which two independent rings are quorate at the same time.
 
-    Two rings are related if one descends from the other, meaning that members moved from one to the other, possibly via
-    further rings or restarts. A node in the older ring has then merely not yet learned of the change.
-
-    Rings whose installation was not recorded are skipped. Nothing is checked if a quorum option allows split brain.
+    The check is skipped if a quorum option allows split brain.
     """
+    # Two rings are not independent if members moved from one to the other, possibly via further rings or restarts. A
+    # node in the older ring has then merely not yet learned of the change. Rings whose installation was not recorded
+    # are skipped.
     if limits.quorum_gives_up:
         return
     ancestry = _Ancestry(chronicle)
@@ -38,7 +38,7 @@ def one_quorate(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 class _Ancestry:
-    """A record of which rings descend from which. A ring descends from those that its members installed before it."""
+    """The ancestry of rings: ring B descends from ring A if a member of B was in A earlier."""
 
     def __init__(self, chronicle: IndexedHistory) -> None:
         self._next: defaultdict[RingId, set[RingId]] = defaultdict(set)
@@ -73,10 +73,8 @@ class _Ancestry:
 
 
 def verdict_in_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that each member of a synchronized ring has reported a quorum state for that ring and its members.
-
-    A history without any quorum report is skipped: it has no quorum provider, or quorum was not tracked.
-    """
+    """Check that each member of a synchronized ring has reported a quorum state with that ring's id and members."""
+    # A history without any quorum report is skipped: the cluster has no quorum provider, or quorum was not recorded.
     voting = any(isinstance(event, QuorumChanged) for event in chronicle.history)
     for story in chronicle.stories.values() if voting else ():
         for span in story.spans:
@@ -99,10 +97,10 @@ def verdict_in_ring(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
 def verdict_by_votes(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
     """Check that a ring is quorate if and only if it has more than half of all votes.
 
-    A ring with enough votes has `limits.quorum_wait_s` after its synchronization to become quorate. If an option such
-    as two_node changes the majority rule, only rings that have all votes are checked. Nothing is checked if votes
-    change.
+    The check is skipped if the votes change during the test run.
     """
+    # A ring with enough votes has `limits.quorum_wait_s` after its synchronization to become quorate. If an option such
+    # as two_node changes the majority rule, only rings that have all votes are checked.
     total = sum(limits.votes)
     for story in chronicle.stories.values() if total else ():
         for span in story.spans:
@@ -122,11 +120,9 @@ def verdict_by_votes(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
 
 
 def _quorum_due(chronicle: IndexedHistory, span: Span, limits: Limits) -> float | None:
-    """Return the deadline by which a ring with enough votes must report quorum.
-
-    Return None if the ring never completed synchronization, or ended before the deadline. Also return None if a member
-    stalled or had network faults, which can delay quorum; `healthy_majority` checks that case.
-    """
+    """Return the deadline by which a ring with enough votes must report quorum, or None if no deadline applies."""
+    # None applies if the ring never completed synchronization, or ended too soon. Nor does one apply if a member
+    # stalled or had network faults, which can delay quorum; `healthy_majority` checks that case.
     begin = next((event.time for event in span.events if isinstance(event, Synchronized)), None)
     if begin is None or span.configured is None:
         return None

@@ -11,10 +11,8 @@ from totemd.totem.api import MembershipKind
 
 
 def virtual_synchrony(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that daemons that move to the next ring together have delivered the same messages in the old ring.
-
-    This includes the transitional configuration. A process that joined the group later is checked from its join on.
-    """
+    """Check that daemons that move to the next ring together have delivered the same messages in the old ring."""
+    # This includes the transitional configuration. A process that joined the group later is checked from its join on.
     for ring, spans in chronicle.by_ring.items():
         together: defaultdict[RingId, list[Span]] = defaultdict(list)
         for span in spans:
@@ -44,10 +42,8 @@ def _same_messages(ring: RingId, following: RingId, spans: list[Span]) -> Iterat
 
 
 def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a SAFE message that one member delivers in the regular configuration is delivered by every member.
-
-    The others may deliver it in the following transitional configuration, and are excused if they end first.
-    """
+    """Check that if one member delivers a SAFE message in a regular configuration, all surviving members deliver it."""
+    # The other members may deliver it as late as the following transitional configuration.
     for ring, spans in chronicle.by_ring.items():
         pieces = [piece for span in spans for piece in span.pieces]
         safe = {event.message: event for piece in pieces for event in piece.regular if event.safe}
@@ -85,10 +81,9 @@ def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span],
 
 
 def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configured | None:
-    """Return the first ring that a daemon installed with a higher sequence number than the ring of `configured`.
-
-    Return None if there is none, or if the daemon's recording began too late to show whether it skipped that ring.
-    """
+    """Return the first ring that a daemon installed that is newer than the ring in `configured`; None if unknown."""
+    # None is returned if there is no newer ring, or if the daemon's recording began too late to show whether the daemon
+    # skipped the ring in `configured`.
     before = [span.configured for span in story.spans if span.configured is not None]
     if not before or (story.started is None and before[0].ring.seq > configured.ring.seq):
         return None
@@ -98,10 +93,9 @@ def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configur
 
 
 def synchronized_service(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that no group message is delivered in a regular configuration before synchronization is complete.
-
-    Completion must be reported once, and for the installed ring.
-    """
+    """Check that no process group message is delivered in a new ring before service synchronization has finished."""
+    # This applies to the regular configuration. The end of synchronization must also be reported only once, and for the
+    # installed ring.
     for story in chronicle.stories.values():
         for span in story.spans:
             if span.configured is not None and span.seen_to_form:

@@ -19,12 +19,10 @@ from totemd.totem.api import MembershipKind
 
 
 def one_history(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that the committed versions of the cluster's configuration form one linear history.
-
-    A version number must stand for the same content on all nodes, and each version must be based on the previous one.
-    These two rules are skipped if a quorum option allows split brain. In any case, a running daemon's committed version
-    must never decrease.
-    """
+    """Check that the committed versions of the cluster's configuration form one linear history."""
+    # A version number must stand for the same content on all nodes, and each version must be based on the previous one.
+    # These two rules are skipped if a quorum option allows split brain. In any case, a running daemon's committed
+    # version must never decrease.
     contents: dict[int, tuple[bytes, int]] = {}
     for story in chronicle.stories.values():
         highest = 0

@@ -21,31 +21,25 @@ FORMED_S: Final = 10.0
 LASTS_S: Final = 300.0
 """The length of the period in which the simulation injects brief stalls and outages into healthy nodes."""
 
+# This is below 1 to allow for delays in stopping and waking the node.
 HEALTHY: Final = 0.9
-"""The maximum length of an injected stall or outage, as a fraction of the timeout that would exclude the node.
-
-The margin covers delays in stopping and waking the node.
-"""
+"""The maximum length of an injected stall or outage, as a fraction of the timeout that would exclude the node."""
 
 CONSENSUS: Final = 1.2
 """The default consensus timeout, as a multiple of the token timeout."""
 
+# Holding the token uses up part of the token timeout, so injected stalls are shortened by this time per node.
 TOKEN_REST_S: Final = 0.1
-"""The time for which each node may hold the token in an idle ring.
-
-Injected stalls are shortened by this time per node, because it also counts towards the token timeout.
-"""
+"""The time for which each node may hold the token in an idle ring."""
 
 LOSS_PERCENT: Final = 1
 """The background packet loss at every node, in percent."""
 
 LONG_S: Final = 0.6
 LONG_ONES_MAX: Final = 2
+# A flapping node may rightly be excluded, so the simulation spaces each node's long outages out to avoid that.
 FLAPPING_S: Final = 16.0
-"""The time window within which repeated long outages of one node count as flapping.
-
-The simulation keeps each node below that rate, because a flapping node may rightly be excluded.
-"""
+"""The time window within which repeated long outages of one node count as flapping."""
 
 REST_S: Final = (1.0, 4.0)
 """The minimum and maximum time between two injected stalls or outages."""
@@ -71,11 +65,9 @@ def _log_normal(median: float, p99: float, chance: Random) -> float:
 
 
 def draw(chance: Random, *, silence_s: float, token_timeout_s: float, nodes: int) -> Disturbance:
-    """Return a random stall or network outage that is too short to get a node excluded from the ring.
-
-    An outage of the whole host stays below the failure timeout `silence_s`. A stall of only the daemon stays below the
-    token timeout plus the consensus timeout.
-    """
+    """Return a random stall or network outage that is too short to get a node excluded from the ring."""
+    # An outage of the whole host stays below the failure timeout `silence_s`. A stall of only the daemon stays below
+    # the token timeout plus the consensus timeout.
     # In a two-node cluster, neither node keeps quorum without the other's lease grants.
     daemon_s = (1 + CONSENSUS) * token_timeout_s - TOKEN_REST_S * nodes if nodes > 2 else silence_s
     kind, lasts_s, most_s = chance.choice(

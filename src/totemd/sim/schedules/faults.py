@@ -69,8 +69,9 @@ class Faults:
     duplication_max: float = 0.0
     late_max: float = 0.0
     """The upper limit for the fraction of packets that get a random, long-tailed extra delay."""
+    # The distribution has a long tail: one in ten of these packets is delayed about ten times as long, or more.
     late_s: float = 0.01
-    """The median extra delay of randomly delayed packets. One in ten is delayed about ten times as long, or more."""
+    """The median extra delay of randomly delayed packets."""
     reordering: bool = True
     """Whether a packet may overtake another one on the same path."""
     counts: tuple[int, int] = (0, 0)
@@ -132,8 +133,9 @@ class Faults:
     long_run: bool = False
     """Whether the simulation covers minutes with production timeouts, instead of seconds with short timeouts."""
     # The remaining fields take effect only with `long_run`.
+    # `sick` also sets the failure timeout, `totem.silence`, to 1 s.
     sick: bool = False
-    """Whether to give one node a bad network for about a minute. Such simulations set `totem.silence` to 1 s."""
+    """Whether to give one node a bad network for about a minute."""
     drops: int = 0
     """How often one node suffers packet loss, as a weight relative to the other kinds of fault."""
     delays: int = 0
@@ -143,11 +145,9 @@ class Faults:
     firewalls: int = 0
     restarts: int = 0
     """How often nodes restart and come back in another partition, as a weight relative to the other kinds of fault."""
+    # The node may move to the other side of a partition during the pause.
     announcements: int = 0
-    """How often a node pauses after warning the ring, as a weight relative to the other kinds of fault.
-
-    The node may move to the other side of a partition during the pause.
-    """
+    """How often a node announces a pause and then stalls, as a weight relative to the other kinds of fault."""
     transport: str = ""
     """The simulated ring's transport: udp, udpu or knet. If empty, one is chosen at random."""
     encrypted: bool = False

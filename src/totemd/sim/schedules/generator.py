@@ -159,7 +159,7 @@ class Generator:
 
     @property
     def _unit_s(self) -> float:
-        """The unit of time in which faults are scheduled. It is proportional to the token timeout: 1 s for 300 ms."""
+        """The time scale of the generated faults, in seconds: 1 s for every 300 ms of token timeout."""
         return self.token_ms / TOKEN_MS
 
     def _time(self, at_s: float) -> float:
@@ -249,11 +249,11 @@ class Generator:
             self._add(at_s, "split", 0, parts_text(nodes[:cut], nodes[cut:]))
 
     def _cuts(self) -> float:
-        """Schedule link cuts that begin after the ring has formed and last a long time. Return their end time.
-
-        Sometimes a node also leaves during the cuts, because a cut may affect only the token's path in the smaller
-        ring.
+        """Schedule long-lasting link cuts that begin after the ring has formed, and return the time at which they
+        end.
         """
+        # Sometimes a node also leaves during the cuts. That changes the token's path, which may then cross a cut that
+        # it avoided before.
         random = Random(f"cuts {self.seed}")
         at_s = 3.0 * self._unit_s
         if self.count == 1:
@@ -526,11 +526,9 @@ class Generator:
                         self._add(at_s + random.uniform(0.0, 0.05), "reload", other, token_ms)
 
     def _changes(self, begin_s: float, calm_s: float) -> None:
-        """Schedule changes of the cluster's replicated configuration, proposed by one node or by several at once.
-
-        Local file edits and run-time vote changes that were already scheduled are removed, because such a cluster
-        changes its settings only through replication.
-        """
+        """Schedule changes of the cluster's replicated configuration, proposed by one node or by several at once."""
+        # Such a cluster changes its settings only through replication, so remove the local file edits and run-time vote
+        # changes that were already scheduled.
         self.actions = [
             action for action in self.actions if action.verb not in ("reload", "direct", "expect", "vote", "force")
         ]
@@ -553,8 +551,8 @@ class Generator:
                 self._interrupt(at_s, calm_s)
 
     def _interrupt(self, at_s: float, calm_s: float) -> None:
-        """Schedule a fault while a configuration change proposed at `at_s` is being decided, which
-        takes a few token rotations."""
+        """Schedule a fault that interrupts the configuration change proposed at the time `at_s`."""
+        # The nodes take a few token rotations to decide on a change.
         random = self.random
         kind = random.choice(("nothing", "split", "split", "crash", "crash", "all crash", "pause"))
         at_s += random.uniform(0.0, 0.12) * self._unit_s
@@ -575,11 +573,9 @@ class Generator:
                 self._add(at_s, "pause", nodes[0], random.choice((0.2, 0.6, 1.5)) * self._unit_s)
 
     def _full_disks(self, begin_s: float, calm_s: float) -> None:
-        """Schedule full disks that coincide with changes of the replicated configuration.
-
-        In one scenario, only one node can store a change, all nodes crash, and the others restart first. This tests
-        that they do not commit a different change under the same version number.
-        """
+        """Schedule full disks that coincide with changes of the replicated configuration."""
+        # In one scenario, only one node can store a change, all nodes crash, and the nodes without the change restart
+        # first. They must not commit a different change under the same version number.
         random = Random(f"full {self.seed}")
         times = [action.at_s for action in self.actions if action.verb in ("edit", "revote", "unlist")]
         nodes = list(range(1, self.count + 1))
@@ -602,11 +598,9 @@ class Generator:
             self._add(calm_s, "start", only)
 
     def _nodelists(self, begin_s: float, calm_s: float) -> None:
-        """Schedule configuration edits that remove one node from the nodelists of some other nodes, or add it back.
-
-        In the end, at most one nodelist still omits it. Only one node is ever omitted, and all nodes have one vote, so
-        that any two majorities still overlap.
-        """
+        """Schedule configuration edits that remove one node from the nodelists of some other nodes, or add it back."""
+        # Only one node is ever omitted, and all nodes have one vote, so that majorities of different nodelists still
+        # overlap. In the end, at most one nodelist omits the node.
         random = Random(f"nodelists {self.seed}")
         self.votes = (1,) * self.count
         self.actions = [action for action in self.actions if action.verb not in ("expect", "vote", "force")]
@@ -636,9 +630,9 @@ class Generator:
             write(calm_s + random.uniform(0.0, 0.3), nodeid, without if nodeid == odd else everybody)
 
     def _part_by_device(self, at_s: float) -> float:
-        """Schedule, at random, a partition in which only one side still has the quorum device configured.
+        """Randomly decide whether to schedule a partition in which only one side has the quorum device configured.
 
-        Return the time at which the partition heals, or `at_s` if there is none.
+        Return the time at which the partition heals, or `at_s` if no partition was scheduled.
         """
         random = Random(f"parted {self.seed}")
         nodes = random.sample(range(1, self.count + 1), self.count)
@@ -653,8 +647,10 @@ class Generator:
         return at_s
 
     def _device(self, begin_s: float, calm_s: float) -> tuple[tuple[str, str], ...]:
-        """Schedule the removal and return of the quorum device, node by node. Return the initial options of the
-        `quorum` section."""
+        """Schedule edits that remove the quorum device from each node's configuration and add it back.
+
+        Return the options with which the `quorum` section starts.
+        """
         random = Random(f"device {self.seed}")
         self.votes = (1,) * self.count
         self.actions = [action for action in self.actions if action.verb not in ("expect", "vote")]
@@ -680,11 +676,9 @@ class Generator:
                 self._add(random.uniform(at_s + 0.1, calm_s + 0.1), "renumber", nodeid, other, 0)
 
     def _force(self, begin_s: float, calm_s: float) -> None:
-        """Schedule operator commands that temporarily override the expected votes.
-
-        Some carry the operator's confirmation that split brain is acceptable. Managed clusters get more overrides, to
-        combine them with vote changes, but no confirmed ones, so that split brain can still be checked for.
-        """
+        """Schedule operator commands that temporarily override the expected votes."""
+        # Some commands confirm that split brain is acceptable, which disables the split brain check. Managed clusters
+        # get no such confirmation, to keep that check. They get more overrides, to combine them with vote changes.
         random = Random(f"force {self.seed}")
         total = sum(self.votes)
         managed = self.faults.managed
@@ -705,10 +699,10 @@ class Generator:
             left = left[count:]
 
     def _token_loans(self, calm_s: float) -> None:
-        """Schedule which nodes enable `totem.direct_token`, which lends an idle token directly to a sender.
-
-        It is enabled on all nodes, none, some, or a set that changes over time.
+        """Choose which nodes enable the option `totem.direct_token`: all, none, some, or a set that changes over
+        time.
         """
+        # The option lends an idle token directly to a sender.
         random = self.random
         kind = random.choice(("all", "all", "all", "none", "some", "changing", "changing"))
         for nodeid in range(1, self.count + 1):
@@ -718,9 +712,8 @@ class Generator:
             self._add(random.uniform(0.0, calm_s + 0.2), "direct", self._victim(), random.randint(0, 1))
 
     def _low_latency(self, path: NetworkPath) -> NetworkPath:
-        """Return the network settings `path` with a very low latency, to exercise the holding and lending of idle
-        tokens.
-        """
+        """Return a copy of the network settings `path` with a very low latency."""
+        # A low latency exercises the holding and lending of idle tokens.
         random = self.random
         return replace(path, delay_s=random.choice((0.0003, 0.001)), jitter=0.1, reordering=int(random.random() < 0.2))
 

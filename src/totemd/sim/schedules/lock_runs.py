@@ -15,11 +15,9 @@ from totemd.sim.schedules.timeouts import CONSENSUS_TOKENS, LEASE_MARGIN_S
 LEASES_S: Final = (1.0, 1.0, 2.0, 4.0)
 TOKENS_MS: Final = (400, 1000, 2000)
 
+# This covers the expiry timer's safety margin, a resynchronization of the replicas, and the write that frees the lock.
 SLACK_S: Final = 1.0
-"""The extra time that the simulation allows for freeing a failed holder's lock after its lease has run out.
-
-It covers the expiry timer's safety margin, a resynchronization of the replicas, and the write that frees the lock.
-"""
+"""The extra time that the simulation allows for freeing a failed holder's lock after its lease has run out."""
 
 TURN_S: Final = 1.0
 """The time allowed per node for freeing an expired lock, because the nodes attempt this one after another."""
@@ -116,7 +114,10 @@ class LockRun:
         self._add("heal", 0, after_s=seconds)
 
     def _fail(self) -> bool:
-        """Schedule a permanent or brief failure of the lock holder. Return whether its client process is killed."""
+        """Schedule a permanent or brief failure of the node that holds the lock.
+
+        Return whether the failure kills the client process that holds the lock.
+        """
         random, holder, lease_s = self._random, self._holder, self._lease_s
         how = random.choice(("killed", "off", "off", "freeze", "cut", "pause", "respawn"))
         if self._kind == "no lease" and random.random() < 0.5:
@@ -152,10 +153,9 @@ class LockRun:
         return how != "freeze"
 
     def _keep_restarting(self, seconds: float) -> None:
-        """Schedule repeated restarts of the file store process on nodes that do not hold the lock.
-
-        The restarts are less than one lock lease apart, to test that they do not postpone the lock's expiry.
-        """
+        """Schedule repeated restarts of the file store process on the nodes that do not hold the lock."""
+        # The restarts are less than one lock lease apart. If each restarted the lease timer, the lock would never
+        # expire.
         random = self._random
         victims = self._bystanders if random.random() < 0.5 else [random.choice(self._bystanders)]
         after_s, turn = random.uniform(0.0, 0.5), 0

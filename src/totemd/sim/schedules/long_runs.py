@@ -24,11 +24,9 @@ SICK_S: Final = (45.0, 75.0)
 SEND_EVERY_S: Final = 0.4
 """The mean interval between the test messages that clients multicast in a long simulation."""
 
+# The scale grows with the ring's timeouts, so without a limit a simulation could last hours.
 UNIT_MAX_S: Final = 10.0
-"""The upper limit of the time unit in which faults are scheduled.
-
-The unit grows with the ring's timeouts, so without a limit a simulation could last hours.
-"""
+"""The upper limit, in seconds, of the time scale by which the durations of simulated faults are multiplied."""
 
 _REPAIRS: Final = {
     "split": ("heal",),
@@ -151,18 +149,16 @@ class LongRunGenerator(Generator):
         return end_s
 
     def _lasts_s(self) -> float:
-        """Return a random duration for a fault: less than the failure timeout, a few times as long, or much longer.
-
-        The longest faults test that the healthy nodes deliver messages while the fault lasts.
-        """
+        """Return a random duration for a fault, ranging from below the failure timeout to far above it."""
+        # The longest faults test that the healthy nodes deliver messages while the fault lasts.
         timeouts = self.random.choice((self.random.uniform(0.1, 0.9), self.random.uniform(1.0, 6.0), 30.0))
         return min(60.0, timeouts * self._failure_s)
 
     def _then_repaired(self, fault: Callable[[float], None]) -> Callable[[float], float]:
-        """Wrap `fault` in a function that schedules both the fault and its repair, and returns the time of the repair.
-
-        Without a repair, the fault could leave the cluster without a healthy majority for minutes.
+        """Wrap `fault` in a function that schedules both the fault and its repair, and returns the time of the
+        repair.
         """
+        # Without a repair, the fault could leave the cluster without a healthy majority for minutes.
 
         def episode(at_s: float) -> float:
             known = len(self.actions)
@@ -257,11 +253,9 @@ class LongRunGenerator(Generator):
             self._add(at_s, "split", 0, parts_text(one, other))
 
     def _restart_on_other_side(self, at_s: float) -> float:
-        """Schedule a partition during which nodes restart, and return the time at which the partition heals.
-
-        In one variant, a few nodes restart and come back on the minority's side, which makes it the majority. In the
-        other, all nodes of the majority restart right after the split.
-        """
+        """Schedule a partition during which nodes restart, and return the time at which the partition heals."""
+        # In one variant, a few nodes restart and come back on the minority's side, which thereby becomes the majority.
+        # In the other, all nodes of the majority restart right after the split.
         random = self.random
         left, right, movers = self._sides()
         if random.random() < 0.3:
@@ -285,11 +279,9 @@ class LongRunGenerator(Generator):
         return until_s
 
     def _announced_pause(self, at_s: float) -> float:
-        """Schedule a pause that nodes announce in advance, and return the time at which it is over.
-
-        The nodes stall for part of the announced time or not at all, and often move to the other side of a partition
-        meanwhile.
-        """
+        """Schedule a pause that nodes announce to the ring in advance, and return the time at which the pause ends."""
+        # The nodes stall for part of the announced time or not at all, and often move to the other side of a partition
+        # meanwhile.
         random = self.random
         left, right, movers = self._sides()
         seconds, changes_sides = random.choice((5, 15, 30)), random.random() < 0.7

@@ -56,8 +56,9 @@ from totemd.ids import NodeId
 from totemd.record import record
 from totemd.sim.attacks import ATTACKS
 
+# At this size, simulating one ring already takes seconds.
 NODES_MAX: Final = 64
-"""Maximum number of nodes in a simulated cluster. At this size, simulating one ring already takes seconds."""
+"""Maximum number of nodes in a simulated cluster."""
 
 LINKS_MAX: Final = 8
 
@@ -133,16 +134,16 @@ class Schedule:
     """When all faults end: the network heals, and nothing is slow or paused any more."""
     one_socket: int = 0
     """Whether tokens and messages share one socket and are read in order of arrival, as with transport udpu."""
+    # All faults have ended by then. Before each group is stopped, the simulator waits for the ring to form.
     stops: tuple[Stop, ...] = ()
-    """The groups of nodes to stop after all faults have ended. Each group is stopped once the ring has formed again."""
+    """The groups of nodes to shut down, one group after another, at the end of the simulation."""
     links: int = 0
     """The number of knet links per node; 0 if the transport is udp."""
     history: int = 0
     """Whether the simulated nodes record and exchange their logs of cluster events."""
+    # Setting this disables the random stalls of file stores.
     locks: int = 0
-    """Whether the simulation checks that locks are renewed and expire on time. This disables random file store
-    stalls.
-    """
+    """Whether the simulation checks that locks are renewed and expire on time."""
 
     @property
     def token_ms(self) -> int:

@@ -7,11 +7,9 @@ from typing import Final
 from totemd.record import record
 from totemd.sim.schedules.schedule import Schedule
 
+# The default applies if neither `totem.silence` nor `totem.token` is set.
 MANAGED_FAILURE_S: Final = 1.0
-"""The default time after which a managed cluster excludes an unreachable node.
-
-It applies if neither `totem.silence` nor `totem.token` is set.
-"""
+"""The default time after which a managed cluster excludes an unreachable node."""
 
 LEASE_MARGIN_S: Final = 0.6
 """The maximum time beyond the failure timeout for which an isolated node may stay quorate."""
@@ -19,10 +17,7 @@ LEASE_MARGIN_S: Final = 0.6
 CONSENSUS_TOKENS: Final = 1.2
 
 SLOW_ROTATION_MARGIN_S: Final = 0.75
-"""The margin between the slowest tolerated token rotation and the failure timeout.
-
-A node that slows the rotation down any further may be excluded from the ring.
-"""
+"""The amount by which a token rotation must be shorter than the failure timeout for a slow node to be tolerated."""
 
 SAFE_ROTATIONS: Final = 3
 
@@ -53,11 +48,9 @@ class Timeouts:
 
 
 def timeouts_of(schedule: Schedule) -> Timeouts:
-    """Return a schedule's timeouts.
-
-    The failure timeout is `silence` if that is set. Otherwise it is the token timeout, or 1 s in a managed cluster
-    without an explicit token timeout.
-    """
+    """Return the token timeout and the failure detection timeout that a simulation's schedule configures."""
+    # The failure timeout is `silence` if that is set. Otherwise it is the token timeout, or 1 s in a managed cluster
+    # without an explicit token timeout.
     totem = dict(schedule.totem)
     changes = [int(float(action.arguments[0])) for action in schedule.actions if action.verb in ("reload", "edit")]
     token_s = max([schedule.token_ms, *(token_ms + schedule.token_growth_ms for token_ms in changes)]) / 1000
