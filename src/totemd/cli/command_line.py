@@ -19,11 +19,9 @@ from totemd.errors import TotemdError, printable
 
 EXIT_OK: Final = 0
 EXIT_ERROR: Final = 1
+# argparse normally exits with 2, but totemctl uses that status for "not quorate".
 EXIT_USAGE: Final = 64
-"""The exit status for an invalid command line: EX_USAGE from sysexits.h.
-
-argparse's usual status 2 would be mistaken for "not quorate".
-"""
+"""The exit status for an invalid command line: EX_USAGE from sysexits.h."""
 EXIT_INTERRUPTED: Final = 130
 EXIT_PIPE_CLOSED: Final = 141
 
@@ -138,13 +136,13 @@ def os_error_text(error: OSError) -> str:
 
 
 def prepare_streams() -> None:
-    """Make the standard streams safe to use.
+    """Set up stdin, stdout and stderr so that a closed stream or an encoding error cannot crash the command.
 
-    Python sets a stream to None if the parent closed it (`>&-`), so replace those with /dev/null. Escape characters
-    that the terminal cannot encode and bytes that cannot be decoded.
+    Closed streams are replaced with /dev/null. Text that cannot be encoded or decoded is escaped.
     """
     # Open them in descriptor order, so that each stream gets its usual number.
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        # Python sets a stream to None if the parent process closed it (`>&-`).
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115 - stays open until exit
     for stream in (sys.stdin, sys.stdout):
@@ -154,13 +152,11 @@ def prepare_streams() -> None:
 
 
 def flush_or_discard_output() -> None:
-    """Flush standard output, or redirect it to /dev/null if that fails.
-
-    Otherwise Python would print an error when it flushes the stream at exit.
-    """
+    """Flush standard output, or discard the buffered text if it cannot be written."""
     try:
         sys.stdout.flush()
     except OSError:
+        # Python flushes again at exit, and would print an error if that failed too.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
@@ -222,7 +218,7 @@ class Commands:
     ) -> argparse.ArgumentParser:
         """Add a subcommand and return its parser.
 
-        `common` is a parent parser to use instead of the default one, which provides --socket and --json.
+        The subcommand inherits the options of the parser `common`, by default --socket and --json.
         """
         has_exit_help = target == "cli.commands_ring:status" or "Exit status:" in epilog
         parser: argparse.ArgumentParser = self._commands.add_parser(
@@ -247,9 +243,9 @@ def common_options(
 ) -> argparse.ArgumentParser:
     """Return an argparse parent parser with --socket and --json, which may come before or after the subcommand.
 
-    Pass `default=False` for a subcommand's parser, so that its defaults do not overwrite options given before the
-    subcommand.
+    `default` says whether the options get default values. It must be False for a subcommand's parser.
     """
+    # argparse would let a subcommand's defaults overwrite the options given before the subcommand.
     common = argparse.ArgumentParser(add_help=False)
     common.add_argument(
         "--socket",

@@ -142,9 +142,9 @@ class _GroupedHelp(Help):
 def build_parser(words: Collection[str] | None = None) -> Parser:
     """Build the argument parser of `totemctl`.
 
-    `words` are the command-line arguments. If they are given, the large parsers of `cluster`, `files`, `web` and
-    `alerts` are built only when the arguments name that command, which keeps startup fast.
+    If the command-line arguments are passed as `words`, subcommands that they do not use may be left out.
     """
+    # The parsers of `cluster`, `files`, `web` and `alerts` are large, so skipping them speeds up startup.
     parser = Parser(
         prog="totemctl",
         description="Query and control totemd on this host: membership, votes, messages, configuration map.",

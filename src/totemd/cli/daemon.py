@@ -172,11 +172,12 @@ def protection(configuration: Configuration) -> str:
 
 
 def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
-    """Wait until this node's ring address is assigned to an interface, since at boot the network may come up late.
+    """Wait until this node's ring address is assigned to an interface, then return the configuration to run with.
 
-    Return the configuration to run with, and the last configuration change that the cluster committed. The change is
-    None unless the cluster is managed (replicates its configuration).
+    The second value returned is the last configuration change that the cluster committed, or None if the cluster does
+    not replicate its configuration.
     """
+    # At boot, the network may come up after the daemon has started.
     from totemd.host.address_wait import wait_for_own_address
     from totemd.host.addresses import may_bind
 
@@ -192,10 +193,10 @@ def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration
 
 
 def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
-    """Return the configuration to run with, and the last configuration change that the cluster committed (or None).
+    """Load the configuration to run with. Raise ConfigError or MachineError if there is no usable one.
 
-    A managed cluster replicates its configuration, and the version saved in the state directory takes precedence over
-    corosync.conf. Raise ConfigError or MachineError if there is no usable configuration.
+    If the cluster replicates its configuration, return the last committed version and its change record, both from the
+    state directory. Otherwise return the parsed corosync.conf and None.
     """
     configuration: Configuration | None = None
     problem: OperatorError | MachineError | None = None
@@ -372,12 +373,11 @@ def _serve(
 
 
 def _ignore_signals_after_shutdown(daemon: "Daemon") -> tuple[int, ...]:
-    """Install handlers that ignore SIGTERM and SIGHUP once the daemon has shut down, and return the two signals.
-
-    This keeps a late signal from spoiling a clean exit. During startup, the signals still terminate the process.
-    """
+    """Install handlers that ignore SIGTERM and SIGHUP once the daemon has shut down. Return both signal numbers."""
 
     def handle(number: int, frame: FrameType | None) -> None:
+        # During startup, the signal must still terminate the process. After shutdown, it would only turn a clean exit
+        # into a failure.
         if not daemon.ended:
             signal.signal(number, signal.SIG_DFL)
             signal.raise_signal(number)
@@ -389,14 +389,15 @@ def _ignore_signals_after_shutdown(daemon: "Daemon") -> tuple[int, ...]:
 
 
 def _log_settings(configuration: Configuration, state_dir: Path) -> "LoggingSettings":
-    """Return the daemon's logging settings. May raise MachineError.
-
-    In a managed cluster other nodes can change the configuration, so only log files on this host's allowlist are used.
+    """Return the daemon's logging settings, without log files that this host does not permit. May raise
+    MachineError.
     """
     if configuration.cluster_id is None:
         return configuration.logging
     from totemd.daemon.managed.path_allowlist import PathAllowlist
 
+    # In a managed cluster, other nodes can change the configuration. They must not be able to make this host write to
+    # arbitrary paths.
     return PathAllowlist(state_dir).permitted(configuration.logging)
 
 

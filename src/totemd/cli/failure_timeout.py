@@ -1,6 +1,8 @@
-"""Status text on how soon a failed node is detected (failure timeout) and the others resume (failover time).
+"""Status text about the failure timeout and the failover time.
 
-It is printed by `totemd -t`, and by totemctl's `status`, `cluster status` and `cluster doctor`.
+The failure timeout is how long it takes to detect a failed node. The failover time is how long it takes until the other
+nodes resume without it. The text is printed by `totemd -t`, and by totemctl's `status`, `cluster status` and `cluster
+doctor`.
 """
 
 from collections.abc import Iterator
@@ -40,7 +42,7 @@ def configured(configuration: "Configuration") -> FailureTimeout:
 def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
     """Yield status lines that say how soon a failed node is detected, and how soon the others resume without it.
 
-    If the ring has to fall back to corosync's slower token and consensus timeouts, a last line says why.
+    If the ring cannot use totemd's fast failure detection, the last line says why.
     """
     if timeout is None:
         return

@@ -97,7 +97,7 @@ def _parser() -> argparse.ArgumentParser:
     serve.add_argument(
         "--init",
         action="store_true",
-        help="if no running node has a replica of the shared files, start with empty ones instead of waiting for "
+        help="if no running node has a replica of the shared files, start with no files instead of waiting for "
         "offline nodes",
     )
     mount = commands.add_parser(

@@ -25,8 +25,9 @@ FILE_SIZE_MAX: Final = 1024 * 1024
 NAMES_MAX: Final = 1000
 """The maximum number of host names whose last DNS result is remembered."""
 
+# DNS may return the same addresses in a different order. Later lookups are sorted to match the earlier result.
 _looked_up: Final[dict[tuple[str, str], list[str]]] = {}
-"""The last DNS result for each (host name, IP version). It keeps the order of addresses stable across lookups."""
+"""The addresses that the last DNS lookup returned for each (host name, IP version)."""
 
 CPUINFO_SIZE: Final = 4096
 """The number of bytes read from /proc/cpuinfo to detect a hypervisor, which is enough to cover the first CPU."""
@@ -40,12 +41,11 @@ def read_configuration(
     text: str | None = None,
     running_at: str | None = None,
 ) -> Configuration:
-    """Read and validate corosync.conf. Raise ConfigError or MachineError with the problem and its fix.
+    """Read and validate corosync.conf. Raise ConfigError or MachineError if it is unusable.
 
-    If `text` is given, it is parsed instead of the file. `keyfile` overrides the configured key file.
-
-    On a reload, `running_at` is the address that the daemon is using. `more_addresses` count as this host's addresses,
-    so that the daemon still finds its nodelist entry while its interface is down.
+    If `text` is given, it is parsed instead of the file. `keyfile` overrides the configured key file. On a reload,
+    `running_at` is the daemon's current ring address. `more_addresses` are extra addresses to treat as local when
+    looking for this host in the nodelist, such as the address of an interface that is down.
     """
     file = Path(path)
     try:
@@ -82,10 +82,10 @@ def read_configuration(
 
 
 def _with_zones_checked(configuration: Configuration, *, running: bool) -> Configuration:
-    """Check the %INTERFACE suffix (zone) of each IPv6 link-local address of this node.
+    """Check that each IPv6 link-local address of this node names the right interface in its %INTERFACE suffix.
 
-    Return the configuration with a warning added for each address whose interface is ambiguous or wrong. At startup
-    (`running` is false), raise AddressAway if all of the node's addresses name a wrong interface.
+    Return the configuration, with a warning added for each wrong or ambiguous interface. Raise AddressAway if the
+    daemon is still starting and every address of this node names a wrong interface.
     """
     from totemd.host.addresses import interfaces_with
 

@@ -28,9 +28,9 @@ def report_interrupt(arguments: Namespace, what: Callable[[], str]) -> Iterator[
 
 @contextmanager
 def report_pending_change(arguments: Namespace) -> Iterator[None]:
-    """Tell the user whether a configuration change is still pending if the `with` block is cut short.
+    """Tell the user whether a configuration change is still pending after the `with` block was interrupted.
 
-    This covers Ctrl-C and a lost connection to the daemon.
+    An interruption is either Ctrl-C or a lost connection to the daemon.
     """
     with report_interrupt(arguments, lambda: _query_pending_change(arguments)):
         try:

@@ -217,7 +217,8 @@ def _restore_corosync() -> dict[str, Any]:
 
 
 def _check_stopped() -> None:
-    """Raise CommandError if corosync.service or totemd.service is running. Both must be stopped to swap the units."""
+    """Raise CommandError if corosync.service or totemd.service is running."""
+    # The unit files can be swapped only while both services are stopped.
     for unit in (REPLACING_UNIT, OWN_UNIT):
         if _runs(unit):
             raise CommandError(

@@ -11,8 +11,9 @@ from typing import Final
 from totemd.cli.command import CommandError
 from totemd.errors import OperatorError
 
+# Counted from the first field after the program name.
 _ARGUMENTS_AT: Final = 45
-"""The index of arg_start (the command line's address) among the fields after the program name in /proc/self/stat."""
+"""The index of the field in /proc/self/stat that holds the memory address of the command line (arg_start)."""
 
 _NAMES: Final = r"(?:(?:private_?|secret_?|pre_?shared_?)?key|secret|pass(?:word|phrase)?)"
 _SECRETS: Final = (
@@ -34,18 +35,16 @@ def without_secrets(text: str) -> str:
 
 
 def read_secret(given: str | None, name: str, size_max: int, parse: Callable[[str], object] | None = None) -> str:
-    """Return a secret, such as a join ticket, from the command-line argument `given`, standard input or a prompt.
+    """Return a secret, such as a join ticket, from the command-line argument `given` or from standard input.
 
-    The argument "-" selects standard input. Without an argument, a terminal is prompted for `name`, and any other
-    standard input is read. Raise CommandError if the prompt gets no input.
-
-    Reading stops as soon as `parse` accepts the text. Waiting for end of file could deadlock, because the program
-    writing to the pipe may be waiting for this command.
+    Standard input is read if `given` is "-" or None. With None on a terminal, the user is prompted, and Ctrl-D raises
+    CommandError. `parse` is an optional validator: reading stops as soon as it accepts the text.
     """
     if given not in (None, "-"):
         hide_argument(given)
         return given
     if given == "-" or not sys.stdin.isatty():
+        # Waiting for end of file could deadlock: the program that writes to the pipe may be waiting for this command.
         return sys.stdin.read(size_max) if parse is None else _read_until(parse, size_max)
     try:
         return getpass.getpass(f"{name} (input is hidden): ")

@@ -11,11 +11,10 @@ from typing import Final
 OWN_UNIT: Final = "totemd.service"
 FILES_UNIT: Final = "totemd-files.service"
 REPLACING_UNIT: Final = "corosync.service"
+# A regular file at this path overrides the corosync package's unit. Unlike a symbolic link, it survives `systemctl
+# disable`.
 REPLACING_FILE: Final = Path("/etc/systemd/system") / REPLACING_UNIT
-"""The path of the unit file that makes corosync.service run totemd.
-
-A regular file here overrides the corosync package's unit, and `systemctl disable` does not remove it.
-"""
+"""The path of the systemd unit file that makes corosync.service run totemd."""
 
 REQUIRING: Final = ("pacemaker.service", "dlm.service", "corosync-qdevice.service", "corosync-notifyd.service")
 """Units that require corosync.service."""
@@ -44,10 +43,10 @@ def daemon_unit() -> str:
 
 
 def left_without_corosync(system: Path = REPLACING_FILE.parent) -> list[str]:
-    """Return the enabled systemd units, such as pacemaker, that will fail at boot for lack of corosync.service.
-
-    This happens if totemd.service is enabled, because that keeps corosync.service from starting.
+    """Return the enabled systemd units, such as pacemaker, that require corosync.service but will not get it at
+    boot.
     """
+    # An enabled totemd.service keeps corosync.service from starting.
     started = system / "multi-user.target.wants"
     if not (started / OWN_UNIT).is_symlink() or (system / REPLACING_UNIT).exists():
         return []
@@ -81,16 +80,13 @@ def is_enabled(unit: str) -> bool:
 
 
 def systemctl(*words: str) -> "subprocess.CompletedProcess[str]":
-    """Run systemctl(1) with the arguments `words`, and return its exit status and output.
-
-    systemctl runs in its own session, so that Ctrl-C interrupts only totemctl, which can then restart any stopped
-    units.
-    """
+    """Run systemctl(1) with the arguments `words`, and return its exit status and output."""
     return subprocess.run(
         ["systemctl", *words],
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
+        # Ctrl-C must interrupt only totemctl, which can then restart any units that it has stopped.
         start_new_session=True,
         check=False,
     )

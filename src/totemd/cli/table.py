@@ -4,11 +4,9 @@ from collections.abc import Mapping
 
 
 class Table:
-    """The column layout of a text table.
+    """The layout of a text table with fixed column widths. A value wider than its column is printed in full."""
 
-    Widths do not depend on the content, because scripts parse the output and some commands print rows as they arrive.
-    A value that is wider than its column is printed in full.
-    """
+    # Widths do not depend on the content, because scripts parse the output and some commands print rows as they arrive.
 
     def __init__(self, columns: Mapping[str, str], separator: str = " ") -> None:
         """Define the columns. `columns` maps each title to a format spec such as ">10", or to "" for no padding."""

@@ -33,12 +33,10 @@ from totemd.host.core_files import disable_core_dumps
 from totemd.managed.adoption import GROUP, parse_code
 from totemd.services.changes.majorities import can_go_back
 
+# Only the short secret code is needed. But the user may pipe in the whole output of the first node, which lists all
+# node names before the code.
 CODE_SIZE_MAX: Final = 65536
-"""The maximum number of characters that `totemctl cluster adopt -` reads from stdin to find its secret code.
-
-The limit is large because the user may pipe in the whole output of the node that printed the code, which lists all node
-names first.
-"""
+"""The maximum number of characters that `totemctl cluster adopt -` reads from standard input."""
 POLL_S: Final = 0.05
 
 
@@ -127,9 +125,9 @@ def _names(document: Document) -> dict[int, str]:
 
 
 def _await(arguments: Namespace, cluster_id: str | None, enough: Callable[[Status], bool]) -> Status | None:
-    """Poll the daemon until it runs in the cluster `cluster_id` and `enough(status)` is true; return that status.
+    """Wait until the daemon is in the cluster `cluster_id` and its status satisfies the predicate `enough`.
 
-    On timeout, return the last status that the daemon reported in that cluster, or None if there was none.
+    Return the daemon's latest status, even after a timeout. Return None if the daemon was never seen in that cluster.
     """
     deadline = time.monotonic() + arguments.timeout
     found = None

@@ -52,11 +52,7 @@ SETTLE_S: Final = 0.1
 
 
 class _Participant:
-    """The base class for one node's `totemctl cluster adopt` command, as either the leader or a follower.
-
-    It saves the new configuration and keys that the leading node sends, and recognizes the message that tells all nodes
-    to start using them.
-    """
+    """The common base of the leader and follower roles in `totemctl cluster adopt`, which runs on all nodes at once."""
 
     def __init__(
         self, arguments: Namespace, machine: AdoptedHost, files: AdoptionFiles, group: BlockingGroup, secret: bytes
@@ -67,7 +63,7 @@ class _Participant:
         self.group = group
         self.secret = secret
         self.stored = b""
-        """The id of the proposed configuration and keys that this node has saved to disk. Empty until it saves some."""
+        """The id of the proposal (new configuration and keys) that this node has saved to disk, or empty if none."""
 
     def send(self, message: Message) -> None:
         # Use safe delivery, so that no node acts on a message before all nodes have it.
@@ -97,18 +93,18 @@ class _Participant:
         self.send(Ready(offer.ident))
 
     def goes(self, message: Message | None) -> bool:
-        """Return whether `message` tells this node to start using the new configuration that it has saved.
-
-        If so, record that decision on disk, so that `totemctl cluster adopt` can resume after an interruption.
-        """
+        """Return whether `message` orders this node to switch to the new configuration, and if so save the order."""
         if isinstance(message, Go) and message.ident == self.stored:
+            # With the order on disk, an interrupted `totemctl cluster adopt` can finish the switch later.
             self.files.agree()
             return True
         return False
 
 
 class AdoptionFollower(_Participant):
-    """A node that runs `totemctl cluster adopt CODE` to follow a conversion to a managed cluster begun elsewhere."""
+    """The role of the other nodes in `totemctl cluster adopt`: they receive the new configuration from the first
+    node.
+    """
 
     def run(self) -> None:
         """Save the new configuration from the leading node, and wait until that node says to start using it.

@@ -23,8 +23,9 @@ from totemd.managed.identity import new_identity
 from totemd.managed.text import digest
 from totemd.seal.keys import KeyRing
 
+# `totemctl cluster adopt` refuses to start while the daemon has one of these warnings.
 DIFFERENCES: Final = ("nodelist", "options", "transport")
-"""The kinds of daemon warning that mean that corosync.conf differs between nodes. They block `cluster adopt`."""
+"""The kinds of daemon warning that report a difference in corosync.conf between nodes."""
 
 
 class AdoptedHost:
@@ -63,11 +64,10 @@ class AdoptedHost:
         return self.names.get(nodeid, f"node {nodeid}")
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Validate the new configuration and keys sent by the node that leads `totemctl cluster adopt`, and save them.
+        """Validate and save the new configuration and keys sent by the node that leads `totemctl cluster adopt`.
 
-        `same_file` is true if both nodes currently have an equivalent corosync.conf. Otherwise the key, state and log
-        paths in the new configuration are checked too. Raise BadPacket, OperatorError or MachineError if the
-        configuration or keys are unusable on this node.
+        `same_file` says whether that node's current corosync.conf is equivalent to this node's. Raise BadPacket,
+        OperatorError or MachineError if the configuration or keys are unusable on this node.
         """
         key_ring = KeyRing.parse(keys_in(offer, self.nodeid, self.identity)).to_bytes()
         keyfile = None if self._arguments.keyfile is None else str(Path(self._arguments.keyfile).absolute())

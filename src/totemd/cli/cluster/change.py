@@ -36,7 +36,7 @@ from totemd.managed.text import difference, digest
 
 POLL_S: Final = 0.1
 CONFIRM_EXTRA_S: Final = 10.0
-"""A margin added to the automatic rollback timeout when totemctl waits for a new configuration to gain quorum."""
+"""How long totemctl keeps waiting for the outcome of a configuration change after its automatic rollback is due."""
 
 ROLLBACK_AFTER_S: Final = 30
 
@@ -125,16 +125,16 @@ async def _propose(client: Client, text: str, base: int, what: str, rollback_aft
 
 
 def _base_version(text: str, path: str, now: ConfigurationVersion, *, force: bool) -> int:
-    """Check that the proposed corosync.conf `text` is not outdated, and return the cluster's committed config_version.
+    """Return the cluster's current config_version, after checking that the proposed corosync.conf is not older.
 
-    Raise CommandError if the file's config_version is not a number. Unless `force` is set, also raise it if the file's
-    version is lower than the cluster's. A higher version is accepted, since users may raise it by hand.
+    Raise CommandError if the file's config_version is too low or is not a number. `force` permits a low version.
     """
     number = value_of(parse(text, path), "totem", "config_version")
     try:
         version = now.committed_version if number is None else int(number)
     except ValueError:
         raise CommandError(f"{path}: invalid config_version {number!r}: expected a number") from None
+    # A higher version is accepted, because users may raise config_version by hand.
     if version >= now.committed_version or force:
         return now.committed_version
     raise CommandError(
@@ -294,10 +294,9 @@ class _Change:
             await trio.sleep(POLL_S)
 
     async def _confirmed(self, client: Client, version: int) -> bool:
-        """Wait until the cluster has quorum with the new configuration `version`, and return True.
+        """Wait until the cluster has quorum with the new configuration `version`, and return whether that happened.
 
-        Being superseded by a later version also counts as success. Return False if the version is rolled back or the
-        wait times out.
+        The result is False after a rollback or a timeout. It is True if a newer configuration has replaced `version`.
         """
         with trio.move_on_after(getattr(self._arguments, "rollback_after", ROLLBACK_AFTER_S) + CONFIRM_EXTRA_S):
             while True:

@@ -182,10 +182,8 @@ def read_text(path: str) -> str:
 
 
 def new_warnings(client: BlockingClient, text: str, path: str) -> list[str]:
-    """Print and return the warnings about the proposed corosync.conf `text`, except those the current one also has.
-
-    Errors in the text are not reported here, because each node's daemon validates it later.
-    """
+    """Print and return the warnings that the proposed corosync.conf `text` causes and the current one does not."""
+    # Errors in the text are not reported here, because each node's daemon validates it later.
     node = str(client.welcome.nodeid)
     known = {(warning.key, warning.text) for warning in _warnings(client.config_show().text or "", path, node)}
     found = [str(warning) for warning in _warnings(text, path, node) if (warning.key, warning.text) not in known]

@@ -19,8 +19,9 @@ from totemd.limits import LINKS_MAX
 from totemd.managed.editing.nodelist import ListedNode, check_cluster_name, new_cluster
 from totemd.managed.identity import new_identity
 
+# A short time is enough, because a running ring sends several packets per second.
 LISTEN_S: Final = 1.0
-"""How long to listen for another cluster on the chosen multicast address. A live ring sends several times a second."""
+"""How long `totemctl cluster create` listens to find out whether another cluster uses its multicast address."""
 
 
 def create(arguments: Namespace) -> int:
@@ -158,7 +159,9 @@ def _subnet_warnings(addresses: list[str]) -> list[str]:
 
 
 def _multicast_warnings(arguments: Namespace, address: str) -> list[str]:
-    """Return warnings if the new cluster's multicast address is in use, or unusually many cluster names map to it."""
+    """Return warnings if another cluster uses the new cluster's multicast address, or is likely to pick the same
+    one.
+    """
     if arguments.transport != "udp":
         return []
     ipv6 = ":" in address

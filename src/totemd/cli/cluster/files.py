@@ -66,8 +66,9 @@ class NodeFiles:
         """The backup directory for the configuration, key and state of the cluster that this host belonged to
         before.
         """
+        # A failed join moves these files back.
         self._moved: list[Path] = []
-        """The original paths of the files that were moved to the backup directory. A failed join moves them back."""
+        """The original paths of the previous cluster's files that have been moved to a backup directory."""
         self._joins = False
         """Whether this run of `totemctl cluster join` has started to write files, so that there is something to
         undo.
@@ -121,7 +122,10 @@ class NodeFiles:
             ) from error
 
     def check_text(self, text: str, node: str) -> Configuration:
-        """Parse the corosync.conf `text` with this host as the nodelist entry `node`. Raise ConfigError if invalid."""
+        """Parse and validate the corosync.conf `text`. Raise ConfigError if it is invalid.
+
+        `node` says which entry of the nodelist is this host.
+        """
         from totemd.cli.host_configuration import resolve
         from totemd.config import load
         from totemd.host.addresses import machine_addresses
@@ -136,15 +140,16 @@ class NodeFiles:
         )
 
     def write_new_cluster(self, text: str, identity: Identity) -> None:
-        """Write all files of a new cluster. On failure, remove them again and raise MachineError.
+        """Write this node's identity, key and corosync.conf for a new cluster.
 
-        The configuration is written last, because it is what makes this host a node.
+        On failure, remove those files again and raise MachineError.
         """
         try:
             # Otherwise an earlier, killed join could be resumed and overwrite these files.
             remove(self.joining)
             store_identity(self.state_dir, identity)
             write_file(self.key, KeyRing(new_key(os.urandom)).to_bytes(), SECRET)
+            # The configuration comes last, because its presence marks this host as a node.
             self._write_configuration(text)
         except BaseException:
             # Clean up after Ctrl-C too, because any one of these files would make this host look like a node.
@@ -155,11 +160,12 @@ class NodeFiles:
             raise
 
     def check_paths(self, configuration: Configuration, *, state_dir_given: bool) -> None:
-        """Check the key, state and log paths in a corosync.conf received from the cluster that this host is joining.
+        """Raise CommandError if a corosync.conf received from another node would write files to unexpected places.
 
-        That cluster is not yet trusted to choose where root writes. Key and state paths must be the defaults or be
-        given on the command line, and log files must be under the standard log directory. Raise CommandError otherwise.
+        The key file and the state directory must have their default paths, or those given on the command line. Log
+        files must be under the standard log directory.
         """
+        # These files are written as root, and the sender is not yet trusted to choose where.
         found = []
         if configuration.seal is not None and self.keyfile_setting is None:
             keyfile = configuration.seal.keyfile
@@ -180,7 +186,7 @@ class NodeFiles:
             )
 
     def write_joined(self, record: bytes, text: str, keys: bytes) -> None:
-        """Write the files received from the cluster, the configuration last. Raise MachineError on failure."""
+        """Save the keys and configuration that this host received on joining a cluster. May raise MachineError."""
         if keys:
             write_file(self.key, keys, SECRET)
         for path in self._histories():
@@ -188,12 +194,13 @@ class NodeFiles:
             remove(path)
         write_file(self.state_dir / CHANGES_DIRECTORY / COMMITTED, record, SECRET)
         write_file(self.state_dir / WRITTEN, sha256(text.encode()).digest(), SECRET)
+        # The configuration comes last, because its presence marks this host as a node.
         self._write_configuration(text)
 
     def _write_configuration(self, text: str) -> None:
-        """Write corosync.conf, after backing up the existing file if that is a distribution's sample.
+        """Write corosync.conf. Raise MachineError on failure.
 
-        Raise MachineError on failure.
+        If the existing file is the sample from a distribution's package, a backup of it is kept.
         """
         if describes_no_cluster(self.config):
             kept = self.config.with_name(self.config.name + KEPT_SUFFIX)
@@ -221,7 +228,8 @@ class NodeFiles:
         store_identity(self.state_dir, identity)
 
     def end_joining(self) -> None:
-        """Mark the join as complete, so that no retry overwrites the files. May raise MachineError."""
+        """Remove the marker file that says that `totemctl cluster join` is in progress. May raise MachineError."""
+        # With the marker left in place, another join would count as a retry and overwrite this node's files.
         remove(self.joining)
 
     def forget_joining(self) -> None:

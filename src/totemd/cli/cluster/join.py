@@ -44,17 +44,13 @@ from totemd.seal.keys import KeyRing
 from totemd.seal.verdict import Reason
 
 CONNECT_TIMEOUT_S: Final = 10.0
+# This host's clock may be wrong, so a brief attempt is still worthwhile.
 EXPIRED_TIMEOUT_S: Final = 2.0
-"""The shorter timeout for connecting to the cluster when the join ticket appears to have expired.
+"""The timeout for connecting to the cluster with a join ticket that has expired according to this host's clock."""
 
-The connection is still attempted, because this host's clock may be wrong.
-"""
-
+# Long, because the member may have to wait for a cluster-wide configuration change before it replies.
 ANSWER_TIMEOUT_S: Final = 60.0
-"""How long a joining host waits for each reply from the cluster member that invited it.
-
-The time is long because that member may have to wait for a cluster-wide configuration change before it replies.
-"""
+"""How long a joining host waits for each reply from the cluster member that invited it."""
 
 RETRY_S: Final = 1.0
 POLL_S: Final = 0.2
@@ -189,14 +185,15 @@ def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
 
 @contextmanager
 def _undone_unless_listed(attempt: "_Attempt", begun: bool) -> Iterator[None]:
-    """Restore this host's files if the cluster join in the `with` block fails before the host can be in the nodelist.
+    """Undo the changes to this host's files if the attempt to join a cluster in the `with` block fails.
 
-    The files are left in place once this host has reported a successful network test, because the cluster may then have
-    added it. They are also left if this run resumes an earlier join (`begun`).
+    Nothing is undone if the cluster may already have added this host to its nodelist.
     """
     try:
         yield
     except BaseException:
+        # The cluster may add this host as soon as the host reports a successful network test. If this command resumes
+        # an earlier join (`begun`), that report may have been sent back then.
         if not begun and not attempt.reported:
             attempt.files.forget_joining()
         raise
@@ -294,10 +291,10 @@ class _Attempt:
         return None
 
     def _probe(self, order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs, Links]:
-        """Send test packets to the cluster's members on every link, to verify that this host can join their ring.
+        """Test that this joining host can exchange packets with the cluster's members on every link.
 
-        Return (problems, proofs, links). The proofs are values taken from the members' replies, which show the inviting
-        node that the replies arrived. The links are this host's addresses on all links but the first.
+        Return the problems found, proof that the members' replies arrived, and this host's addresses on the additional
+        links.
         """
         try:
             links = choose_links(order, given_addresses(self._arguments)[1:], machine_subnets())
@@ -401,9 +398,9 @@ def _receive_exactly(connection: ssl.SSLSocket, size: int) -> bytes:
 
 
 def _start(arguments: Namespace, files: NodeFiles) -> str | None:
-    """Start the daemon on the newly joined host. Raise JoinFailed if systemctl fails.
+    """Start the daemon on the newly joined host, and return None. Raise JoinFailed if systemctl fails.
 
-    With --no-start or without a way to start it, return the command for the user to run instead. Otherwise return None.
+    If the user has to start the daemon (--no-start, or no systemd unit), return the shell command for that instead.
     """
     if problem := replica_setup.begin(files.config):
         progress(arguments, problem)

@@ -56,7 +56,7 @@ examples:
         metavar="M",
         type=number(100, "timeout"),
         help="set totem.token, in ms. It also determines how long a node may be unreachable before it counts as "
-        "failed; without this option, that takes 1 s (5 s in virtual machines)",
+        "failed; without this option, a node counts as failed after 1 s (5 s in virtual machines)",
     )
     create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp) or unicast (udpu)")
     create.add_argument("--dry-run", action="store_true", help="print the configuration and write nothing")
@@ -200,7 +200,7 @@ examples:
     adopt.add_argument(
         "--transport",
         choices=("udp", "udpu"),
-        help="the transport to use after the conversion (default: the current one, but udpu instead of knet)",
+        help="the ring's transport after the conversion (default: udpu for a knet ring, otherwise unchanged)",
     )
     adopt.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     way = adopt.add_mutually_exclusive_group()

@@ -59,7 +59,8 @@ def add(arguments: Namespace) -> int:
 
 
 def _wait_until_seen(arguments: Namespace) -> None:
-    """Wait until all links to members are up. A new link is shown as down until its first pings are answered."""
+    """Wait briefly until the daemon reports all links to the other members as up."""
+    # A newly added link is reported as down until its first pings are answered.
     deadline = time.monotonic() + LINK_UP_TIMEOUT_S
     with suppress(TotemdClientError), connect(arguments) as client:
         while time.monotonic() < deadline and any(
@@ -93,10 +94,8 @@ def _by_node(given: list[str]) -> dict[str, str]:
 
 
 def _only_link(node: Node) -> NodeLink:
-    """Build a link status for `node` in a single-link ring, where the daemon reports none.
-
-    The link is shown as up if the node is a ring member or the local node.
-    """
+    """Return the status of the link to `node` in a single-link ring: up if the node is a member or is this node."""
+    # The daemon reports no link status for such a ring.
     up = node.local or node.state == "member"
     return NodeLink(0, node.address, up, "" if up else "the node is not in the ring")
 

@@ -61,7 +61,10 @@ def _revoke(arguments: Namespace) -> int:
 
 
 def _ticket_id(given: str) -> str:
-    """Return the id of the join ticket to revoke. `given` is the ticket, its id, or "-" to read either from stdin."""
+    """Return the id of the join ticket to revoke.
+
+    The argument `given` is a whole ticket or just an id. If it is "-", the value is read from standard input.
+    """
     if given == "-":
         given = read_secret(given, "Ticket", 2 * TICKET_SIZE_MAX, parse_ticket).strip()
     return parse_ticket(given).ident if PREFIX in given else given

@@ -11,7 +11,10 @@ from totemd.errors import ConfigError
 
 
 def mcast_addr(arguments: Namespace) -> int:
-    """Run `totemctl cluster mcast-addr NAME [OTHER ...]`. Return exit status 1 if names collide."""
+    """Run `totemctl cluster mcast-addr`, which prints the multicast address derived from each cluster name.
+
+    Return exit status 1 if another name yields the same address as the first.
+    """
     others = list(dict.fromkeys(arguments.others))
     own = _configured_name(arguments.config)
     if own is not None and own not in (arguments.name, *others) and _collide(own, arguments.name):

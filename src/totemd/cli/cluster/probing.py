@@ -12,18 +12,15 @@ from totemd.limits import DATAGRAM_SIZE_MAX
 from totemd.managed.join.messages import TEXT_MAX, TEXTS_MAX
 from totemd.managed.join.probe import PERIOD_S, PROBE_TIMEOUT_S, ProbeOrder, Prober, Proofs
 
+# The test checks its timeout between batches. Without a limit, a busy ring could keep it reading forever.
 BATCH_MAX = 1000
-"""The maximum number of datagrams that the join's network test reads from a socket between checks of its timeout.
-
-Without a limit, the traffic of a busy ring could keep the test from ending.
-"""
+"""The maximum number of datagrams that the network test of `totemctl cluster join` reads from a socket in one go."""
 
 
 def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:
     """Exchange test packets with the cluster's members from this host's `address`, before this host joins.
 
-    Return (problems, proofs). The proofs are values taken from the members' replies, which show the inviting member
-    that the replies arrived.
+    Return the problems found, and values from the members' replies that prove that this host received them.
     """
     settings = TransportSettings(
         kind=TransportKind.UDPU if order.mcast_address is None else TransportKind.UDP,

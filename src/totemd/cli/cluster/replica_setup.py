@@ -25,8 +25,9 @@ from totemd.files.core.entry import PRIVATE
 START: Final = "totemd-files serve"
 """The shell command that starts totemd-files, suggested to the user if no systemd service starts it."""
 
+# Short, because these commands can do their work without the reply.
 REPLY_TIMEOUT_S: Final = 2.0
-"""How long `totemctl cluster` commands wait for totemd-files to reply. It is short, as the reply is optional."""
+"""How long `totemctl cluster` commands wait for a reply from the totemd-files service."""
 
 NAMED_MAX: Final = 20
 
@@ -54,12 +55,11 @@ def begin(config: str | Path, state: Path = Path(STATE)) -> str:
 
 
 def switch_on(config: str | Path, state: Path = Path(STATE)) -> str:
-    """Enable totemd-files.service, so that it starts with the daemon. Return an error message, or "" on success.
-
-    A disabled service that already has a state directory stays disabled, because the administrator turned it off.
-    """
+    """Enable totemd-files.service, unless the administrator has turned it off. Return an error message or ""."""
     if start_hint(config):
         return ""
+    # An existing state directory shows that the service was set up before. If the service is disabled now, the
+    # administrator has turned it off.
     if not state.exists() and not is_masked(FILES_UNIT):
         done = systemctl("enable", FILES_UNIT)
         if done.returncode:

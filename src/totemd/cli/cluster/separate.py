@@ -1,4 +1,7 @@
-"""`totemctl cluster separate`: detach this node from its cluster by moving its local files. Nothing is deleted."""
+"""`totemctl cluster separate`: detach this node from its cluster.
+
+The node's configuration, key and state are moved to a backup directory. Nothing is deleted.
+"""
 
 import socket
 from argparse import Namespace
@@ -82,7 +85,8 @@ def _read(path: Path) -> Section:
 
 
 def _check_stopped(where: str | None) -> None:
-    """Raise CommandError if the daemon is running, because it would recreate the state files that are moved away."""
+    """Raise CommandError if the daemon is running."""
+    # A running daemon would recreate the state files that this command moves away.
     path = socket_path(where)
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         try:

@@ -217,12 +217,10 @@ def nodes(arguments: Namespace) -> int:
 
 
 def _versions_text(nodes: Iterable[Node], local_version: str) -> str:
-    """Format the table of `totemctl cluster nodes --versions`, which shows the totemd version of each node.
-
-    The local node's version is passed separately, because an older daemon omits versions from its node list.
-    """
+    """Format the table of `totemctl cluster nodes --versions`, which shows the totemd version of each node."""
     lines = [_VERSIONS.header()]
     for node in nodes:
+        # An older daemon omits versions from its node list, but its own version is known anyway.
         version = printable((local_version if node.local else node.version) or "unknown")
         name = (node.name or node.address) + (" (local)" if node.local else "")
         lines.append(_VERSIONS.row(node.nodeid, node.votes, node.state, version, name))

@@ -43,8 +43,8 @@ class DecodedPacket:
 def decode_input(text_or_path: str, keys: Sequence[bytes] = ()) -> Iterator[DecodedPacket]:
     """Decode every UDP datagram of a capture file, or a single packet given in hex.
 
-    Encrypted knet packets are decrypted with `keys`. Raise OperatorError if the input is neither a file nor hex. A
-    damaged file yields its packets up to the damage, and then raises OperatorError.
+    Encrypted knet packets are decrypted with `keys`. Raise OperatorError if the input is neither a file nor hex, or on
+    reaching a damaged part of the file.
     """
     if os.path.exists(text_or_path):
         yield from _decode_capture(text_or_path, keys)

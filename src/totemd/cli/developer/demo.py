@@ -49,7 +49,8 @@ class Narrator:
         self.say(f"\n== {title}")
 
     def start(self, *daemons: Daemon) -> None:
-        """Start the demo's daemons. Ctrl-C is deferred meanwhile, so that cleanup knows every started process."""
+        """Start the given daemons of the demo."""
+        # Defer Ctrl-C, or it could arrive after a process has started but before it is recorded for cleanup.
         with self.signals.held():
             for daemon in daemons:
                 daemon.start()

@@ -18,8 +18,9 @@ STOP_TIMEOUT_S: Final = 5.0
 
 LOG_TAIL_LINES: Final = 25
 
+# The range lies below Linux's ephemeral ports.
 _PORTS: Final = range(20_000, 32_000, 2)
-"""The UDP ports from which the demo's ring picks a free pair. They lie below Linux's ephemeral port range."""
+"""The range of UDP ports from which the demo picks two free ones for its ring."""
 
 
 class DemoFailed(Exception):

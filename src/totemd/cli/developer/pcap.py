@@ -16,8 +16,9 @@ from typing import BinaryIO, Final
 from totemd.errors import OperatorError
 from totemd.record import record
 
+# Capture programs write at most 262144 bytes per frame.
 FRAME_BYTES_MAX: Final = 1 << 20
-"""The size limit for one captured frame. Capture programs write at most 262144 bytes."""
+"""The size of the largest frame that is accepted in a capture file."""
 
 FRAGMENTED_DATAGRAMS_MAX: Final = 256
 """The maximum number of IPv4 datagrams in reassembly. The oldest is dropped to make room."""

@@ -34,8 +34,9 @@ EXIT_INTERRUPTED: Final = 130
 CHUNK: Final = 8
 """The number of simulation runs (one per random seed) that are handed to a worker process at a time."""
 
+# If the output is not a terminal, the interval is ten times as long.
 PROGRESS_S: Final = 1.0
-"""The interval between progress updates of `totemctl simulate` on a terminal. Otherwise it is ten times as long."""
+"""The interval between the progress updates that `totemctl simulate` prints on a terminal."""
 
 
 @record

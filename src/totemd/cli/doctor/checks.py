@@ -33,14 +33,13 @@ from totemd.errors import TotemdError
 from totemd.host.addresses import IFF_UP, Interface, interface_of
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT
 
+# This is the "group membership interval" of RFC 3376.
 IGMP_TIMEOUT_S: Final = 260
-"""The time without a query after which a snooping switch drops group members (RFC 3376, group membership interval)."""
+"""How long a switch with IGMP snooping keeps forwarding multicast after the last IGMP query."""
 FAILOVER_LONG_S: Final = 30.0
+# Roughly the space needed by a large corosync.conf and its earlier versions.
 DISK_NEEDED_BYTES: Final = 1024 * 1024
-"""The size of the test file that the doctor writes to check for disk space.
-
-It approximates the space needed by a large corosync.conf and its earlier versions.
-"""
+"""The size of the test file that `totemctl cluster doctor` writes to check for free disk space."""
 DISK_LOW_MIB: Final = 64
 
 SEE_RULES: Final = (
@@ -148,10 +147,8 @@ def _check_interface(configuration: Configuration, interface: Interface) -> Iter
 
 
 def _check_mtu(configuration: Configuration, interface: Interface) -> Finding:
-    """Check that the ring's largest packet fits the MTU of the local interface.
-
-    A packet that does not fit is sent in IP fragments. The doctor's network test checks separately that those arrive.
-    """
+    """Check that the ring's largest packet fits the MTU of the local interface."""
+    # A packet that does not fit is sent in IP fragments. The network test checks separately that those arrive.
     netmtu, mtu = configuration.totem.netmtu_bytes, interface.mtu_bytes
     needed = full_datagram_bytes(configuration) + IP_UDP_HEADERS[configuration.transport.ipv6]
     text = f"{interface.name} has MTU {mtu}; a full packet needs {needed} bytes"
@@ -189,9 +186,9 @@ def full_datagram_bytes(configuration: Configuration) -> int:
 
 
 def check_timeouts(configuration: Configuration, status: Status | None = None) -> Iterator[Finding]:
-    """Report how soon a failed node is detected (failure timeout) and the others resume without it (failover time).
+    """Report how long it takes to detect a failed node, and how long until the other nodes resume without it.
 
-    The values come from the running daemon, or else from corosync.conf.
+    The values come from the running daemon if it reports them, and otherwise from corosync.conf.
     """
     running = None if status is None else status.failure_timeout
     timeout = running or configured(configuration)
@@ -238,7 +235,7 @@ def may_fail(votes: Iterable[int], spare: int) -> int:
 def check_ports(configuration: Configuration, status: Status | None, *, refused: bool = False) -> Iterator[Finding]:
     """Check that the ring's UDP ports are free or used by totemd, and that the firewall does not block them.
 
-    `refused` is true if this user may not connect to the daemon, so that it is unknown whether the daemon is running.
+    `refused` is true if this user was denied access to the daemon's Unix socket.
     """
     transport = configuration.transport
     ports = (transport.port,) if transport.kind is TransportKind.UDPU else (transport.port - 1, transport.port)
@@ -267,11 +264,9 @@ def check_ports(configuration: Configuration, status: Status | None, *, refused:
 
 
 def _check_firewall(configuration: Configuration, status: Status | None, ports: str) -> Finding:
-    """Check whether the local firewall may block the ring's UDP ports, or the TCP port on which new nodes join.
-
-    The UDP ports count as open if all nodes are in the ring. For ports not known to be open, the check warns if any
-    firewall rule drops incoming packets. It does not work out which ports a rule matches.
-    """
+    """Warn if the local firewall might block the ring's UDP ports, or the TCP port on which new nodes join."""
+    # If all nodes are in the ring, the UDP ports are evidently open. For other ports, any firewall rule that drops
+    # incoming packets causes a warning: this check does not work out which ports a rule matches.
     whole = status is not None and len(status.members) == len(configuration.nodes) > 1
     join = f"TCP {configuration.join_port}" if configuration.cluster_id else ""
     wanted = join if whole else " and ".join(filter(None, (f"UDP {ports}", join)))

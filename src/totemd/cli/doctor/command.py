@@ -105,8 +105,8 @@ def examine(
     if arguments.port and link_port(arguments.port, last) > PORT_MAX:
         most = PORT_MAX - link_port(0, last)
         raise WrongUsage(
-            f"--port {arguments.port} is too high: each link uses a higher port, which leaves no port for probes on "
-            f"link {last}; the maximum is {most}"
+            f"--port {arguments.port} is too high: each link is tested on a higher port than the one before, which "
+            f"leaves no port for probes on link {last}; the maximum is {most}"
         )
     yield from check_configuration(configuration)
     yield from check_names(configuration)
@@ -153,7 +153,7 @@ def _active_configuration(arguments: Namespace) -> Configuration | None:
 
 
 def probe_port(ring_port: int) -> int:
-    """Return the default UDP port for the doctor's test packets: the ring's port + 10, or - 10 if that is too high."""
+    """Return the default UDP port for the test packets of `totemctl cluster doctor`, normally the ring's port + 10."""
     above = ring_port + PORT_DISTANCE
     return above if above <= PORT_MAX else ring_port - PORT_DISTANCE
 
@@ -258,10 +258,8 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
 
 
 def _check_size(found: Echo, name: str) -> Finding:
-    """Report whether a node answered pings as large as the ring's largest packet.
-
-    This tests the path MTU to nodes that are not running `totemctl cluster doctor` at the same time.
-    """
+    """Report on the path MTU to a node, based on whether it answered pings as large as the ring's largest packet."""
+    # Pings are the fallback for nodes that are not running `totemctl cluster doctor` at the same time.
     if found.full:
         return ok("mtu", f"full packets pass to {name} and back")
     text = f"full packets to {name} or back are lost, small ones pass"
@@ -307,6 +305,9 @@ def _check_snooping(
             text = f"the ring is {duration(age_s)} old, too young to tell: {snooping_warning(ipv6=ipv6)}"
             return unknown("igmp", text, f"check again after {duration(IGMP_TIMEOUT_S)}")
     if heard and lasted_s > IGMP_TIMEOUT_S:
-        return ok("igmp", f"probes arrived for {duration(lasted_s)}, longer than a switch's multicast snooping timeout")
+        return ok(
+            "igmp",
+            f"test packets arrived for {duration(lasted_s)}, longer than a switch's multicast snooping timeout",
+        )
     text = f"not checked, because that takes more than {duration(IGMP_TIMEOUT_S)}: {snooping_warning(ipv6=ipv6)}"
     return unknown("igmp", text, "run doctor --seconds 300 on two nodes at once, or check again when the ring is older")

@@ -62,24 +62,20 @@ def _status_on_link(status: Status, number: int) -> Status:
 
 
 def named(configuration: Configuration, number: int, findings: Iterable[Finding]) -> Iterator[Finding]:
-    """Yield the doctor's findings for one link, prefixed with the link number if the ring has several links.
-
-    Findings about clocks are kept only for link 0, because they would be the same on every link.
-    """
+    """Yield the doctor's findings for one link, prefixed with the link number if the ring has several links."""
     for finding in findings:
         if len(configuration.local.links) < 2:
             yield finding
+        # Findings about clocks would be the same on every link, so keep only those of link 0.
         elif not number or finding.check != "clock":
             remedy = finding.remedy.replace("ring0_addr", f"ring{number}_addr")
             yield replace(finding, text=f"link {number}: {finding.text}", remedy=remedy)
 
 
 def check_links(networks: Mapping[int, Iterable[render.NodeAndLink]]) -> Iterator[Finding]:
-    """Report the latency and packet loss of each link that is up.
-
-    Loss is never flagged as a problem, because the daemon has no loss threshold either: a link is up as long as it
-    answers some pings. Links that are down are reported by the daemon's own warnings.
-    """
+    """Report the latency and packet loss of each link that is up."""
+    # Loss is never flagged as a problem, because the daemon has no loss threshold either: a link is up as long as it
+    # answers some pings. Links that are down are reported by the daemon's own warnings.
     for number, there in networks.items():
         for node, link in there:
             if node.local or not link.up or link.latency_ms is None:

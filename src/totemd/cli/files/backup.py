@@ -87,7 +87,10 @@ def backup(arguments: Namespace) -> int:
 
 
 def _why_not_current(files: Files) -> str:
-    """Wait until the local replica of the shared files is up to date. Return "", or the reason why it may not be."""
+    """Wait until this node's replica of the shared files is up to date.
+
+    Return "" on success, or else a message that says why the replica may be outdated.
+    """
     # The status alone may predate a network partition.
     try:
         files.barrier()
@@ -99,11 +102,9 @@ def _why_not_current(files: Files) -> str:
 
 
 def _check_replica(files: Files, status: Mapping[str, Any], outdated: str, file: str) -> None:
-    """Raise CommandError if the local replica of the shared files is unfit for a backup to `file`.
-
-    A replica that is both empty and out of date is never backed up. A replica that is empty, damaged or from another
-    cluster may not overwrite an existing non-empty archive.
-    """
+    """Raise CommandError if this node's replica of the shared files should not be backed up to `file`."""
+    # A replica that is both empty and outdated is never worth a backup. One that is empty, damaged or from another
+    # cluster may be saved to a new file, but must not overwrite an existing non-empty archive.
     is_empty = status["entries"] <= 2 and all(entry.path == f"/{PRIVATE}" for entry in files.list(whole=True))
     if is_empty and outdated:
         raise CommandError(f"no backup was written, because this node's replica is empty and not current: {outdated}")
@@ -170,8 +171,8 @@ def _write_members(entries: Iterable[FileEntry], out: IO[bytes]) -> tuple[int, i
 def _all_entries(files: Files, unreadable: list[str]) -> Iterator[FileEntry]:
     """Yield all entries of the shared files with their contents, for a backup.
 
-    Root gets a consistent snapshot. For other users the files are fetched one by one, and those that the user may not
-    read are yielded without data. Directories that the user may not read are appended to `unreadable`.
+    The entries form a consistent snapshot only if the user is root. Unreadable files are yielded without their
+    contents. Unreadable directories are appended to `unreadable`.
     """
     try:
         yield from files.copy()
@@ -179,6 +180,7 @@ def _all_entries(files: Files, unreadable: list[str]) -> Iterator[FileEntry]:
     except Refused as error:
         if error.code != "access":
             raise
+    # This user may not take a snapshot, so fetch the files one by one.
     entries = files.list(whole=True)
     unreadable.extend(unreadable_directories(files, entries))
     for entry in (files.stat("/"), *entries):

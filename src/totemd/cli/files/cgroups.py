@@ -1,7 +1,7 @@
 """A cgroup (version 2) for a command run by `totemctl lock`.
 
-A single write kills everything in the cgroup, including processes that fork faster than they can be found or that run
-as another user.
+Writing to its cgroup.kill file kills all of the command's processes at once. That works even for processes that fork
+rapidly or run as another user.
 """
 
 import fcntl
@@ -14,21 +14,20 @@ from typing import Final
 
 PREFIX: Final = "totemd-lock-"
 
+# A killed process may be stuck in the kernel and never exit.
 EMPTY_S: Final = 2.0
-"""The longest time to wait for a cgroup's killed processes to exit, since one may be stuck in the kernel."""
+"""The longest time to wait for a cgroup's processes to exit after they have been killed."""
 
 
 class Cgroup:
-    """A child cgroup that holds the processes of a command run by `totemctl lock`.
-
-    The process that owns the cgroup holds a file lock on it, so that an abandoned one can be detected.
-    """
+    """A cgroup that holds the processes of a command run by `totemctl lock`."""
 
     def __init__(self, path: Path) -> None:
-        """Take ownership of the cgroup at `path` with flock(2). Raise OSError if it is missing or has another owner."""
+        """Open the cgroup directory `path` and lock it. Raise OSError if it is missing or already locked."""
         self._path = path
         self._descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
         try:
+            # The kernel releases the lock when this process dies, so an unlocked cgroup is known to be abandoned.
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError:
             os.close(self._descriptor)

@@ -49,8 +49,9 @@ def start_pid_namespace() -> int:
 
 
 def mount_own_proc() -> None:
-    """Mount a /proc for this process's PID namespace. Mounts made outside still propagate to this process."""
+    """Mount a private /proc that shows only the processes of this process's PID namespace."""
     system_call("unshare", _CLONE_NEWNS)
+    # With slave propagation, this process still sees file systems that the host mounts later.
     system_call("mount", None, b"/", None, ctypes.c_ulong(_MS_SLAVE_RECURSIVE), None)
     system_call("mount", b"proc", b"/proc", b"proc", ctypes.c_ulong(_MS_NOSUID_NODEV_NOEXEC), None)
 

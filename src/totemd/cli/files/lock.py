@@ -30,17 +30,16 @@ from totemd.client.errors import Refused
 TAKEN: Final = 75
 """The exit status of `totemctl lock` if another client holds the lock (EX_TEMPFAIL from sysexits.h)."""
 
+# timeout(1) exits with the same status when it stops a command.
 LOST: Final = 124
-"""The exit status of `totemctl lock` if the lock was lost and the command was stopped, as in timeout(1)."""
+"""The exit status of `totemctl lock` if it lost the lock and therefore stopped the user's command."""
 
 CANNOT_RUN: Final = 126
 NOT_FOUND: Final = 127
 
+# With a long lease, the check still runs at least once per second.
 LOOK_SHARE: Final = 0.05
-"""The interval at which `totemctl lock` checks whether its lease was renewed, as a fraction of the lease's duration.
-
-The interval is capped at one second.
-"""
+"""How often `totemctl lock` checks for a renewal of its lock, as a fraction of the lock's lease time."""
 
 TOKEN: Final = "TOTEMD_LOCK_TOKEN"
 """The environment variable that passes the fencing token to the command run by `totemctl lock`.
@@ -112,9 +111,8 @@ def _wait_for_holder(holder: int) -> int:
 
 
 def _kill_leftovers() -> None:
-    """Kill all remaining processes of the command run by `totemctl lock`, in case its supervisor died without doing
-    so.
-    """
+    """Kill all remaining processes of the command run by `totemctl lock`."""
+    # The supervisor normally does this, but it may have died first.
     descendants.kill_all()
     cgroups.destroy_abandoned()
 
@@ -173,10 +171,10 @@ class _SupervisorHandle:
         return status
 
     def _wait(self, lease: Lease) -> int | None:
-        """Send the user's command to the supervisor process, and forward renewals of the lock until the supervisor
-        exits.
+        """Have the supervisor process run the user's command, and tell it about each lock renewal until it exits.
 
-        Return the supervisor's exit status, or None if it is still running when the lock is about to expire.
+        Return the supervisor's exit status. Return None if the lock is about to expire and the supervisor has not
+        exited.
         """
         until = lease.until
         self._send(

@@ -21,9 +21,10 @@ def add_lock(lock: argparse.ArgumentParser) -> None:
 def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
     """Add --lease, --wait and --pid-namespace to a parser for `totemctl lock`.
 
-    Options after the lock's name are read by a second parser. Pass `default=False` for that parser, so that its
-    defaults do not overwrite options given before the name.
+    `default` says whether the options get default values.
     """
+    # Options after the lock's name are read by a second parser. That parser must have no defaults, because they would
+    # overwrite the options given before the name.
     lock.add_argument(
         "--lease",
         metavar="SECONDS",

@@ -1,10 +1,11 @@
 """Reconstruction of a directory tree of the shared files as it was at an earlier time, for `totemctl files restore`.
 
-It starts from the current tree and applies this node's undo log. Where the log has a gap, the closest known state is
-used and marked as uncertain.
+This node keeps an undo log, which records the state of each file before a change. The reconstruction applies that log
+to the current tree. If the log misses a period, the affected files get their closest known state and are marked as
+uncertain.
 
-Whether a file existed at that time is decided by its id, which is the version number of the change that created it.
-Modification times are not used.
+Every change to the shared files has an increasing version number, and a file's id is the number of the change that
+created it. So the id shows whether a file had been created by a given time. Modification times are not used.
 """
 
 import time
@@ -28,12 +29,10 @@ from totemd.record import record
 CONTENTS_MAX: Final = 500
 """The maximum number of file contents fetched in one request."""
 
+# An entry that has changed since that time is described by its undo log record (PastEntry). An unchanged entry is
+# described by its current metadata (FileEntry), with only the base name in `path`.
 EntryState = FileEntry | PastEntry
-"""The state that a shared file, link or directory had at the time to which it is being restored.
-
-An entry that has changed since then is described by its undo log record (PastEntry). An unchanged entry is described by
-its current metadata (FileEntry), with only the base name in `path`.
-"""
+"""The state that a shared file, link or directory had at the time to which it is being restored."""
 
 
 @record
@@ -49,11 +48,9 @@ class Past:
     group: str
     mtime_ns: int | None
     read: Callable[[], bytes] = bytes
+    # A restore does not need to rewrite such a file.
     content_in: int = 0
-    """The id of the current file if its content is known to equal this past content, or else 0.
-
-    A restore does not need to rewrite such a file.
-    """
+    """The id of an existing file that is known to still hold this old version's content, or 0 if there is none."""
 
 
 class PastTree:
@@ -63,18 +60,17 @@ class PastTree:
 
     def __init__(self, files: Files, path: str, time_ns: int) -> None:
         self.then: Final[dict[str, Past]] = {}
+        # A directory is included if it may have held files that the log does not show.
         self.uncertain: Final[dict[str, HistoryGap]] = {}
-        """A map from each path whose past state is uncertain to the gap in this node's undo log that is the cause.
-
-        A directory is included if it may have held files that the log does not show.
-        """
+        """The paths whose past state is not known for sure, each mapped to the period missing from the undo log."""
         self._files = files
         self._path = path
         self._time_ns = time_ns
         self._recorded: list[PastEntry] = []
         """The files and links whose past content must be read from the undo log, in reverse order of their paths."""
+        # The index shows which contents will be read next, so that they can be prefetched.
         self._record_index: dict[int, int] = {}
-        """The position of each undo log record in the order of reading, by record number. Used to prefetch contents."""
+        """A map from an undo log record's number to its index in the list of old file contents to fetch."""
         self._contents: dict[int, bytes | None] = {}
         # Take the snapshot first, so that the log covers every change up to the snapshot.
         self._current = _snapshot(files)
@@ -165,11 +161,9 @@ class PastTree:
         return data
 
     def _add_older_versions(self) -> None:
-        """Add past file versions from periods in which this node ran an older totemd release that had no undo log.
-
-        That release saved files when they were replaced or removed, but not when they had been created. The added paths
-        are therefore marked as uncertain.
-        """
+        """Add to the reconstructed tree the old file versions that were saved by an earlier totemd release."""
+        # That release had no undo log. It saved a file on replacement or removal, but did not record the time of
+        # creation. Such a file may not have existed yet at the requested time, so its path is marked as uncertain.
         gaps = [gap for gap in self._gaps if gap.reason == UNRECORDED]
         for old in self._files.old_at(self._path, self._time_ns) if gaps else ():
             gap = next((one for one in gaps if one.since_ns <= old.until_ns <= one.until_ns), None)
@@ -180,12 +174,9 @@ class PastTree:
             self.uncertain[old.path] = gap
 
     def _repair(self) -> None:
-        """Make the reconstructed past tree valid: add missing parent directories, and drop entries below a
-        non-directory.
-
-        Such defects come from the incomplete history that older totemd releases kept. The affected paths are marked as
-        uncertain.
-        """
+        """Make the reconstructed tree valid: add missing parent directories, and drop entries below a non-directory."""
+        # Such defects come from the incomplete history that older totemd releases kept. The affected paths are marked
+        # as uncertain.
         for path in sorted(self.then):
             ancestors = []
             above = path

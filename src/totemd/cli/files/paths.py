@@ -1,7 +1,7 @@
-"""Paths in the shared files, as command-line arguments.
+"""Parsing of command-line arguments that name a path in the shared files.
 
-This module must not import third-party libraries, because the manual pages are generated from the parsers before any is
-installed.
+This module must not import third-party libraries. The build imports it to generate the manual pages, and no libraries
+are installed at that point.
 """
 
 from argparse import ArgumentParser, ArgumentTypeError

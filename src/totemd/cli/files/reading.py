@@ -218,7 +218,7 @@ def verify(arguments: Namespace) -> int:
     if absent:
         print(f"Absent, so not checked: {', '.join(map(printable, absent))}")
     if any(replica.mended for replica in replicas):
-        print("Corruption tends to recur: test the memory and disks of the hosts where entries were repaired.")
+        print("Corruption tends to recur: test the memory and disks of the hosts where shared files were repaired.")
     if not equal:
         print("To rebuild a bad replica, stop totemd-files on its node, move its database away and start it again.")
     return 0 if equal else 1

@@ -102,10 +102,9 @@ def _problem_of(gap: HistoryGap) -> Problem:
 
 
 class _Plan:
-    """The writes needed to return a tree of shared files to its past state, and the paths that cannot be restored.
+    """The writes needed to return a tree of shared files to its past state, and the paths that cannot be restored."""
 
-    All contents are read before the first write, because some are copied from files that the restore overwrites.
-    """
+    # All contents are read before the first write, because some are copied from files that the restore overwrites.
 
     def __init__(self, files: Files, tree: PastTree, progress: Progress) -> None:
         self.wanted: Final[dict[str, Item]] = {}

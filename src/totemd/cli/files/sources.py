@@ -70,14 +70,12 @@ def open_source(place: Path) -> Iterator[list[Item]]:
 
 @contextmanager
 def _open_seekable(path: Path) -> Iterator[BinaryIO]:
-    """Open a file for reading with support for seeking, which is needed because an archive is read twice.
-
-    A pipe is copied into memory rather than to disk, because it may hold secrets.
-    """
+    """Open `path` for reading and yield a seekable file, even if `path` is a pipe."""
     with path.open("rb") as file:
         if file.seekable():
             yield file
             return
+        # An archive is read twice, so a pipe must be copied. The copy stays in memory, as it may hold secrets.
         with open(anonymous_file("totemctl-import"), "w+b") as copy:
             shutil.copyfileobj(file, copy)
             copy.seek(0)
@@ -116,10 +114,11 @@ def _item_of(path: Path, names: tuple[str, ...]) -> Item:
 def _unsupported(mode: int, mtime_s: float, *owners: tuple[int, str]) -> str:
     """Return why a file's mode, time or owner cannot be preserved in the shared files, or "" if they can.
 
-    `owners` holds (numeric id, name) pairs for the file's user and group. The name is "root" if the id has no name.
+    `owners` holds the (numeric id, name) of the file's user and group.
     """
     if stat.S_IMODE(mode) > MODE_MAX:
         return "the setuid, setgid and sticky bits are not supported"
+    # Callers substitute "root" for an id without a name, so a nonzero id called "root" is such an id.
     if any(number and name == "root" for number, name in owners):
         return "users and groups without a name are not kept"
     if not 0 <= mtime_s <= NUMBER_MAX / 10**9:
@@ -128,10 +127,8 @@ def _unsupported(mode: int, mtime_s: float, *owners: tuple[int, str]) -> str:
 
 
 def _read_same_file(path: Path, scanned: os.stat_result) -> bytes:
-    """Return the content of a local file, after checking that it is still the one found by the directory scan.
-
-    Raise OSError if it has been replaced since, perhaps by a link to a secret.
-    """
+    """Read a local file for upload. Raise OSError if the file has been replaced since its directory was scanned."""
+    # Another user could have swapped the file for a link to a secret.
     with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
         if not os.path.samestat(os.fstat(file.fileno()), scanned):
             raise OSError(errno.ESTALE, "the source file was replaced during the upload; try again", str(path))
@@ -253,10 +250,10 @@ _PMXCFS_KINDS: Final = {4: DIRECTORY, 8: FILE}
 
 
 def _read_pmxcfs(path: Path) -> Iterator[Item]:
-    """Yield the files and directories of a Proxmox pmxcfs database for import, with its secrets under `private/`.
+    """Yield the files and directories of a Proxmox pmxcfs database, for import into the shared files.
 
-    `priv/X` becomes `private/X`, and `nodes/N/priv/X` becomes `private/nodes/N/X`. The pmxcfs locks in `priv/lock` are
-    stale, so they are skipped.
+    Secret files get new paths: `priv/X` becomes `private/X`, and `nodes/N/priv/X` becomes `private/nodes/N/X`. Leftover
+    pmxcfs locks in `priv/lock` are skipped.
     """
     # SQLite allows any type in any column, and a manual edit usually leaves TEXT.
     numbers = ", ".join(f"CAST(coalesce({name}, 0) AS INTEGER)" for name in ("inode", "parent", "type", "mtime"))

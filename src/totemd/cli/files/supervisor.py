@@ -26,23 +26,23 @@ TERM_SHARE: Final = 0.25
 KILL_SHARE: Final = 0.05
 """The fraction of the lock's lease that is left when the command is sent SIGKILL, if no renewal has arrived."""
 
+# If the lock is about to expire, KILL_SHARE determines the time of SIGKILL instead.
 GRACE_S: Final = 5.0
-"""The time between SIGTERM and SIGKILL when `totemctl lock` stops its command while the lock is not about to expire."""
+"""The time between SIGTERM and SIGKILL when `totemctl lock` stops the user's command."""
 
 POLL_S: Final = 0.03
 """The polling interval while waiting for processes to exit."""
 
+# Sleep timers stand still while the host is suspended, so a long sleep could end well after the lock has expired.
 SLEEP_MAX_S: Final = 1.0
-"""The longest time that the supervisor of `totemctl lock` sleeps before it checks again whether the lock has expired.
-
-Sleep timers stand still while the host is suspended, so a long sleep could end well after the expiry.
-"""
+"""The longest time that `totemctl lock` sleeps between checks of whether its lock is about to expire."""
 
 PASSED_ON: Final = (signal.SIGTERM, signal.SIGHUP)
 """The signals that `totemctl lock` forwards to the command that it runs."""
 
+# `totemctl lock` does not forward these, because the user's command gets them from the terminal directly.
 TERMINALS: Final = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
-"""The terminal's signals, such as Ctrl-C. `totemctl lock` does not forward them, as its command gets them directly."""
+"""The signals that a terminal sends to its foreground processes, such as SIGINT for Ctrl-C."""
 
 WAITED: Final = frozenset({signal.SIGCHLD, signal.SIGIO, *PASSED_ON})
 BLOCKED: Final = WAITED.union(TERMINALS)
@@ -83,7 +83,7 @@ class Supervisor:
         self._job: Job | None = None
         self._until = 0.0
         self._stop_by = inf
-        """The deadline for the user's command to exit before it gets SIGKILL. Infinite until it has to stop."""
+        """The time at which the user's command will get SIGKILL, or infinity if no stop has been requested."""
         self._init = 0
 
     def run(self) -> int:
@@ -127,10 +127,11 @@ class Supervisor:
                 self._until = message
 
     def _left_s(self, job: Job, share: float) -> float:
-        """Return the seconds until the lock expires, minus a safety margin of `share` times the lease's duration.
+        """Return the seconds until the lock expires, minus a safety margin.
 
-        Pending renewals of the lease are read first.
+        `share` is the margin, as a fraction of the lock's lease time.
         """
+        # A renewal of the lock may be waiting in the pipe.
         self._read()
         return self._until - share * job["lease_s"] - _now()
 

@@ -64,8 +64,8 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
 def upload_tree(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
     """Upload `items` into the existing shared directory `path`, and return whether the upload was atomic.
 
-    If `replaces` is true, existing entries of the same name are overwritten. Otherwise they cause a CommandError, whose
-    message suggests --replace unless `replaces` is None.
+    `replaces` is the value of --replace, or None for a command without that option. If it is true, existing entries of
+    the same name are overwritten. Otherwise such entries cause a CommandError.
     """
     status = uploader.files.status()
     check_items(items, path, status)
@@ -75,11 +75,12 @@ def upload_tree(uploader: Uploader, items: Sequence[Item], path: str, *, replace
 
 
 class _TreeUpload:
-    """One upload of a directory tree into the shared files, through temporary directories that are renamed into place.
-
-    Secret files get their own temporary directory inside /private, because nothing can be renamed into /private from
-    outside.
+    """One upload of a directory tree into the shared files, through temporary directories that are renamed into
+    place.
     """
+
+    # Secret files get their own temporary directory inside /private, because nothing can be renamed into /private from
+    # outside.
 
     def __init__(self, uploader: Uploader, wanted: dict[str, Item], path: str) -> None:
         self._uploader = uploader
@@ -232,11 +233,12 @@ class _TreeUpload:
 
 
 def _has_other_entries(present: Iterable[str], wanted: Collection[str]) -> bool:
-    """Return whether the root of the shared files holds entries that are not part of this upload.
+    """Return whether the root directory of the shared files holds entries that are not part of this upload.
 
-    If it does, the upload must not change the root's mode or owner, which could lock out the users of those entries.
-    /private and temporary upload directories do not count.
+    /private and temporary upload directories are ignored.
     """
+    # If there are such entries, the upload must keep the root's mode and owner. A change could lock out the users of
+    # those entries.
     return any(
         parent(path) == "/" and path not in wanted and path not in ("/", PRIVATE_PATH) and not staging.is_staged(path)
         for path in present

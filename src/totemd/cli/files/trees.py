@@ -16,10 +16,9 @@ from totemd.files.core.entry import PRIVATE, split
 
 
 def local_mode(entry: FileEntry) -> int:
-    """Return the permission bits for a downloaded copy of a shared file.
-
-    A secret (a file under /private) loses its group and other permissions, because only that directory protected it.
-    """
+    """Return the permission bits for a downloaded copy of a shared file. Files from /private become owner-only."""
+    # In the shared files, /private protects a secret whatever the file's own mode is. A local copy lacks that
+    # protection.
     return entry.mode & stat.S_IRWXU if split(entry.path)[:1] == (PRIVATE,) else entry.mode
 
 

@@ -17,8 +17,9 @@ BATCH_BYTES: Final = 512 * 1024
 STEP_BYTES: Final = 100
 """An upper bound for the bytes that one file operation adds to an upload request, besides names and content."""
 
+# Long, because one transaction may have to delete a whole directory tree.
 TIMEOUT_S: Final = 120.0
-"""The timeout for each transaction of an upload. It is long because a transaction may delete a whole tree."""
+"""The timeout for each transaction of an upload to the shared files."""
 
 KINDS: Final = {"file": FILE, "directory": DIRECTORY, "link": LINK}
 
@@ -63,9 +64,10 @@ class Uploader:
     ) -> None:
         """Write the entries in `wanted` to the shared files, and delete the directory trees in `remove`.
 
-        `present` holds the entries that exist already. Operations that free space run first, so that an upload whose
-        result fits the size limits never exceeds them on the way.
+        `present` holds the entries that exist already.
         """
+        # Operations that free space run first. So if the final result fits the size limits, every step on the way fits
+        # too.
         other_kind = {path for path in wanted if path in present and KINDS[present[path].kind] != wanted[path].kind}
         kept = {path: entry for path, entry in present.items() if path not in other_kind}
         directories = sorted(path for path, item in wanted.items() if item.kind == DIRECTORY)
@@ -123,8 +125,7 @@ class Uploader:
     def commit(self, batch: Sequence[Group]) -> None:
         """Apply a batch of operations to the shared files in one transaction.
 
-        If totemd-files denies permission, retry without the optional changes of mode, owner and time. Then try those
-        one by one, and record the ones that are denied.
+        If this user may not set a file's mode, owner or time, that failure is recorded and the rest is still applied.
         """
         steps = [step for group in batch for step in group.steps]
         optional = [one for group in batch for one in group.optional]
@@ -134,6 +135,7 @@ class Uploader:
         except Refused as error:
             if not optional or error.code not in _NOT_PERMITTED:
                 raise
+        # Permission was denied. Apply the required steps alone, then try each optional one separately.
         self._change(steps)
         for item, step in optional:
             try:
@@ -149,7 +151,7 @@ class Uploader:
 
 
 def _is_root(files: Files) -> bool:
-    """Return whether this user has full access to the shared files. Root and the user running totemd-files do."""
+    """Return whether this user has full access to the shared files, as root and the user running totemd-files have."""
     try:
         files.log()
     except Refused as error:

@@ -21,17 +21,13 @@ from totemd.files.core.entry import split
 DEBOUNCE_S: Final = 0.5
 
 DELAY_FACTOR: Final = 10
+# The actual time is DELAY_FACTOR times --debounce, if that is longer.
 DELAY_MIN_S: Final = 1.0
-"""How long `totemctl files watch` may delay its --exec command while files keep changing, if --debounce is short.
+"""The minimum time that `totemctl files watch` waits for a burst of changes to end before it runs --exec anyway."""
 
-If ten times the --debounce time is longer, that is the maximum delay instead.
-"""
-
+# Linux guarantees only 128 KiB for the arguments and the environment together.
 ARGUMENT_BYTES_MAX: Final = 64 * 1024
-"""The maximum total size of the changed paths passed as arguments to the --exec command.
-
-Linux guarantees 128 KiB for the arguments and the environment together.
-"""
+"""The maximum total size of the paths that `totemctl files watch` passes as arguments to its --exec command."""
 
 RETRY_S: Final = 0.2
 
@@ -56,11 +52,8 @@ def watch(arguments: Namespace) -> int:
 
 
 def _warn_of_link(files: Files, path: str) -> None:
-    """Warn if the watched path, or one of its parent directories, is a symbolic link.
-
-    Programs that read the path follow the link, but `totemctl files watch` does not report changes of the link's
-    target.
-    """
+    """Warn if the watched path, or one of its parent directories, is a symbolic link."""
+    # Programs that read the path follow the link, but the watch does not report changes of the link's target.
     names = split(path)
     for depth in range(1, len(names) + 1):
         above = "/" + "/".join(names[:depth])
@@ -131,9 +124,9 @@ def _collect(changes: Watch, changed: _Changed, debounce_s: float) -> None:
 
 
 def _readable_version(files: Files) -> int | None:
-    """Return the current version of the local replica, or None if the shared files cannot be read reliably now.
+    """Return the version number of this node's replica of the shared files.
 
-    That is the case if the replica is empty or catching up, or if the connection to it was lost.
+    Return None if the replica is empty, is still catching up, or cannot be reached.
     """
     try:
         status = files.status()

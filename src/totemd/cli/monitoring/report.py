@@ -24,11 +24,13 @@ from totemd.client.records import HistoryEvent
 
 LOG_LINES: Final = 5000
 COMMAND_S: Final = 20.0
+# A longer file keeps its start, and longer command output keeps its end.
 OUTPUT_MAX: Final = 4 * 1024 * 1024
-"""The maximum number of bytes that `totemctl report` includes from the start of a file or the end of command output."""
+"""The maximum number of bytes that `totemctl report` includes from one file or from one command's output."""
 
 PAGE: Final = 1000
 
+# The names of totemd's systemd units are appended to the journalctl and systemctl commands when they are run.
 _HOST_COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "log.txt": ("journalctl", "--no-pager", "-o", "short-iso-precise", "-n", str(LOG_LINES)),
     "addresses.txt": ("ip", "-s", "address"),
@@ -36,10 +38,7 @@ _HOST_COMMANDS: Final[Mapping[str, tuple[str, ...]]] = {
     "disks.txt": ("df", "-h"),
     "units.txt": ("systemctl", "status", "--no-pager", "-l"),
 }
-"""The system commands that `totemctl report` runs, keyed by the name of the file that holds their output in the report.
-
-The names of totemd's systemd units are appended to the journalctl and systemctl commands when they are run.
-"""
+"""The system commands whose output `totemctl report` collects, keyed by file name in the report."""
 
 _FILES: Final = ("/proc/loadavg", "/proc/meminfo", "/proc/pressure/cpu", "/proc/pressure/memory", "/proc/pressure/io")
 

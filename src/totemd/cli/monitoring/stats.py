@@ -57,13 +57,11 @@ def _put(arguments: Namespace, text: bytes) -> None:
 
 
 def _metrics(client: BlockingClient) -> tuple[Metric, ...]:
-    """Return the daemon's metrics for Prometheus.
-
-    Return an empty tuple if the daemon is too old to provide them, so that quorum and membership can still be exported.
-    """
+    """Return the daemon's metrics for Prometheus, or an empty tuple if the daemon is too old to provide them."""
     try:
         return client.metrics()
     except Refused as refusal:
         if refusal.code != "bad_request":
             raise
+        # The caller can still export quorum and membership, which come from the daemon's status.
         return ()

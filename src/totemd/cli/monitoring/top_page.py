@@ -157,11 +157,9 @@ def _row(node: Node) -> Line:
 
 
 def figures(node: Node) -> tuple[float | None, float | None, float | None]:
-    """Return (latency, packet loss, seconds since the last packet) for a node's row in `totemctl top`.
-
-    The values come from the ring members' link quality probes, with the higher of inbound and outbound loss. Without
-    those probes, they come from the statistics of the node's least lossy link.
-    """
+    """Return (latency, packet loss, seconds since the last packet) for a node's row in `totemctl top`."""
+    # Prefer the results of the members' link quality probes, and show the worse of inbound and outbound loss. Without
+    # those probes, use the statistics of the node's least lossy link.
     if node.hearing is not None:
         losses = [lost for lost in (node.hearing.lost_from_percent, node.hearing.lost_to_percent) if lost is not None]
         return node.hearing.latency_ms, max(losses, default=None), node.hearing.heard_ago_s

@@ -44,7 +44,7 @@ def reason(arguments: Namespace) -> list[dict[str, object]]:
 def _diagnose(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[int, str]]:
     """Diagnose the cluster for `totemctl why`, and return the findings and a map from node id to name.
 
-    If the daemon does not answer, the only finding explains that, and the map is empty.
+    An unreachable daemon is reported as a finding, with an empty map.
     """
     try:
         with connect(arguments) as client:
@@ -71,11 +71,9 @@ def _explained(client: BlockingClient) -> tuple[Explanation, ...]:
 
 
 def with_daemon_unit(explanation: Explanation) -> Explanation:
-    """Adapt the systemctl and journalctl commands that a diagnosis suggests to the unit that runs the daemon.
-
-    After `totemctl replace-corosync`, that unit is corosync.service instead of totemd.service. Other nodes are assumed
-    to use the same unit as this host.
-    """
+    """Return the diagnosis with the right systemd unit name in its suggested systemctl and journalctl commands."""
+    # After `totemctl replace-corosync`, the daemon runs as corosync.service instead of totemd.service. Other nodes are
+    # assumed to use the same unit as this host.
     if not replaces_corosync():
         return explanation
     remedy = re.sub(r"(systemctl \w+|journalctl -u) totemd(?![\w-])", r"\1 corosync", explanation.remedy)
