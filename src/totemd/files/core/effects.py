@@ -10,11 +10,10 @@ from totemd.record import record
 
 @record
 class Send:
-    """A request to multicast `data` to the process group of the file replicas.
+    """A request to multicast `data` to the process group of the file replicas."""
 
-    `round` identifies the period of stable membership and quorum in which the message was created. If that period ends
-    before the message is sent, the message may be dropped. A message with an empty `round` must always be sent.
-    """
+    # `round` identifies the period of stable membership and quorum in which the message was created. If that period
+    # ends before the message is sent, the message may be dropped. A message with an empty `round` must always be sent.
 
     data: bytes
     round: bytes = b""
@@ -24,9 +23,10 @@ class Send:
 class SendUnicast:
     """A request to send `data` to one other replica as soon as possible, by unicast and outside the total order.
 
-    Losing the message is harmless, because anything that matters is multicast later. If unicast is not available,
-    multicast the message instead.
+    If unicast is not available, the message is multicast instead.
     """
+
+    # Losing the message is harmless, because any information in it that matters is also multicast later.
 
     member: Member
     data: bytes
@@ -55,10 +55,9 @@ class OperationRecord:
 
 @record
 class Announce:
-    """A notice that these operations are about to be applied, so that writing them to the journal can start early.
+    """A request to start writing operations to the journal early, before they are applied in memory."""
 
-    After each operation is applied, a `Store` effect with its result follows.
-    """
+    # After each operation is applied, a `Store` effect with its result follows.
 
     causes: tuple[OperationRecord, ...]
 
@@ -68,8 +67,9 @@ class Store:
     """Write `changes` to disk atomically, then call `Replica.stored` with their version."""
 
     changes: Stored
+    # The journal records the operation instead of its changes, because the operation is smaller.
     cause: OperationRecord | None = None
-    """The operation that produced the changes, if any. It is journaled in place of the changes, being smaller."""
+    """The file or lock operation that produced the changes to be stored, if any."""
 
 
 @record

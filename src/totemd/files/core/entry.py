@@ -49,11 +49,9 @@ _MODES: Final = tuple(range(MODE_MAX + 1))
 class Entry:
     """A file, a directory or a symbolic link."""
 
+    # The id is the value of the file system's version counter at the time the entry was created.
     ident: int
-    """The entry's permanent id, like an inode number but never reused.
-
-    Its value is the file system's version counter at the time the entry was created.
-    """
+    """The permanent id of the file, directory or link: like an inode number, but never reused."""
     parent: int
     name: str
     kind: int
@@ -160,10 +158,10 @@ def check_length(depth: int, size: int) -> None:
 def is_safe_link(names: tuple[str, ...], target: str) -> bool:
     """Return whether a symbolic link's target stays inside the replicated file system, on any host.
 
-    `names` are the components of the link's own path. A link outside the root-only directory /private must not point
-    into that directory. `..` is allowed only at the start of the target, because an earlier component could itself be a
-    link.
+    `names` are the components of the link's own path. A link that leads into the root-only directory /private from
+    outside also counts as unsafe.
     """
+    # `..` is allowed only at the start of the target. In "a/..", `a` could itself be a link and lead anywhere.
     if not target or target.startswith("/") or "\0" in target or len(target) > PATH_BYTES_MAX:
         return False
     resolved, has_descended = list(names[:-1]), False

@@ -5,6 +5,7 @@ from typing import Final
 
 from totemd.errors import CallerError
 
+# "open": it is unknown whether the change was made. "no_quorum": the change was not made. "fault": totemd has a bug.
 ERRNOS: Final = {
     "not_found": errno.ENOENT,
     "exists": errno.EEXIST,
@@ -25,11 +26,7 @@ ERRNOS: Final = {
     "not_supported": errno.EOPNOTSUPP,
     "fault": errno.EIO,
 }
-"""The errno that users of the mount get for each error code.
-
-`open` means that it is unknown whether the change was made, `no_quorum` that it was not made, and `fault` that totemd
-has a bug.
-"""
+"""Maps each error code of the shared files to the errno that users of the FUSE mount get."""
 
 
 class FileError(CallerError):

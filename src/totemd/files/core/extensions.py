@@ -21,16 +21,15 @@ POLLS: Final = 4
 """The number of keepalive requests that totemd-files sends to the local daemon per watchdog timeout."""
 
 AGAIN_S: Final = 0.05
-"""Seconds between attempts to renew a lock locally while its cluster-wide renewal is still pending."""
+"""Seconds between attempts to extend a lock's lease locally while the cluster has not answered a renewal request."""
 
 
 @record
 class HeldLock:
-    """A cluster lock held by a client on this node. No other client can get the lock before the time `until`.
+    """A cluster lock held by a client on this node. No other client can get the lock before the time `until`."""
 
-    `term` is the daemon's quorum generation number from when the lock was committed. That number changes after any loss
-    of quorum.
-    """
+    # `term` is the daemon's quorum generation number from when the lock was committed. That number changes after any
+    # loss of quorum.
 
     token: int
     term: int
@@ -38,10 +37,9 @@ class HeldLock:
 
 
 class Extensions:
-    """Tracks which cluster locks of local clients this node may renew by itself, without asking the other nodes.
+    """Tracks which cluster locks of local clients this node may renew by itself, without asking the other nodes."""
 
-    Each connection to the daemon gets a new instance. `life` identifies this run of the totemd-files process.
-    """
+    # Each connection to the daemon gets a new instance. `life` is the id that this process chose at startup.
 
     def __init__(self, life: bytes, state: State, leases: Leases) -> None:
         self._incarnation = life
@@ -62,18 +60,16 @@ class Extensions:
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
-        """Record the lease that a client is about to request for a lock.
-
-        A short lease shortens the watchdog timeout after which the daemon disconnects this process if it hangs.
-        """
+        """Record the lease duration that a local client is about to request for a lock."""
+        # The daemon must detect a hang of this process within the shortest lease, so the lease can shorten `timeout_s`.
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Forget the expired locks of local clients, and recompute the shortest lease among the remaining ones.
+        """Forget the expired locks of local clients, and recompute the shortest lease among the remaining locks.
 
-        That lease determines the watchdog timeout after which the daemon disconnects this process if it hangs. Call
-        this method several (POLLS) times per timeout.
+        Call this periodically, POLLS times per watchdog timeout.
         """
+        # The shortest lease determines `timeout_s`, after which the daemon disconnects this process if it hangs.
         self._held_locks = {name: hold for name, hold in self._held_locks.items() if now < hold.until}
         self._shortest_s, self._requested_s = self._requested_s, inf
         for lock in self._state.locks.all().values():
@@ -82,10 +78,10 @@ class Extensions:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
-        """Record the daemon's answer to whether this node may still renew its clients' locks by itself.
+        """Record the daemon's reply to a poll of whether this node still has quorum.
 
-        `term` is 0 if the daemon cannot confirm that now. Otherwise it is a generation number that changes after any
-        lapse of quorum. `nodes` are the nodes whose votes currently back this node's quorum.
+        `term` is a counter that changes after each loss of quorum, or 0 if the daemon cannot confirm quorum now.
+        `nodes` are the nodes whose votes make up the quorum.
         """
         self.term, self._is_confirmed = term or self.term, term != 0
         replicas = self._state.copies.values()
@@ -94,10 +90,9 @@ class Extensions:
             self.term, self._held_locks = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
-        """Record that the cluster has granted or renewed a local client's lock, so this node may now renew it by
-        itself.
+        """Record that the cluster has granted a lock lease to a local client, so that this node may extend the lease.
 
-        `term` is the daemon's quorum generation number, read before the request was submitted.
+        `term` is the daemon's quorum generation number, which the caller must read before it requests the lease.
         """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:
@@ -109,19 +104,17 @@ class Extensions:
             del self._held_locks[name]
 
     def may_extend(self, name: str, now: float) -> bool:
-        """Return whether this node may renew a client's lock without asking the other nodes.
-
-        The lock's lease must still be running. This node must also have had quorum without interruption since the
-        cluster last granted or renewed the lock.
-        """
+        """Return whether this node may extend the lease of a client's lock without asking the other nodes."""
+        # The lease must still be running. An unchanged `term` shows that this node has had quorum ever since the
+        # cluster last committed an `Acquire` or `Renew` for the lock.
         hold = self._held_locks.get(name)
         return hold is not None and hold.term == self.term and now < hold.until
 
     def extend(self, name: str, token: int, asked_at: float, now: float) -> bool:
-        """Renew a client's lock without asking the other nodes, and return whether that was possible.
+        """Extend the lease of a client's lock without asking the other nodes, and return whether that was possible.
 
-        The new lease starts at the time `asked_at`. The caller must first poll the daemon for its quorum state, at or
-        after that time, and pass the reply to `confirmed`.
+        The new lease starts at `asked_at`. The caller must have passed `confirmed` the result of a quorum poll that was
+        sent no earlier than `asked_at`.
         """
         if not self._is_confirmed or not self.may_extend(name, now):
             return False

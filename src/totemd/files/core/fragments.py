@@ -10,12 +10,10 @@ from totemd.files.core.messages import Member
 PART_BYTES: Final = 256 * 1024
 """Maximum fragment size: small enough for other senders to get a turn between two fragments."""
 
+# Small fragments reduce latency: the first ones arrive while the rest are still being sent. This size is as much as the
+# daemon reads at once. Only the very largest messages use larger fragments.
 SHORT_BYTES: Final = 120 * 1024 - 256
-"""The preferred fragment size for a message that has to be split. Only the very largest messages use larger fragments.
-
-Small fragments reduce latency: the first ones arrive while the rest are still being sent. This size is as much as the
-daemon reads at once.
-"""
+"""The preferred fragment size, in bytes, for a message that has to be split."""
 
 MESSAGE_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum size of a reassembled message."""
@@ -47,7 +45,7 @@ def has_more_fragments(part: bytes) -> bool:
 def only_part(data: bytes) -> bytes:
     """Return the payload of a single-fragment message. Raise BadPacket if the message has more fragments."""
     if data[: _HEADER.size] != _HEADER.pack(0, 1):
-        raise BadPacket("files part", "a unicast between replicas must be unfragmented, but its header says otherwise")
+        raise BadPacket("files part", "a replica sent a fragmented unicast, but only multicasts may be fragmented")
     return data[_HEADER.size :]
 
 

@@ -1,7 +1,8 @@
 """Decides when a cluster lock expires. The rules and the safety argument are in docs/locks.md.
 
-Normally only the lock holder's node times the lease. If totemd-files on that node disappears, the other nodes start
-their own timers. Those run across membership changes, until the lock is renewed or gets a new holder.
+Normally only the lock holder's node runs an expiry timer for the lock. If totemd-files on that node disappears, every
+other node starts an expiry timer of its own. A membership change does not reset these timers; only a renewal or a new
+holder does.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -42,27 +43,24 @@ class Countdown:
 
 
 class Leases:
-    """This node's timers for expiring cluster locks. `life` identifies this run of the totemd-files process."""
+    """This node's timers for expiring cluster locks. `life` is the random id that this process chose at startup."""
 
     def __init__(self, life: bytes, emit: Callable[[Effect], None]) -> None:
         self._incarnation = life
         self._emit = emit
         self._countdowns: dict[str, Countdown] = {}
+        # Only these processes may renew their clients' locks without asking the other nodes, because their hanging
+        # would be detected.
         self._watched: frozenset[Member] = frozenset()
-        """The totemd-files processes in the cluster that their local daemon monitors with a watchdog.
-
-        Only these may renew their clients' locks without asking the other nodes.
-        """
+        """The totemd-files processes in the cluster that their local daemon monitors with a watchdog."""
         self._members: frozenset[Member] = frozenset()
         self._incarnations: dict[Member, bytes] = {}
         """The incarnation id (new at each process start) of each group member that has announced one."""
+        # A process that has left the group stays in the map for as long as its clients hold locks.
         self._member_by_incarnation: dict[bytes, Member] = {}
-        """Maps the id of each run of a totemd-files process to its node id and pid.
-
-        A process that has left the group stays in the map for as long as its clients hold locks.
-        """
+        """The node id and pid of each totemd-files process, by the random id that the process chose at startup."""
         self._round = b""
-        """The id of the current replication round (the period between two membership changes); empty between rounds."""
+        """The id of the current period of stable membership and quorum; empty while file replication is suspended."""
         self._stagger_s = 0.0
         self._due: dict[str, float] = {}
         """The time at which this node will ask the cluster to expire each lock, by lock name.
@@ -94,11 +92,11 @@ class Leases:
         self._incarnations[member], self._member_by_incarnation[life] = life, member
 
     def _may_extend(self, incarnation: bytes) -> bool:
-        """Return whether the given run of a totemd-files process might still be renewing its clients' locks by itself.
-
-        It might while it is a member of both process groups, `totemd.files` and `totemd.locks`. A member that has not
-        identified itself yet is assumed to be that process.
+        """Return whether a totemd-files process might still be extending lock leases without telling the other
+        nodes.
         """
+        # A process can do so while it is a member of both process groups, `totemd.files` and `totemd.locks`. A member
+        # that has not announced its incarnation yet could be the process in question, and so counts too.
         known_member = self._member_by_incarnation.get(incarnation)
         for member in self._watched if known_member is None else self._watched & {known_member}:
             if member in self._members and self._incarnations.get(member, incarnation) == incarnation:
@@ -121,11 +119,9 @@ class Leases:
         self._member_by_incarnation = {incarnation: member for member, incarnation in self._incarnations.items()}
 
     def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
-        """Resume expiring locks after a change of membership or quorum, once this replica is up to date.
-
-        `round_` identifies the period until the next such change. For locks held on other nodes, this node waits
-        `later_s` extra seconds, so that not all nodes request the same expiry at once.
-        """
+        """Resume expiring locks after a change of membership or quorum. This replica must be up to date."""
+        # `round_` identifies the period until the next such change. For locks held on other nodes, this node waits
+        # `later_s` extra seconds, so that not all nodes request the same expiry at once.
         self._round, self._stagger_s = round_, later_s
         self._countdowns = {name: one for name, one in self._countdowns.items() if name in locks}
         relevant = {lock.holder.life for lock in locks.values()}.union(self._incarnations.values())
@@ -182,10 +178,8 @@ class Leases:
         return inf
 
     def take_expired(self, now: float) -> list[Expire]:
-        """Return an `Expire` operation for each lock whose lease has run out.
-
-        No lock is returned twice, unless replication was suspended in between.
-        """
+        """Return an `Expire` operation for each lock whose lease has run out since the last call."""
+        # A lock is returned again only after replication was suspended, which drops pending `Expire` operations.
         found = []
         while self.next_deadline() <= now:
             _, name = heappop(self._heap)

@@ -31,11 +31,10 @@ LEASE_MS: Final = 500, 3_600_000
 
 @record
 class Session:
-    """The cluster-wide identity of a client that holds or waits for locks.
+    """The cluster-wide identity of a client that holds or waits for locks."""
 
-    `life` identifies one run of the totemd-files process on the client's node. `number` is the client's connection
-    number there, or 0 if the client got its lock before that process restarted.
-    """
+    # `life` is the id that totemd-files on the client's node chose at startup. `number` is the client's connection
+    # number there, or 0 if the client got its lock before that process restarted.
 
     life: bytes
     number: int
@@ -43,11 +42,10 @@ class Session:
 
 @record
 class Lock:
-    """A held lock.
+    """A held cluster lock, with its holder, lease, fencing token and wait queue."""
 
-    `token` is the fencing token: the version at which the lock was granted. It is larger than that of any earlier
-    holder, so the guarded resource can reject a stale holder.
-    """
+    # `token` is the file system version at which the lock was granted. It is larger than the token of any earlier
+    # holder, so the guarded resource can reject a stale holder.
 
     holder: Session
     token: int
@@ -147,11 +145,8 @@ class Locks:
         return self._set(wanted.name, _with_waiters(lock, (*lock.waiters, (session, wanted.lease_ms))))
 
     def renew(self, life: bytes, wanted: Renew) -> Lock:
-        """Restart a lock's lease. Raise FileError if the fencing token is not the current one.
-
-        The token alone proves ownership, even if totemd-files on the holder's node has restarted since the lock was
-        granted.
-        """
+        """Restart a lock's lease. Raise FileError if the fencing token is not the current one."""
+        # The token alone proves ownership, so a holder can still renew after totemd-files on its node has restarted.
         lock = self._held(wanted.name, wanted.token)
         holder = lock.holder if lock.holder.life == life else Session(life, 0)
         return self._set(wanted.name, Lock(holder, lock.token, lock.lease_ms, lock.renewals + 1, lock.waiters))
@@ -163,9 +158,9 @@ class Locks:
     def withdraw(self, life: bytes, wanted: Withdraw) -> Lock | None:
         """Remove a client from the wait queue of the named lock, or from all wait queues if no name is given.
 
-        If the client has already been granted the named lock, return that lock. Held locks are never released here,
-        because a client that has exited may have left child processes that rely on them.
+        If the client already holds the named lock, return the lock without releasing it.
         """
+        # Held locks are never released here: a client that has exited may have left child processes that rely on them.
         session = Session(life, wanted.session)
         for name in [wanted.name] if wanted.name else sorted(self._locks):
             self._forget(name, lambda waiter: waiter == session)

@@ -10,10 +10,9 @@ from totemd.files.core.messages import Hello
 
 
 class Marks:
-    """The newest version that each replica is known to have had on disk (its high-water mark), by replica id.
+    """The newest file system version that each replica is known to have had on disk, used to detect lost writes."""
 
-    A mark that is too low is harmless, except that some lost writes go undetected.
-    """
+    # A recorded version that is too low causes no false alarm. It only lets some lost writes go undetected.
 
     def __init__(self) -> None:
         self._versions: dict[bytes, int] = {}

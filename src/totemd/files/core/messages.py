@@ -35,10 +35,11 @@ Member = tuple[int, int]
 
 @record
 class Begin:
-    """The message that asks all replicas to report their state, so that replication can resume from the newest one.
-
-    `round` is a new random id, which the replies and later messages repeat.
+    """The message that asks all replicas to report their state, so that replication can resume from the newest
+    state.
     """
+
+    # `round` is a new random id. The replies and all later messages repeat it, which tells them from stale ones.
 
     round: bytes
     without: tuple[Member, ...] = ()
@@ -77,10 +78,9 @@ class Hello:
 
 @record
 class Promised:
-    """Confirms that the sender has the new replication epoch on disk, like a promise in Paxos.
+    """The message by which a replica confirms that it has saved the new epoch number on disk, like a Paxos promise."""
 
-    The sender will accept only higher epochs from now on.
-    """
+    # From now on, the sender accepts a new epoch only if its number is higher.
 
     round: bytes
 
@@ -181,11 +181,9 @@ VALUES_BYTES_MAX: Final = 64 * 1024
 
 @record
 class LogEntry:
-    """An entry of the in-memory log that all nodes share.
+    """An entry of the in-memory log that all nodes share."""
 
-    Entries are ordered by `turn`, a Lamport clock, so a wrong wall clock cannot affect which entries count as the
-    newest.
-    """
+    # Entries are ordered by `turn`, a Lamport clock, so a wrong wall clock cannot affect which count as the newest.
 
     turn: int
     nodeid: int
@@ -368,7 +366,9 @@ def decode_message(data: bytes) -> Message:
         ):
             return Values(values, whole)
         case _:
-            raise BadPacket("files message", f"unknown type or invalid fields in a message of {len(data)} bytes")
+            raise BadPacket(
+                "files message", f"a file replication message of {len(data)} bytes matches no known message format"
+            )
 
 
 def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
@@ -396,7 +396,8 @@ def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes,
 def _check_round_id(value: bytes) -> bytes:
     if len(value) != ROUND_BYTES:
         raise BadPacket(
-            "files message", f"the replication round id in the message has {len(value)} bytes, expected {ROUND_BYTES}"
+            "files message",
+            f"the field 'round' of a file replication message has {len(value)} bytes, expected {ROUND_BYTES}",
         )
     return value
 
@@ -444,5 +445,5 @@ def _decode_bucket(value: object) -> tuple[int, tuple[Entry, ...]]:
                 return bucket, found
     raise BadPacket(
         "files message",
-        "malformed state transfer message: invalid hash bucket number, or a file listed in the wrong bucket",
+        "a state transfer message contains a malformed part (hash bucket) of the file tree",
     )

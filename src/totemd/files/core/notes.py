@@ -1,7 +1,7 @@
 """In-memory data that all nodes share: a cluster log, and key-value pairs that each node publishes as its status.
 
-Both work without quorum, so they can be used to report its loss. A node's key-value pairs last until its totemd-files
-process stops. The log lasts as long as any such process has a copy.
+Both work without quorum, so they can be used to report a loss of quorum. A node's key-value pairs last until
+totemd-files stops on that node. The log lasts as long as totemd-files on any node has a copy.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -41,8 +41,9 @@ class Notes:
         self._own: dict[str, bytes] = {}
         self._others: dict[Member, dict[str, bytes]] = {}
         self._log: tuple[LogEntry, ...] = ()
+        # Nothing is sent while this is None.
         self._me: Member | None = None
-        """This process's (node id, pid) in the process group. None while it is not a member and so sends nothing."""
+        """This process's (node id, pid) in the process group; None while it is not a member."""
         self._members: frozenset[Member] = frozenset()
         self._digests: dict[Member, bytes] = {}
         """The checksum of each member's copy of the cluster log, as received since the last membership change."""
@@ -134,10 +135,9 @@ class Notes:
         return blake2b(packed, digest_size=16).digest()
 
     def _compare(self, sender: Member, digest: bytes) -> None:
-        """Record the checksum of one member's copy of the cluster log, and synchronize the copies if they differ.
-
-        Once all members have sent a checksum, each distinct copy is multicast by its holder with the lowest node id.
-        """
+        """Record the checksum of one member's copy of the cluster log, and synchronize the copies if they differ."""
+        # Once all members have sent a checksum, each distinct copy is multicast once: among the members that have the
+        # same copy, the one with the lowest node id sends it.
         self._digests[sender] = digest
         if len(self._digests) < len(self._members) or len(set(self._digests.values())) == 1 or self._me is None:
             return

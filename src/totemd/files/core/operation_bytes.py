@@ -95,7 +95,7 @@ def decode_operation(data: bytes) -> Operation:
         case _:
             raise BadPacket(
                 "files operation",
-                "unknown operation type, or a file transaction with an invalid user, group list or length",
+                "a replicated file or lock operation matches no known operation format",
             )
 
 

@@ -115,8 +115,8 @@ class PendingOperations:
     def answer_up_to(self, version: int) -> None:
         """Reply to the clients whose operations were applied at or before the file system version `version`.
 
-        The caller ensures that a majority has stored that version, and that all responsive, up-to-date replicas have
-        applied it.
+        A majority of the replicas must already have `version` on disk. Every replica must also have applied it, except
+        those that are slow or catching up.
         """
         while self._pending:
             # Operations are applied in order, so the first one has the lowest version.
@@ -146,21 +146,20 @@ class PendingOperations:
                 self.end(number, Outcome(0, code, text))
 
     def round_ended(self) -> None:
-        """Pause the detection of slow replicas, because a change of membership or quorum has suspended replication.
-
-        Also drop pending internal operations, such as lock expiries. They are submitted again later if still needed.
-        """
+        """Update the queue of pending operations when a change of membership or quorum suspends replication."""
+        # The detection of slow replicas pauses. Internal operations, such as lock expiries, are dropped; they are
+        # submitted again later if still needed.
         for number, pending in self:
             pending.sent_at = inf
             if pending.is_own:
                 self.end(number, Outcome(0))
 
     def look(self, now: float) -> int:
-        """Fail the pending operations that have timed out, and return a threshold for detecting slow replicas.
+        """Fail timed-out operations, and return the file system version that all replicas should have applied by now.
 
-        A replica is slow if it has not yet applied the returned file system version. The result is 0 if no operation
-        has waited long enough to tell.
+        Return 0 if no write is overdue.
         """
+        # The caller declares a replica slow if the replica has not applied the returned version.
         late = 0
         for number, pending in self:
             if pending.deadline <= now:

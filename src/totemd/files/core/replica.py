@@ -67,11 +67,9 @@ from totemd.files.core.state_transfer import Buckets, DeliveredOperation, Receiv
 from totemd.files.core.steps import MakeDirectory, SetRights
 from totemd.record import record
 
+# The delay usually lets one message confirm both "applied" and "on disk". If the disk takes longer, two are sent.
 UNICAST_ACK_S: Final = 0.02
-"""Seconds that a replica waits for its disk before it acknowledges a write that it has applied.
-
-Usually one message can then confirm both "applied" and "on disk". If the disk takes longer, two are sent.
-"""
+"""The longest time, in seconds, that a replica delays acknowledging a write while it waits for its disk."""
 
 MULTICAST_ACK_S: Final = 0.25
 """Seconds for which a replica may delay multicasting an acknowledgement of writes that no node is waiting for."""
@@ -79,21 +77,18 @@ MULTICAST_ACK_S: Final = 0.25
 UNICAST_ACKS_MAX: Final = 3
 """Maximum number of nodes to which a replica acknowledges writes by unicast. If more are waiting, it multicasts."""
 
+# After the timeout, a node asks again and leaves out the silent replicas. Each node multiplies the timeout by its
+# position in the member list, so that the nodes do not all ask at once.
 ROUND_TIMEOUT_S: Final = 1.0
-"""Seconds to wait for all replicas to report their state after a membership change.
-
-After that, a node asks again and leaves out the silent replicas. Each node multiplies the timeout by its position in
-the member list, so that they do not all ask at once.
-"""
+"""Seconds to wait for all replicas to report their state after a membership change."""
 
 TRANSFER_TIMEOUT_S: Final = 5.0
 """Seconds without state transfer messages after which a replica that is catching up asks to restart the transfer."""
 
+# A stalled process reads its queued messages before it handles timeouts. Otherwise it would declare replicas
+# unresponsive whose replies have already arrived.
 STALL_S: Final = 0.25
-"""If a timer fires more than this many seconds late, this process assumes that it was stalled.
-
-It then reads its queued messages first, so that it does not wrongly declare other replicas unresponsive.
-"""
+"""If a timer fires more than this many seconds late, this process assumes that it was stalled."""
 
 STALL_GRACE_S: Final = 0.1
 """Seconds that a process gets after a stall to read the queued messages, before its timers are handled."""
@@ -115,10 +110,11 @@ class Identity:
 class Replica:
     """The replication state machine for this node's copy of the shared files.
 
-    It does no IO itself, but passes IO requests to the callback `emit`. `store` is the file system's id and `promised`
-    the highest replication epoch accepted so far, both as read from disk. `now` is monotonic time. `wall_ns` returns
-    wall-clock time, which is used only for display.
+    It does no IO itself, but passes IO requests to the callback `emit`.
     """
+
+    # The constructor's `store` is the file system's id and `promised` the highest replication epoch accepted so far,
+    # both as read from disk. `now` is monotonic time. `wall_ns` returns wall-clock time, used only for display.
 
     def __init__(
         self,
@@ -141,8 +137,9 @@ class Replica:
         """A code for why writes are blocked, such as "no_quorum"; empty while writes are possible."""
         self.founds = False
         """Whether the operator has asked this node to create the replicated file system if no node has it yet."""
+        # Cleared once the request has gone out to the connected replicas in this node's `Hello`.
         self._accepts_loss = False
-        """Whether the operator has asked to continue without the absent replicas, and the others are yet to be told."""
+        """Whether the operator has asked this node to resume writes without the unreachable replicas."""
         self.quorate = False
         self.present: frozenset[bytes] = frozenset()
         """The ids of the replicas that reported their state after the last change of membership or quorum."""
@@ -195,16 +192,12 @@ class Replica:
         """Whether the next acknowledgement of writes must be multicast, because all members are waiting for it."""
         self._awaiting_ack: set[Member] = set()
         """The other nodes' processes that are waiting for this replica to confirm that their writes are on its disk."""
+        # The confirmation can wait, because these writers normally reach a majority with other replicas' confirmations.
         self._deferred_ack: set[Member] = set()
-        """The senders of writes to which this replica still owes a non-urgent confirmation that the writes are on disk.
-
-        It is not urgent because other replicas normally give those senders their majority.
-        """
+        """The group members whose writes this replica will confirm as "on disk" later, rather than immediately."""
+        # The check is skipped while the list has this version. A change of membership or nodelist resets this to -1.
         self._replica_set_checked = -1
-        """The version of the list of voting replicas that was last checked and found to need no update.
-
-        The check is skipped while the list has this version. A change of membership or nodelist resets this to -1.
-        """
+        """The version of the list of voting replicas that was last checked and found to need no update."""
         self._begin_in_flight = False
         """Whether this node has multicast a request for all replicas to report their state, and not yet received it
         back.
@@ -279,11 +272,9 @@ class Replica:
         self.notes.view(me, members)
 
     def handle_transitional(self, left: Collection[int], now: float) -> None:
-        """Handle a transitional configuration: suspend replication if any of the departed nodes (`left`) ran a replica.
-
-        Operations that are delivered before the next group membership are then ignored, because some messages from the
-        departed nodes may be missing. This ensures that no replica applies a sequence of operations with gaps.
-        """
+        """Handle a transitional configuration: suspend replication if any departed node (in `left`) ran a replica."""
+        # Some messages from the departed nodes may be missing. Operations that are delivered before the next group
+        # membership are therefore ignored, so that no replica applies a sequence of operations with gaps.
         self.now = now
         if any(nodeid in left for nodeid, _ in self._members):
             self._end_round("comparing")
@@ -365,10 +356,10 @@ class Replica:
         return number
 
     def go_on(self, now: float) -> None:
-        """Continue with the replicas that are present, even without a majority, on the operator's request.
+        """Resume writes with only the connected replicas, even without a majority, on the operator's request.
 
-        Writes that only the absent replicas had are lost. Raise FileError if writes are not blocked by missing or
-        damaged replicas.
+        Writes that only the absent replicas had are lost. This is allowed only while missing or damaged replicas block
+        writes; otherwise FileError is raised.
         """
         self.now = now
         if self.reason not in ("no_majority", "damaged"):
@@ -569,10 +560,8 @@ class Replica:
         self._commit()
 
     def _decide(self) -> None:
-        """Decide whether writes can resume and which replica has the newest state, once all have reported theirs.
-
-        Every node has received the same reports, and so reaches the same decision.
-        """
+        """Decide from the replicas' state reports whether writes can resume, and which replica has the newest state."""
+        # All replicas have reported by now. Every node has received the same reports, and so reaches the same decision.
         self.present = frozenset(peer.hello.copy for peer in self._peers.values())
         self._compare_marks()
         decision = decide(self._peers, self._round)
@@ -733,12 +722,11 @@ class Replica:
         self._acknowledge()
 
     def _is_in_write_majority_of(self, sender: Member) -> bool:
-        """Return whether this replica is among those whose disk acknowledgements `sender` needs first to commit a
-        write.
-
-        Each sender relies on itself and on the replicas that follow it in node id order, wrapping around, up to a
-        majority. Replicas with a lagging disk are skipped.
+        """Return whether this replica belongs to the majority that normally confirms the writes of the node
+        `sender`.
         """
+        # That majority is the sender and the replicas that follow it in node id order, wrapping around. Replicas with a
+        # lagging disk are skipped.
         replicas, those = self.state.copies, (sender, self._me)
         eligible = [
             member
@@ -846,11 +834,9 @@ class Replica:
             self._multicast_ack_deadline = min(self._multicast_ack_deadline, self.now + MULTICAST_ACK_S)
 
     def _commit(self) -> None:
-        """Mark as committed the newest file system version that a majority of the replicas has on disk.
-
-        As with Raft's terms, writes from an earlier replication epoch are committed only once a majority has stored the
-        start of the current epoch. Until then, an absent replica could return and override them.
-        """
+        """Mark as committed the newest file system version that a majority of the replicas has on disk."""
+        # As with Raft's terms, writes from an earlier epoch are committed only once a majority has stored the start of
+        # the current epoch. Until then, an absent replica with a higher version could return and override those writes.
         if not self._is_up_to_date or self._decision is None:
             return
         replicas = self.state.copies
@@ -872,11 +858,9 @@ class Replica:
             self._pending.answer_up_to(min(applied, self.committed))
 
     def _update_replica_set(self) -> None:
-        """Add or remove one replica, if needed, in the set that counts towards the write majority.
-
-        A new replica is added once it has caught up. An absent replica is removed if its node has left the nodelist or
-        has replaced it with a new one.
-        """
+        """Add or remove one replica, if needed, in the set that counts towards the write majority."""
+        # A new replica is added once it has caught up. An absent replica is removed if its node has left the nodelist,
+        # or if its node now runs a new replica.
         replicas, since = self.state.copies, self.state.copies_since
         if since == self._replica_set_checked or self._pending.has_own or self.committed < self.state.version:
             return

@@ -11,11 +11,9 @@ AWAY: Final = "away"
 Only the net effect of the missed changes is recorded.
 """
 
+# Such a release still kept the overwritten contents.
 UNRECORDED: Final = "unrecorded"
-"""The reason code for a gap in the file history from a time when an older totemd release was running.
-
-That release kept overwritten contents, but no record of each change.
-"""
+"""The reason code for a gap in the file history caused by an older totemd release, which did not log each change."""
 
 PRUNED: Final = "pruned"
 """The reason code for a gap in the file history whose records were deleted for their age or for lack of space."""

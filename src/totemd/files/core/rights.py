@@ -24,10 +24,9 @@ The limit exists because all replicas are blocked while they apply the transacti
 
 @record
 class Caller:
-    """The user who makes a request, with their groups. The first group owns the files that the user creates.
+    """The user name and group names of a client. The first group owns the files that the client creates."""
 
-    Names are used instead of numeric ids, which may differ between nodes.
-    """
+    # Names are used instead of numeric ids, which may differ between nodes.
 
     user: str
     groups: tuple[str, ...]
@@ -52,8 +51,9 @@ def may(caller: Caller, entry: Entry | Rights, wanted: int) -> bool:
 def reach(caller: Caller, tree: Tree, target: str | int) -> Entry:
     """Look up a file or directory by path or id, checking that the user may traverse the directories above it.
 
-    Raise FileError if it does not exist or permission is denied. A permission error does not reveal whether it exists.
+    Raise FileError if the entry does not exist or permission is denied.
     """
+    # A permission error must not reveal whether the entry exists.
     check_path(caller, tree, target)
     found = tree.at(target)
     check_ancestors(caller, tree, found)
@@ -61,10 +61,9 @@ def reach(caller: Caller, tree: Tree, target: str | int) -> Entry:
 
 
 def check_path(caller: Caller, tree: Tree, target: str | int) -> None:
-    """Raise FileError if the caller may not traverse the path to `target`, whether or not the target exists.
-
-    Entry ids can be guessed, so if `target` is an id, the caller must also be allowed to list every directory above it.
-    """
+    """Raise FileError if the caller may not traverse the path to `target`, whether or not the target exists."""
+    # By guessing entry ids, a user could find files in a directory without knowing their names. So if `target` is an
+    # id, the caller must also be allowed to list every directory above it.
     if caller.is_root:
         return
     if isinstance(target, int):

@@ -51,24 +51,22 @@ class Peer:
         self.slow = False
         """Whether this replica has been declared slow, so that writes are acknowledged without waiting for it."""
         self.lags = False
-        """Whether this replica's disk is lagging: it had writes to store, but stored none between its last two
-        reports.
-        """
+        """Whether this replica's disk has made no progress on pending writes between its last two acknowledgements."""
         self.applied = 0
         self.stored = 0
 
 
 @record
 class Decision:
-    """The plan for resuming replication after a membership change: which replicas take part, and which are up to date.
+    """The plan for resuming replication after a membership change: which replicas take part, and which are current."""
 
-    It starts a new epoch (like a Raft term), and takes effect once a majority of the replicas has recorded that epoch
-    on disk.
-    """
+    # The plan starts a new epoch (like a Raft term). It takes effect once a majority of the replicas has recorded that
+    # epoch on disk.
 
     store: bytes
+    # A member is left out if its disk holds a different file system, one that was created independently.
     members: frozenset[Member]
-    """The group members that take part in replication. Those with a separately created file system are left out."""
+    """The members of the process group that take part in replication."""
     epoch: int
     source: Member
     """The member that sends its state to replicas that need to catch up."""
@@ -148,11 +146,9 @@ def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> d
 
 
 def _decide_initialization(hellos: Mapping[Member, Hello], round_: bytes, epoch: int) -> Decision | str:
-    """Decide whether to create the replicated file system, given that no connected node has it yet.
-
-    It is created if the operator has asked for that. It is also created if all configured nodes are connected, because
-    then it cannot exist anywhere else.
-    """
+    """Decide whether to create the replicated file system, given that no connected node has it yet."""
+    # It is created on the operator's request. It is also created if all configured nodes are connected, because then no
+    # absent node can have a file system already.
     founders = [member for member, hello in hellos.items() if hello.founds][:1]
     listed = max(hello.listed for hello in hellos.values())
     if not founders and 0 < listed <= len({nodeid for nodeid, _ in hellos}):

@@ -33,12 +33,10 @@ from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename
 from totemd.files.core.tree import Limits, Tree
 from totemd.record import record
 
+# The epoch increases after every membership change. Versions are therefore unique even across partitions, and a larger
+# one is always later.
 EPOCH_BITS: Final = 36
-"""The number of low bits in a file system version that count operations.
-
-The high bits hold the epoch, which increases after every membership change, like a Raft term. Versions are therefore
-unique even across partitions, and a larger one is always later.
-"""
+"""The bit position of the epoch (like a Raft term) in a file system version. The bits below it count operations."""
 
 EPOCH_MAX: Final = (1 << 63 - EPOCH_BITS) - 1
 
@@ -50,11 +48,9 @@ _SLOTS: Final = {f"outcome/{slot}": slot for slot in range(OUTCOMES_MAX)}
 
 REPLICAS_MAX: Final = 64
 
+# These versions show where a returning replica diverged from the others. Epochs without writes are not counted.
 EPOCHS_MAX: Final = 1000
-"""Maximum number of past replication epochs (periods between membership changes) whose final version is remembered.
-
-These versions show where a returning replica diverged from the others. Epochs without writes are not counted.
-"""
+"""Maximum number of past epochs (periods between membership changes) whose last file system version is remembered."""
 
 LIMITS_MAX: Final = Limits(1024 * 1024, 4 * 1024 * 1024 * 1024, 4_000_000)
 
@@ -141,12 +137,10 @@ class State:
         self.tree = Tree()
         self.locks = Locks()
         self.copies: dict[bytes, VotingReplica] = {}
+        # The set must not change again until a majority has this version on disk. Otherwise replicas could be two
+        # changes apart, and a majority of the old set need not overlap a majority of the new one.
         self.copies_since = 0
-        """The file system version at which the set of voting replicas last changed, or replication last resumed.
-
-        The set must not change again until a majority has this version on disk. Otherwise two disjoint majorities could
-        form.
-        """
+        """The file system version at which the set of voting replicas last changed, or replication last resumed."""
         self._epochs: dict[int, int] = {}
         self._outcomes: dict[tuple[bytes, int], Outcome] = {}
         self._slots: dict[int, tuple[bytes, int]] = {}
@@ -287,12 +281,13 @@ class State:
     def begin_epoch(
         self, epoch: int, lives: Collection[bytes], copies: Mapping[bytes, VotingReplica] | None = None
     ) -> Stored:
-        """Start a new replication epoch (like a Raft term), raising the version above any that absent replicas can
-        have.
+        """Start a new replication epoch (like a Raft term) after a change of membership or quorum.
 
-        `lives` identifies the totemd-files processes that are still present. Clients of all other processes are removed
-        from the lock wait queues. If given, `copies` becomes the new set of voting replicas.
+        `lives` are the ids of the connected totemd-files processes; only their clients stay in the lock wait queues. If
+        given, `copies` becomes the new set of voting replicas.
         """
+        # The epoch forms the high bits of the version, which so rises above any version that an absent replica can
+        # have.
         if copies is not None:
             self.copies = dict(copies)
         ended = self.version >> EPOCH_BITS

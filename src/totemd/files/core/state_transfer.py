@@ -1,8 +1,8 @@
-"""State transfer: how a replica that was offline catches up while the others continue to write.
+"""State transfer: how a replica that was offline catches up while the other replicas continue to write.
 
-When replication resumes after a membership change, an up-to-date replica takes a snapshot. From that it sends the
-requested buckets (hash partitions of the file tree), each message after the previous one has been delivered. The
-receiver buffers all operations since the snapshot and applies them after the transfer. If the transfer is interrupted,
+An up-to-date replica takes a snapshot when replication resumes after a membership change. The outdated replica requests
+the buckets (hash partitions of the file tree) in which it differs from the snapshot. They are sent one message at a
+time. The receiver buffers new operations meanwhile, and applies them after the transfer. If a transfer is interrupted,
 the next one reuses the buckets already received.
 """
 
@@ -18,8 +18,9 @@ from totemd.files.core.state import State, Stored, digest_of_items, whole_digest
 from totemd.files.core.tree import BUCKETS, digest_of
 from totemd.record import record
 
+# Buckets are never split, so the last bucket can take a message over this size.
 PIECE_BYTES: Final = 128 * 1024
-"""The target size in bytes of one state transfer message. The last group of files added to it may exceed this size."""
+"""The target size in bytes of one state transfer message."""
 
 BUFFERED_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum total size in bytes of the new operations that a replica buffers while it receives a state transfer."""

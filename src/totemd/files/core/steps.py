@@ -61,11 +61,9 @@ class SetRights:
     owner: str | None = None
     group: str | None = None
     mtime_ns: int | None = None
+    # Older releases of totemd-files forbid such changes, and cannot decode this field.
     in_private: bool = False
-    """Whether this operation may change permissions inside /private, the root-only directory.
-
-    Older releases of totemd-files forbid such changes, and cannot decode this field.
-    """
+    """Whether this operation may change permissions inside /private, the root-only directory."""
 
 
 Step: TypeAlias = Put | MakeDirectory | MakeLink | Remove | Rename | SetRights

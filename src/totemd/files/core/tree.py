@@ -34,11 +34,9 @@ _HASH_MULTIPLIER: Final = 0x9E3779B97F4A7C15
 
 
 def bucket_of(ident: int) -> int:
-    """Return the number of the hash bucket that holds the file or directory with the id `ident`.
-
-    Ids are often evenly spaced, so a plain modulo could put too many in one bucket. A bucket must stay small enough for
-    one state transfer message.
-    """
+    """Return the number of the hash bucket that holds the file or directory with the id `ident`."""
+    # Ids are often evenly spaced, so a plain modulo could put too many in one bucket. A bucket must stay small enough
+    # for one state transfer message.
     return (ident * _HASH_MULTIPLIER >> 52) % BUCKETS
 
 
@@ -233,8 +231,8 @@ class Tree:
         return changed
 
     def previous(self) -> tuple[tuple[int, Entry | None], ...]:
-        """Return (id, old entry) for each entry that the current transaction has changed. A new entry has None as
-        old.
+        """Return (id, state before) for each entry that the current transaction has changed; (id, None) if it is
+        new.
         """
         found = []
         for ident, before in self._touched.items():
@@ -244,10 +242,10 @@ class Tree:
         return tuple(found)
 
     def replaced(self) -> tuple[tuple[str, Entry], ...]:
-        """Return (old path, old entry) for each older version that the current transaction adds to the file history.
-
-        These are all removed entries, and all files that were overwritten or moved.
+        """Return (old path, old entry) for everything that the current transaction has removed, and for each file
+        that it has overwritten or moved.
         """
+        # The file history keeps these as older versions.
         found = []
         for ident, before in self._touched.items():
             if before is None:
@@ -323,7 +321,7 @@ class Tree:
             if (found is None or found.kind != DIRECTORY) and (ident in self._children or ident == ROOT):
                 raise BadPacket(
                     "files tree",
-                    f"entry {ident} is the root or a parent of other entries, but is missing or not a directory",
+                    f"the file tree needs a directory with id {ident}, but contains no such directory",
                 )
         reachable = {ROOT}
         for entry in new:

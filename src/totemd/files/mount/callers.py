@@ -1,7 +1,7 @@
 """Permission checks for the processes that use the FUSE mount, based on this host's uids and gids.
 
-These checks are needed because the kernel's own use cached attributes, and the totemd-files server trusts the mount as
-it does root.
+The kernel checks permissions too, but against cached attributes that may be stale. The totemd-files server gives the
+mount root's access. The mount must therefore check each process itself.
 """
 
 import errno

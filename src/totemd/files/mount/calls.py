@@ -83,10 +83,10 @@ class StoreCalls:
     def confirm_writable(self, within_s: float = 0.0) -> None:
         """Check that the cluster accepts writes, and raise OSError (EROFS) if it does not.
 
-        The check commits an empty transaction, because a status query would not yet show a network failure that has
-        only just happened. It is skipped right after a successful commit, and for at least `within_s` seconds after
-        one.
+        The check is skipped after a recent successful commit. `within_s` is the minimum time that counts as recent.
         """
+        # The check commits an empty transaction, because a status query would not yet show a network failure that has
+        # only just happened.
         if time.monotonic() >= self._confirmed_at + max(within_s, self._confirmed_s):
             self.probe()
 
@@ -122,10 +122,9 @@ class StoreCalls:
         return version
 
     def _commit(self, request: Request[int]) -> int:
-        """Send a transaction to the totemd-files server, at most once, and return the new file system version.
-
-        If the server is unreachable, first give it some time to restart and become writable.
-        """
+        """Send a transaction to the totemd-files server, at most once, and return the new file system version."""
+        # An unreachable server may be restarting, so it gets some time to become writable before the transaction is
+        # sent.
         try:
             return self._call(request, CHANGE_S + ANSWER_S)
         except CannotConnect:

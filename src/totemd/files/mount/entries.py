@@ -83,10 +83,10 @@ def _stat(fields: Mapping[str, Any]) -> Stat:
 
 
 class _Cache:
-    """The mount's cache of file metadata, valid until the totemd-files server restarts.
+    """The mount's cache of file metadata. It is discarded when the totemd-files server restarts."""
 
-    Each item is tagged with the server's change counter from before it was fetched, to detect when it is stale.
-    """
+    # Each item is tagged with the value that the server's change counter had just before the fetch. The item is stale
+    # if its file has changed at a higher count.
 
     def __init__(self, stamps: StampReader | None) -> None:
         self.stamps = stamps
@@ -136,7 +136,10 @@ class Entries:
         return self.fetch(ident, name)
 
     def fetch(self, ident: int, name: str = "") -> Stat:
-        """Fetch an entry's metadata from the totemd-files server, bypassing the cache, whose paths can be stale."""
+        """Fetch the current metadata and path of a file or directory from the totemd-files server, bypassing the
+        cache.
+        """
+        # A cached path is stale if a parent directory has been renamed.
         return self._entry("files_stat", ident, name)[0]
 
     def content(self, ident: int, name: str = "") -> tuple[Stat, bytes]:

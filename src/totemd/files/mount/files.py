@@ -1,11 +1,12 @@
-"""Open files of the mount.
+"""Reads and writes of open files on the FUSE mount.
 
-Writes go to the file's *draft*, which all processes of this node see at once, as on a local disk. The draft is
-committed as one change when a process that opened and wrote the file closes it, on fsync, and when the last descriptor
+Writes go to a per-file buffer, the *draft*, which all processes of this node see at once. The draft is committed to the
+cluster atomically on fsync(2), when the process that opened and wrote the file closes it, and when the last descriptor
 is closed.
 
-Without a draft, a descriptor reads the *snapshot* that it opened, so a change on another node never tears a read. It
-moves to the current version when it rewinds, and at the end of the file it follows appends.
+If a file has no draft, each descriptor reads a *snapshot*: the content at the time of open(2). A reader therefore never
+sees a mix of old and new content. A descriptor switches to the newest content when it rewinds. A read at the end of the
+file also returns data that was appended since the snapshot.
 """
 
 import errno
@@ -24,11 +25,10 @@ from totemd.files.mount.snapshots import Budget, Fingerprint, Snapshot, fingerpr
 WRITE_CONFIRMED_S: Final = 0.1
 """Seconds after a successful commit during which write(2) does not check again that the cluster is writable."""
 
+# sendfile(2) queues the cached pages themselves on the socket. If the size shrank, the kernel would zero the pages
+# beyond the new end, and the socket would send zeros.
 IN_FLIGHT_S: Final = 60.0
-"""Seconds for which the mount keeps reporting a file's old size after sendfile(2) has read the file.
-
-If the size shrank, the kernel would zero pages that may still be queued on a socket.
-"""
+"""Seconds for which the mount keeps a file's reported size unchanged after sendfile(2) has read the file."""
 
 FMODE_EXEC: Final = 0x20
 """The open flag that the kernel sets when it opens a file for execution."""
@@ -52,11 +52,10 @@ class Backend:
 
 
 class Draft:
-    """The write buffer of an open file: its whole content, including writes that are not committed to the cluster yet.
+    """The write buffer of an open file: its whole content, including writes not yet committed to the cluster."""
 
-    `base` is the content before those writes, and `version` is the file's version at that time. `base` is None if the
-    writes replace the whole file.
-    """
+    # `base` is the content before those writes, and `version` is the file's version at that time. `base` is None if the
+    # writes replace the whole file.
 
     def __init__(self, base: bytes | None, version: int) -> None:
         self.data = bytearray(base or b"")
@@ -91,28 +90,22 @@ class Handle:
         self.snapshot: Snapshot | None = None
         self.is_pinning = False
         self.has_read = False
+        # Set when the handle creates the file with O_TRUNC. Cleared when this node next commits the file.
         self.replaces = False
-        """Whether writes through this handle replace the whole file, overwriting concurrent writes from other nodes.
-
-        Set when the handle creates the file with O_TRUNC. Cleared when this node next commits the file.
-        """
+        """Whether writes through this handle replace the whole file, overwriting concurrent writes from other nodes."""
         self.has_written = False
         """Whether the file has been written through this handle since it was last committed to the cluster."""
+        # A truncation without writes is committed only when the last descriptor is closed. A shell redirection closes
+        # one descriptor before it writes anything, and committing then would show other nodes an empty file.
         self.has_truncated = False
-        """Whether this handle was opened with O_TRUNC, and that truncation is not committed to the cluster yet.
-
-        A truncation without writes is committed only when the last descriptor is closed, because a shell redirection
-        closes one descriptor before it writes anything.
-        """
+        """Whether this handle was opened with O_TRUNC, and that truncation is not committed to the cluster yet."""
         self.lost: OSError | None = None
         """The error to report to this handle because its uncommitted writes were dropped; None if none were."""
 
     def check(self) -> None:
-        """Raise OSError if earlier writes through this handle were discarded because their commit failed.
-
-        With O_APPEND the error is raised only once. Other handles keep failing, because further writes would leave a
-        hole in the file.
-        """
+        """Raise OSError if earlier writes through this handle were discarded because their commit failed."""
+        # A handle with O_APPEND gets the error only once. Any other handle keeps failing: its offset is past the
+        # discarded data, so further writes would leave a hole in the file.
         lost = self.lost
         if lost is not None:
             if self.appends:
@@ -129,8 +122,9 @@ class Handle:
     def pin(self) -> None:
         """Make fstat(2) keep reporting the size and mtime of the file version that this handle reads.
 
-        Do nothing if another handle has already done so for a different version. The caller must hold `Backend.lock`.
+        The caller must hold `Backend.lock`.
         """
+        # An inode has only one size, so nothing happens if another handle has already pinned a different version.
         inode = self.inode
         if not self.is_pinning and (inode.pinned is None or inode.pinned is self.snapshot):
             inode.pinned, self.is_pinning = self.snapshot, True
@@ -385,10 +379,8 @@ class SharedFile:
                 self._commit_or_rescue(draft)
 
     def discard(self, handle: Handle) -> None:
-        """Discard the file's buffered writes after a failure that was already reported to the process using `handle`.
-
-        The buffer is kept if it also contains writes from other handles.
-        """
+        """Discard the file's buffered writes after a failure, unless some came from a handle other than `handle`."""
+        # The process that uses `handle` has already been told of the failure.
         with self._write_lock:
             handle.has_written = handle.has_truncated = False
             if not self._writers():

@@ -1,10 +1,10 @@
 """The inode table of the FUSE mount. Each inode stands for one file, directory or link, regardless of renames.
 
-When another node resizes a file, or rewrites one that is being read here, later lookups get a new inode with the same
-`st_ino`. Processes that have the file open keep the old, *retired* inode.
+A file gets a new inode, with the same `st_ino`, when another node resizes it or rewrites it while it is being read
+here. Processes that have the file open keep the old, *retired* inode.
 
-This protects readers that use mmap or sendfile(2). The kernel has only one size and one page cache per inode, and when
-the size shrinks it zeroes pages that may still be queued on a socket.
+The reason is that the kernel has one size and one page cache per inode. If the size shrank, the kernel would zero
+cached pages that a reader is still using through mmap(2) or sendfile(2).
 """
 
 import errno
@@ -27,8 +27,9 @@ class Inode:
         self.ident = entry.ident
         self.entry = entry
         """The file's last known metadata. It stays available if the file is removed while it is open."""
+        # With buffered writes, the buffer's size is reported instead.
         self.size = entry.size
-        """The file size to report to the kernel. While writes are buffered, the buffer's size is reported instead."""
+        """The file size to report to the kernel while the file has no buffered writes."""
         self.is_resized = False
         """Whether another node has changed the file's size, so that the kernel's cached size may be out of date."""
         self.frozen_until = 0.0

@@ -48,7 +48,10 @@ Log = Callable[[str, str], None]
 
 
 def mounted_source(directory: Path) -> str | None:
-    """Return the device name in /proc/mounts of the topmost mount at `directory`, or None. Works even if it hangs."""
+    """Return the device name in /proc/mounts of the topmost mount at `directory`, or None if nothing is mounted.
+
+    A hung mount does not block this call.
+    """
     wanted = os.fsencode(_resolved(directory))
     source = None
     for line in Path("/proc/self/mounts").read_bytes().split(b"\n")[:-1]:
@@ -71,11 +74,9 @@ def _resolved(directory: Path) -> Path:
 
 @contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Hold a lock that keeps other totemd processes from mounting on `directory` or changing its write protection.
-
-    The lock is needed because systemd may start such processes concurrently. It is skipped if /run is not writable,
-    since systemd is then not running.
-    """
+    """Hold a lock that keeps other totemd processes from mounting on `directory` or changing its write protection."""
+    # systemd may start such processes concurrently. If /run is not writable, systemd is not running, so no lock is
+    # taken.
     with ExitStack() as opened:
         with suppress(OSError):
             descriptor = os.open(LOCK_FILE, os.O_RDWR | os.O_CREAT, 0o600)
@@ -97,8 +98,8 @@ def unmount(directory: Path) -> None:
 def guard(directory: Path, log: Log, *, move_aside: bool) -> None:
     """Write-protect the mount point, so that writes to it fail while the shared files are not mounted.
 
-    Do nothing if the shared files are mounted now. If the directory is not empty, raise OperatorError, unless
-    `move_aside` is true: then move its contents to a new sibling directory.
+    Do nothing if the shared files are mounted now. With `move_aside`, any local files in the directory are moved to a
+    new sibling directory. Without it, such files cause an OperatorError.
     """
     directory = _resolved(directory)
     try:
@@ -147,11 +148,11 @@ def about_local_files(directory: Path) -> str:
 
 
 def _live_source(directory: Path) -> str | None:
-    """Return the device name of totemd's mount at `directory`, or None if nothing is mounted there.
+    """Unmount any dead totemd FUSE mounts at `directory`, and return the remaining mount's device name, or None.
 
-    That mount is either the shared files or the tmpfs that write-protects the directory. Dead FUSE mounts of the shared
-    files are unmounted first. Raise OperatorError if an unrelated file system is mounted there.
+    Raise OperatorError if the remaining mount does not belong to totemd.
     """
+    # totemd mounts either the shared files or the tmpfs that write-protects the directory.
     if os.geteuid() != 0:
         raise OperatorError(f"only root can change the write protection of the mount point {directory}")
     while (source := mounted_source(directory)) == FILES and _is_dead(directory):

@@ -1,7 +1,8 @@
 """Implements the FUSE operations (lookup, open, rename, ...) with requests to the local totemd-files server.
 
-The kernel does not cache names, so every system call sees all changes that were acknowledged on any node before it. The
-kernel does cache attributes for 10 ms, so the mount and the server repeat its permission checks.
+The kernel's name cache is turned off, so a system call sees every change already acknowledged on any node. The kernel
+does cache attributes for 10 ms, so its permission checks may use a stale mode or owner. The mount and the server
+therefore check permissions again.
 """
 
 import errno
@@ -68,17 +69,16 @@ class Operations:
         """The open files, by entry id."""
         self._handles: dict[int, Handle] = {}
         self._numbers = count(1)
+        # ESTALE is returned if a file changes between lookup and open, and the kernel retries only once. The second
+        # lookup therefore also fetches the content, so that the second open can use it even if the file changes again.
         self._retrying: dict[int, float] = {}
-        """The application threads whose open(2) the kernel is retrying after ESTALE, each with the time of that error.
-
-        ESTALE is returned if a file changes between lookup and open. The kernel retries only once, so the second lookup
-        also fetches the content, which lets the second open succeed.
+        """The application threads whose open(2) the kernel is retrying after ESTALE, each with the time of that
+        error.
         """
+        # Used when the kernel retries an open(2) after ESTALE, so that another change of the file cannot fail the
+        # retry.
         self._prefetched: dict[int, tuple[Stat, bytes]] = {}
-        """File contents that were fetched early, at lookup, so that an open(2) retried after ESTALE cannot fail again.
-
-        The key is the inode number.
-        """
+        """File contents that were fetched during a lookup for the open(2) that follows it, by inode number."""
 
     def end(self) -> None:
         """Save all uncommitted writes to the rescue directory on the local disk, because the mount is stopping."""
@@ -229,9 +229,8 @@ class Operations:
         return number, handle
 
     def _take_snapshot(self, handle: Handle, access: int) -> None:
-        """Choose the version of the file that a newly opened handle will read. It is no older than the preceding
-        lookup.
-        """
+        """Choose the version of the file that a newly opened handle will read."""
+        # The version must be at least as new as the one that the kernel's lookup for this open(2) has seen.
         inode = handle.inode
         # There is no lookup if the file is opened through a bind mount or /proc/self/fd.
         reads_by_name = access == os.O_RDONLY and time.monotonic() < inode.looked_at + LOOKUP_S
@@ -266,11 +265,12 @@ class Operations:
             handle.file.adopt(snapshot.entry, snapshot.data)
 
     def _retry_lookup(self, inode: Inode) -> Snapshot | None:
-        """Raise ESTALE to make the kernel retry an open(2), because the file has changed since its lookup.
+        """Handle a file that has changed between the kernel's lookup and its open request.
 
-        The kernel retries only once. On the second attempt, therefore, return the content that was fetched during the
-        lookup, or None if there is none.
+        On the first attempt, raise ESTALE, which makes the kernel retry. On the retry, return the content that was
+        fetched during the lookup, if any.
         """
+        # The kernel retries only once, so a second ESTALE would reach the application.
         if self._is_retrying():
             prefetched = self._prefetched.get(inode.number)
             return None if prefetched is None else Snapshot(self.backend.budget, *prefetched)
@@ -451,11 +451,8 @@ class Operations:
                     raise
 
     def rename(self, directory: Inode, name: str, new_directory: Inode, new_name: str, flags: int) -> None:
-        """Rename or move a file, link or directory.
-
-        Buffered writes to the moved files are committed first. Otherwise other nodes could find an empty file under the
-        new name.
-        """
+        """Rename or move a file, link or directory, after committing any buffered writes to the moved files."""
+        # Without that commit, other nodes could find an empty file under the new name.
         if flags & ~RENAME_NOREPLACE:
             raise OSError(errno.EINVAL, "RENAME_EXCHANGE and RENAME_WHITEOUT are not supported")
         self._commit_below(directory, name)

@@ -34,11 +34,9 @@ class Attributes:
 
 
 def attributes(entry: Stat, links: int = 1) -> Attributes:
-    """Convert a file's metadata to stat(2) attributes. `links` is the link count: 0 for a removed file.
-
-    An owner or group name that this host does not know is shown as root. An unknown owner clears the mode's "other"
-    bits. An unknown group clears both the "group" and the "other" bits.
-    """
+    """Convert a file's metadata to stat(2) attributes. `links` is the link count: 0 for a removed file."""
+    # An owner or group name that this host does not know is shown as root. An unknown owner clears the mode's "other"
+    # bits. An unknown group clears both the "group" and the "other" bits.
     period = int(time.monotonic() / KNOWN_S)
     uid, gid = _uid(entry.owner, period), _gid(entry.group, period)
     mode = entry.mode

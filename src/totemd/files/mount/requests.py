@@ -22,6 +22,8 @@ PAGE_BYTES: Final = 4096
 LISTED_MAX: Final = 1_000_000
 """Maximum total number of names in the cached listings of open directories. An evicted listing is fetched again."""
 
+# The lock flags let the mount reject exclusive file locks, which the kernel would otherwise grant for this node only.
+# HANDLE_KILLPRIV leaves clearing setuid bits to the mount, which is safe because no file has such a bit.
 WANTED: Final = (
     wire.POSIX_LOCKS
     | wire.FLOCK_LOCKS
@@ -31,11 +33,7 @@ WANTED: Final = (
     | wire.PARALLEL_DIROPS
     | wire.HANDLE_KILLPRIV
 )
-"""The FUSE capability flags that the mount requests from the kernel.
-
-The lock flags let the mount reject exclusive file locks, which the kernel would otherwise grant for this node only.
-HANDLE_KILLPRIV is safe because no file has a setuid bit.
-"""
+"""The FUSE capability flags that the mount requests from the kernel."""
 
 _BODY: Final = wire.REQUEST.size
 
@@ -279,11 +277,11 @@ def _test_lock(inode: Inode, request: bytes) -> bytes:
 
 
 def _lock_kind(request: bytes) -> int:
-    """Return the lock type of a flock(2) or fcntl(2) lock request. Raise OSError if the lock is exclusive.
-
-    Exclusive locks cannot be granted safely: a local one would not exclude other nodes, and a cluster lock can expire
-    while its holder still runs. Shared locks therefore never conflict, and need no bookkeeping.
+    """Return the lock type of a flock(2) or fcntl(2) request. Raise OSError for exclusive locks, which are
+    unsupported.
     """
+    # Exclusive locks cannot be granted safely: a local one would not exclude other nodes, and a cluster lock can expire
+    # while its holder still runs. Without exclusive locks, shared locks never conflict and need no bookkeeping.
     kind: int = wire.LOCK_IN.unpack_from(request, _BODY)[0]
     if kind == fcntl.F_WRLCK:
         raise OSError(errno.ENOLCK, "exclusive file locks are not supported across nodes: use totemctl lock")

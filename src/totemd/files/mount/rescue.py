@@ -34,20 +34,21 @@ _numbers: Final = count(1)
 
 
 class Rescue:
-    """Saves file contents that could not be committed to the cluster in a local directory, and reports each failure.
+    """Saves file contents to a local directory when committing them to the cluster fails, and reports each failure.
 
-    It is thread-safe, and writes the files itself because the totemd-files server may be down.
+    It is thread-safe.
     """
+
+    # The mount writes these files itself, because the totemd-files server may be down.
 
     def __init__(self, calls: StoreCalls, log: Callable[[str, str], None]) -> None:
         self._calls = calls
         self._log = log
         self._directory: Path | None = None
         self._lock = Lock()
+        # It makes shutdown wait for a report that is in progress.
         self._sending = Lock()
-        """The lock held while failed commits are reported to the event history, so that shutdown waits for the
-        report.
-        """
+        """The lock held while failed commits are reported to the cluster's event history."""
         self._first = ""
         """The description of the first failed commit that has not been reported to the event history yet."""
         self._unreported = 0

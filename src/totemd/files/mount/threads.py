@@ -14,12 +14,9 @@ from totemd.files.mount.calls import CHANGES_MAX
 from totemd.files.mount.requests import Requests
 from totemd.files.mount.wire import ANSWER, REQUEST, REQUEST_BYTES, WRITE
 
+# Each commit in progress blocks one thread. This exceeds the limit on concurrent commits, to leave threads for reads.
 THREADS_MAX: Final = CHANGES_MAX + 100
-"""Maximum number of threads that serve FUSE requests.
-
-Each commit in progress blocks one thread. There are more threads than allowed commits, so that reads can still be
-served.
-"""
+"""Maximum number of threads that serve FUSE requests."""
 
 IDLE_THREADS_MAX: Final = 16
 

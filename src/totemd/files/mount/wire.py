@@ -112,11 +112,9 @@ STATFS_OUT: Final = Struct("=QQQQQIII28x")
 """The reply to STATFS: total, free and available blocks; total and free entries; block size, name limit, fragment
 size."""
 
+# The timeout for caching the name is always 0.
 _ENTRY_OUT: Final = Struct("=Q24x4xI")
-"""The layout of the start of a FUSE LOOKUP reply: inode number, and attribute cache timeout in nanoseconds.
-
-The timeout for caching the name is always 0.
-"""
+"""The layout of the start of a FUSE LOOKUP reply: inode number, and attribute cache timeout in nanoseconds."""
 _ATTR_OUT: Final = Struct("=8xI4x")
 _ATTRIBUTES: Final = Struct("=QQQQQQIIIIIII12x")
 _INVALIDATION: Final = Struct("=Qqq")

@@ -23,18 +23,15 @@ def peer_credentials(connection: socket.socket | trio.socket.SocketType) -> tupl
 
 
 def is_privileged(uid: int) -> bool:
-    """Return whether `uid` bypasses permission checks: true for root and for the user that totemd-files runs as.
-
-    That user can read the database anyway. The FUSE mount runs as that user, to act on behalf of others.
-    """
+    """Return whether `uid` bypasses permission checks: true for root and for the user that totemd-files runs as."""
+    # The user of totemd-files can read the database anyway. The FUSE mount runs as that user, to act on behalf of
+    # others.
     return uid in (0, os.geteuid())
 
 
 def caller_with(uid: int, gid: int) -> Caller:
-    """Resolve a uid and gid to a user name and group names. A user without a name on this host owns nothing.
-
-    This may block for a long time if names are looked up over the network.
-    """
+    """Resolve a uid and gid to a user name and group names. This may block for long, for example with LDAP."""
+    # Owners are stored by name, so a uid without a name on this host owns nothing.
     if is_privileged(uid):
         return ROOT_CALLER
     nobody = Caller(f"uid {uid}", (f"gid {gid}",))

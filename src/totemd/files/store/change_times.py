@@ -22,10 +22,10 @@ class ChangeTimes:
         return self._by_ident.get(entry.ident, self._unrecorded_ns)
 
     def advance(self, changes: Stored, time_ns: int, unwritten: dict[int, int]) -> None:
-        """Set the ctime of each changed file to `time_ns`, and add it to `unwritten`, the ctimes to be saved to disk.
-
-        A file's ctime always increases, even if the clock of the writing node is behind.
+        """Set the ctime of each changed file to `time_ns`, and record the new ctimes in `unwritten` for saving to
+        disk.
         """
+        # A file's ctime must always increase, even if the clock of the writing node is behind.
         for ident, before in changes.previous:
             if changes.entries[ident] is None:
                 self._by_ident.pop(ident, None)

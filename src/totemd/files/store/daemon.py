@@ -63,11 +63,8 @@ class Countdowns:
 
 
 def _decode_event(name: str, value: object) -> object:
-    """Decode an event from the daemon.
-
-    Process group messages are frequent (three per file change), so they are decoded here, which is faster than the
-    general client library.
-    """
+    """Decode an event that the totemd daemon has sent."""
+    # Process group messages are frequent (three per file change), so they bypass the client library's slower decoder.
     if name in ("deliver", "whisper") and isinstance(value, dict):
         nodeid, pid, data = value.get("nodeid"), value.get("pid"), value.get("data")
         if isinstance(nodeid, int) and isinstance(pid, int) and isinstance(data, bytes):
@@ -109,11 +106,9 @@ class Daemon:
         """An event that is set when the daemon's handshake reply arrives or the connection ends."""
         self._unsent: deque[memoryview] = deque()
         """Data that the socket has not accepted yet."""
+        # Each separate write would wake the daemon, which would then preempt this process.
         self._corked: list[bytes] = []
-        """Outgoing message fragments that are held back, to be written to the daemon's socket in one system call.
-
-        Separate writes would wake the daemon each time, and it would preempt this process.
-        """
+        """Outgoing message fragments that are held back, to be written to the daemon's socket in one system call."""
         self._corked_bytes = 0
         self._prefixes = {0: _request_prefix()}
         """The pre-encoded header of a send request to the daemon, by destination node id; key 0 is for multicasts."""
@@ -147,10 +142,8 @@ class Daemon:
 
     @property
     def confirms_presence(self) -> bool:
-        """Whether the daemon can monitor this process with a watchdog, which older daemons cannot.
-
-        Without the watchdog, every lock renewal must go through the other nodes.
-        """
+        """Whether the daemon can monitor this process with a watchdog, which older daemons cannot."""
+        # Renewing locks locally is safe only with the watchdog. Without it, every renewal goes through the other nodes.
         return "presence" in self.welcome.features
 
     async def _handshake(self) -> None:

@@ -1,7 +1,7 @@
 """A replica's on-disk state: one SQLite database, updated in atomic transactions.
 
-File contents are stored separately from the entries, keyed by digest. A change therefore writes its content once, and
-the previous content stays in place so that older versions can be restored.
+File contents are stored apart from the metadata, keyed by their hash. When a file is overwritten, its previous content
+stays in place, so older versions are kept without being copied.
 """
 
 import shutil
@@ -38,25 +38,22 @@ OLD_S: Final = RETENTION_S
 OLD_BYTES_MAX: Final = 512 * 1024 * 1024
 """Size limit for all retained older file versions, counting their contents plus a fixed overhead for each."""
 
+# All nodes keep the same older versions. Without this limit, small disks would all fill up at once and block writes.
 OLD_DISK_SHARE: Final = 0.25
-"""The largest fraction of the disk that older versions of files may use.
+"""The largest fraction of the disk that older versions of files may use."""
 
-Without this limit, small disks would fill up on all nodes at the same time and block all writes.
-"""
-
+# The allowance is that for older file versions. A record itself takes about 100 bytes.
 HISTORY_RECORD_BYTES: Final = 512
-"""The divisor that turns the disk space allowed for older file versions into the maximum number of history records.
-
-A record itself takes about 100 bytes.
-"""
+"""The file history may keep one record for every this many bytes of its disk space allowance."""
 
 _OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old"
 
 _PAGE_BYTES: Final = 16 * 1024
 """The SQLite page size. With the default of 4 KiB, writing a large file takes twice as long."""
 
+# Large enough to hold the index on content hashes, whose updates are scattered over all its pages.
 _CACHE_KIB: Final = 12 * 1024
-"""The SQLite cache size in KiB. It is large enough to hold the index on content hashes, which is updated randomly."""
+"""The SQLite cache size in KiB."""
 
 _TABLES: Final = f"""
 BEGIN;
@@ -148,7 +145,7 @@ class Database:
         except (OSError, *_CORRUPTION_ERRORS) as error:
             raise self.failure(error) from error
         self.has_digests = found == str(FORMAT).encode()
-        """Whether the stored checksums can be verified. The previous database format computed them differently."""
+        """Whether the database's checksums can be verified; False for the old format, which used another algorithm."""
         if not self.has_digests and found != str(FORMAT_BEFORE).encode():
             format_ = "no format" if found is None else f"format {found.decode(errors='replace')}"
             raise MachineError(f"the database {path} has {format_}; this version of totemd supports format {FORMAT}")
@@ -255,11 +252,9 @@ class Database:
             self._history.limit(self._old_bytes_max // HISTORY_RECORD_BYTES)
 
     def _digest_of(self, content: bytes) -> bytes:
-        """Return the hash under which a file's content is stored in the database.
-
-        Large contents are hashed with GMAC, which is thirty times as fast as an unkeyed hash. Users cannot forge
-        collisions, because the GMAC key is the database's id, which never leaves this node.
-        """
+        """Return the hash under which a file's content is stored in the database."""
+        # Large contents are hashed with GMAC, which is thirty times as fast as an unkeyed hash. Forging a collision
+        # requires the GMAC key. That key is the database's id, which never leaves this node.
         if len(content) < LARGE_BYTES:
             return blake2b(content, digest_size=16).digest()
         return self._gmac.encrypt(bytes(12), b"", content)
@@ -379,8 +374,8 @@ class Database:
     def old_at(self, path: str, time_ns: int, after: str, paths: int) -> tuple[list[OldVersion], str]:
         """Return one page of the older file versions at or below `path` that were current at the time `time_ns`.
 
-        The page starts after the path `after`, and `paths` limits how many paths it covers. The second result is the
-        `after` for the next page, or empty on the last page.
+        The result is (versions, cursor). Pass the cursor as `after` to get the next page; it is empty on the last page.
+        `paths` is the maximum number of paths per page.
         """
         first, end = _below(path)
         found = [] if after else self._old_one(path, time_ns)

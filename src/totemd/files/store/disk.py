@@ -76,17 +76,18 @@ class Disk:
         self._database_lock = trio.Lock()
         """Serializes access to the database."""
         self.lost_up_to = 0
-        """Nonzero if a gap in the journal shows that writes were lost: the version that this replica must reach
-        again.
+        """The file system version that this replica must catch up to after losing journal records; 0 if it lost
+        none.
         """
         self._replay_journal(self.loaded)
 
     def _replay_journal(self, loaded: Loaded) -> None:
         """At startup, reapply the operations that are in the journal but not yet in the database.
 
-        Stop at a gap in the journal, and record that acknowledged writes were lost: a crash alone can only damage the
-        last record. The gap is found again at each start until the replica has caught up.
+        If a record in the middle of the journal is missing, stop there and note that this replica has lost writes.
         """
+        # A crash can damage only the last record, which was not acknowledged yet. A gap before that means that
+        # acknowledged writes were lost. The gap is found again at each start until the replica has caught up.
         state, replayed = loaded.state, Unwritten()
         try:
             batches = self._journal.batches()
@@ -120,9 +121,8 @@ class Disk:
         self._journal.lengthen()
 
     def close(self) -> None:
-        """Write the journaled changes to the database, and close both. This is optional, but speeds up the next
-        start.
-        """
+        """Flush the journaled changes to the database, then close the journal and the database."""
+        # Nothing is lost without this call, but the next start is slower because it must replay the journal.
         self._worker.close()
         if self._journaled:
             with suppress(OSError):
@@ -131,11 +131,11 @@ class Disk:
         self._database.close()
 
     def announce(self, causes: Sequence[OperationRecord]) -> None:
-        """Start writing operations to the journal before they are applied in memory, so that the two overlap.
+        """Start writing operations to the journal before they are applied in memory, if the disk is idle.
 
-        Do nothing if another disk write is in progress or queued. The caller must still pass each operation's result to
-        `put`.
+        In either case, the caller must pass each operation's result to `put` after applying the operation.
         """
+        # Starting early lets the disk write overlap with applying the operations.
         if causes and self._in_flight is None and not self._next and self._append(causes):
             self._in_flight, self._announced = Unwritten(), len(causes)
 
@@ -281,10 +281,8 @@ class Disk:
 
 
 def _run_at_low_priority(work: Callable[..., T], *arguments: object) -> T:
-    """Run `work` in a low-priority thread, and return its result.
-
-    This keeps a long database load from taking the CPU from the totemd daemon, which would then forward the token late.
-    """
+    """Run `work` in a low-priority thread, and return its result."""
+    # A long database load must not take the CPU from the totemd daemon, which would then forward the token late.
     done = Future[T]()
 
     def run() -> None:

@@ -18,16 +18,13 @@ BLOCKED_SUBMITS_MAX: Final = 8
 On some file systems, io_submit(2) is not really asynchronous.
 """
 
+# The thread takes over when asynchronous IO blocks. That may be temporary: under load even a fast disk can seem to
+# block.
 AGAIN_AFTER: Final = 16
-"""The number of disk writes done in a thread, after asynchronous IO was found to block, before it is first retried.
-
-Retrying matters because under load even a fast disk can seem to block.
-"""
+"""The initial number of disk writes to do in the fallback thread before Linux asynchronous IO is tried again."""
+# The number doubles up to this limit each time asynchronous IO turns out to block.
 AGAIN_AFTER_MAX: Final = 1 << 16
-"""The most disk writes that are done in a thread between two attempts to return to asynchronous IO.
-
-The interval doubles up to this limit each time asynchronous IO turns out to block.
-"""
+"""The maximum number of disk writes to do in the fallback thread before Linux asynchronous IO is tried again."""
 
 
 class DiskWorker:
@@ -72,9 +69,9 @@ class DiskWorker:
         """Start writing the buffer at `address` to a file with Linux asynchronous IO. Return False if that is not
         possible.
 
-        The buffer must not change until the write ends. This starts sooner than a write in a thread, which must wait
-        for the GIL.
+        The buffer must not change until the write ends.
         """
+        # Such a write starts sooner than one in a thread, which must wait for the GIL.
         if self._aio is None:
             return False
         if self._blocked_submits < BLOCKED_SUBMITS_MAX:

@@ -1,11 +1,11 @@
-"""The undo log of a replica, used to restore files to a past time. It records each entry as it was before each change.
+"""The undo log of a replica, used to restore files to a past time.
 
-The tree at a past time is the current tree with all later changes undone. Periods whose changes were not all recorded
-are marked as gaps. Times come from this node's clock. The log holds only metadata, and refers to file contents
-elsewhere in the database.
+The log records each file's metadata as it was before each change, with a timestamp from this node's clock. File
+contents are stored elsewhere in the database. The tree at a past time is the current tree with all later changes
+undone. Periods whose changes were not all recorded are marked as gaps.
 
-Older releases use the same database format but ignore the log. Changes made after a downgrade are detected later,
-because the stored `history_version` has not advanced.
+Older totemd releases can use the same database, but do not update the log. After a downgrade and a new upgrade, the
+log's version (`history_version`) is therefore behind that of the files, which reveals the gap.
 """
 
 import sqlite3
@@ -22,11 +22,9 @@ from totemd.record import record
 CLOCK: Final = "clock"
 """The reason code for a gap in the file history where the clock was set back, which makes a restore time ambiguous."""
 
+# Omitting further gaps is harmless: one is enough to show that a restore would be inexact.
 GAPS_MAX: Final = 100
-"""Maximum number of gaps (periods with unrecorded changes) that one reply about the file history lists.
-
-Omitting further gaps is harmless: one is enough to show that a restore would be inexact.
-"""
+"""Maximum number of gaps (periods with unrecorded changes) that one reply about the file history lists."""
 
 _TABLES: Final = (
     """CREATE TABLE IF NOT EXISTS history (
@@ -57,11 +55,10 @@ class Gap:
 
 @record
 class PastEntry:
-    """A record of the file history: the metadata that a file, directory or link had before a change.
+    """A record of the file history: the metadata that a file, directory or link had before a change."""
 
-    `until_version` is the version of that change. If the file's content is still the same today, `same_as` is the
-    file's current version; otherwise it is 0.
-    """
+    # `until_version` is the version of that change. If the file's content is still the same today, `same_as` is the
+    # file's current version; otherwise `same_as` is 0.
 
     number: int
     until_version: int
@@ -79,11 +76,10 @@ class PastEntry:
 
 @record
 class Page:
-    """One page of the file history, with the former state of the files that have changed since a requested time.
+    """One page of the file history, with the former state of the files that have changed since a requested time."""
 
-    `version` is a version that the file system had reached by that time. `after` is the cursor for the next page, or 0
-    on the last page.
-    """
+    # `version` is a version that the file system had reached by that time. `after` is the cursor for the next page, or
+    # 0 on the last page.
 
     entries: list[PastEntry]
     version: int
@@ -232,20 +228,20 @@ class History:
         )
 
     def _is_ambiguous(self, time_ns: int, number: int, now_ns: int) -> bool:
-        """Return whether the clock was set back, so that it is unclear which logged changes happened before `time_ns`.
-
-        `number` is the last undo log record with a timestamp up to `time_ns`. Timestamps that are out of order or in
-        the future reveal the clock change.
+        """Return whether the clock was set back, so that it is unclear which logged changes happened before
+        `time_ns`.
         """
+        # `number` is the last record with a timestamp up to `time_ns`. Timestamps that are out of order or in the
+        # future reveal the clock change.
         next_ns = self._query_int("SELECT until_ns FROM history WHERE number = ?", number + 1)
         later = "SELECT 1 FROM history WHERE number < ? AND until_ns > ? AND until_ns <= ? LIMIT 1"
         return next_ns > now_ns or self._query_int(later, number, time_ns, now_ns) > 0
 
     def contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
-        """Return the old file content for each given undo log record, or None where it is no longer kept.
+        """Return the old file content for each given undo log record, or None where the content is no longer kept.
 
-        `records` are (record number, file version) pairs. The list ends before it would exceed `bytes_max`, but always
-        includes the first content.
+        `records` are (record number, file version) pairs. The result is cut short to fit `bytes_max`, but the first
+        record is always answered.
         """
         query = "SELECT data FROM history JOIN contents ON content = digest WHERE number = ? AND version = ?"
         found: list[bytes | None] = []

@@ -26,8 +26,9 @@ OLD_MAX: Final = 1000
 OLD_PATHS: Final = 100
 """Maximum number of paths in one page of the reply when a client asks for the files as they were at a past time."""
 
+# This many fit in a message even with the longest names.
 RECORDS_MAX: Final = 1000
-"""Maximum number of file history records in one reply. This many fit in a message even with the longest names."""
+"""Maximum number of file history records in one reply to a client."""
 
 
 class HistoryRequests(Handler):

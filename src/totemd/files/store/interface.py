@@ -161,11 +161,9 @@ class Interface(LockRequests, HistoryRequests):
         return found
 
     def stat(self, given: Arguments, ident: int) -> Answer:
-        """Return an entry's metadata, without its content.
-
-        While writes are possible, the reply includes the file size limit and the free space, which saves a writer one
-        request.
-        """
+        """Return the metadata of the requested file, directory or link."""
+        # While writes are possible, the reply also has the file size limit and the free space. A client that is about
+        # to write then needs no separate request for them.
         entry, replica = self._requested_entry(given), self._store.replica
         found = self._entry_map(entry, self._path(entry))
         if replica is not None and not replica.reason:
@@ -244,11 +242,9 @@ class Interface(LockRequests, HistoryRequests):
             after = page[-1].name
 
     def copy(self, given: Arguments, ident: int) -> Answer:
-        """Return one page of a consistent snapshot of all files, as for a backup.
-
-        The client first pages through the metadata of all entries. It may then set `contents` to page through the file
-        contents of the same snapshot. In both passes, it sets `begin` to get the first page.
-        """
+        """Return one page of a consistent snapshot of all files, as for a backup."""
+        # The client first pages through the metadata of all entries. It may then set `contents` to page through the
+        # file contents of the same snapshot. In both passes, it sets `begin` to get the first page.
         contents = given["contents"]
         if given["begin"]:
             self._snapshot_index = 0
@@ -282,11 +278,12 @@ class Interface(LockRequests, HistoryRequests):
         return self._change_reply(number, outcome)
 
     def change_on_fast_path(self, given: Mapping[Any, object], answer: Callable[[Answer | FileError], None]) -> bool:
-        """Submit a client's file transaction without starting a trio task, which halves the processing time.
+        """Try to submit a privileged client's file transaction directly, without starting a trio task.
 
-        The callback `answer` receives the reply. Return False without doing anything if the client is unprivileged or
-        the submission fails. The caller then falls back to the normal handler, `change`.
+        The callback `answer` receives the reply. If the result is False, nothing was submitted, and the caller must use
+        the normal request handler.
         """
+        # Avoiding the task halves the processing time.
         if not self._caller.is_root:
             return False
 

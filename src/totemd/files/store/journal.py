@@ -1,7 +1,7 @@
-"""The write-ahead journal: one write makes a batch of operations durable before the database has them.
+"""The write-ahead journal, which makes a batch of operations durable with one write, ahead of the database.
 
-The journal consists of two files that are overwritten alternately. This avoids allocating disk space, which makes a
-write several times slower. While one file is in use, the database catches up with the other.
+The journal consists of two files that are overwritten in turn, because overwriting is several times faster than
+allocating new disk space. While one file takes new records, the changes in the other are written to the database.
 """
 
 import os
@@ -37,26 +37,21 @@ PART_BYTES: Final = 16 * 1024 * 1024
 GROWS_BYTES: Final = 1024 * 1024
 """The bytes by which a journal file is extended at a time. Extending is slow, so it is done rarely, in large steps."""
 
+# A larger record extends the file only by its own size, so that little padding is written.
 SHORT_BYTES: Final = 64 * 1024
-"""The largest journal record that also preallocates space for later records when it has to extend the journal file.
-
-A larger record extends the file only by its own size, so that little padding is written.
-"""
+"""The record size, in bytes, up to which a write that extends the journal file also preallocates extra space."""
 
 PREALLOCATE_MIN_FREE_BYTES: Final = 1 << 30
 """The minimum free disk space at which the journal files are preallocated to their full size."""
 
+# The buffer is reused because allocating one would take longer than all other preparation of a write.
 _BUFFER_BYTES: Final = 2 * 1024 * 1024
-"""The size of the reusable buffer for journal writes: one huge page on most hosts.
+"""The size of the reusable buffer for journal writes: one huge page on most hosts."""
 
-The buffer is reused because allocating one would take longer than all other preparation of a write.
-"""
-
+# Records contain users' file contents. Users do not know the database id, so they cannot craft content that would be
+# mistaken for a record when the journal is read.
 _HEADER: Final = Struct(">16sII")
-"""The header of a journal record: database id, length and checksum.
-
-Users do not know the database id, so they cannot craft file content that would be mistaken for a record.
-"""
+"""The header of a journal record: database id, length and checksum."""
 
 
 @record
@@ -155,11 +150,11 @@ class Journal:
                 offset += BLOCK_BYTES
 
     def lengthen(self) -> None:
-        """Preallocate the journal files to their full size if the disk has plenty of room. Call this before the first
-        write.
+        """Preallocate the journal files to their full size if the disk has plenty of room.
 
-        Writes that must extend a file take 50 % longer. If preallocation fails, the files grow on demand.
+        Call this before the first write.
         """
+        # Writes that must extend a file take 50 % longer. If preallocation fails, the files grow on demand.
         with suppress(OSError):
             if disk_usage(self._paths[0]).free < PREALLOCATE_MIN_FREE_BYTES:
                 return
@@ -170,10 +165,11 @@ class Journal:
                 self._sizes[number] = os.fstat(file).st_size
 
     def needs(self, settled: int) -> bool:
-        """Return whether the database must be updated before the older of the two journal files can be overwritten.
+        """Return whether the older of the two journal files holds changes that are not in the database yet.
 
         `settled` is the file system version that the database has reached.
         """
+        # Such a file must not be overwritten until the database has been updated.
         return self._last_versions[1 - self._active] >= settled
 
     def has_room(self, size: int, settled: int) -> bool:
@@ -231,7 +227,8 @@ class Journal:
         self._offset = end
 
     def close(self) -> None:
-        """Close the journal files. This is optional once the disk worker has stopped: finished writes are durable."""
+        """Close the journal files."""
+        # Once the disk worker has stopped, nothing is lost without this call: finished writes are already durable.
         for file in self._files:
             os.close(file)
 

@@ -65,8 +65,9 @@ class LockRequests(Handler):
         await self._wait_for_withdrawals(name)
         # If the session already holds the lock, it keeps it whatever becomes of this request.
         already_held = self._is_own(name)
+        # An abandoned request may still be in the wait queue, or may be granted without the client noticing.
         needs_withdrawal = False
-        """Whether the lock request must be cancelled on exit, because it may still be queued or granted unnoticed."""
+        """Whether the client's lock request must be cancelled when this method ends."""
         try:
             while True:
                 wanted = Acquire(name, self._session, given["lease_ms"], waits=trio.current_time() < deadline)
@@ -99,10 +100,9 @@ class LockRequests(Handler):
         )
 
     async def _acquire_or_renew(self, operation: Acquire | Renew, lease_ms: int, timeout_s: float) -> int:
-        """Acquire or renew a lock, and return its fencing token; 0 if the client was put in the wait queue.
-
-        The lease starts now. Where that is safe, this node renews the lock by itself, without a message to the others.
-        """
+        """Acquire or renew a lock, and return its fencing token; 0 if the client was put in the wait queue."""
+        # The lease counts from the time of this call. If `Extensions` allows it, this node renews the lock by itself,
+        # without a message to the other nodes.
         presence = self._store.presence
         if presence is None:
             return (await self._commit(operation, timeout_s))[1].token
@@ -144,10 +144,9 @@ class LockRequests(Handler):
         return token
 
     async def _confirm_grant(self, name: str, token: int) -> bool:
-        """Return whether a lock that was just granted to the client is really held, by renewing it.
-
-        The check is needed because this node sees a grant before a majority has committed it.
-        """
+        """Return whether the cluster confirms that the client holds a lock that it has just been granted."""
+        # This node sees a grant before a majority has committed it, so the grant could still be lost. A successful
+        # renewal proves that it was committed.
         try:
             await self._renew(name, token, TIMEOUT_S)
         except FileError as error:

@@ -1,7 +1,7 @@
-"""Polls the local daemon to confirm that this process is still part of a quorate cluster.
+"""Polls the local daemon to confirm that this totemd-files process is still part of a quorate cluster.
 
-While it is, it may renew its clients' locks without asking the other nodes; see docs/locks.md. The polls use a separate
-connection, because a stalled ring blocks the main one.
+With that confirmation, the process may renew its clients' locks without asking the other nodes; see docs/locks.md. The
+polls have their own connection to the daemon, because the main connection blocks while the ring is stalled.
 """
 
 from math import inf
@@ -16,10 +16,9 @@ from totemd.files.store.readiness import Readiness
 
 
 class Presence:
-    """Polls the daemon to confirm that this node may still renew its clients' locks without asking the other nodes.
+    """Polls the daemon to confirm that this node may still renew its clients' locks without asking the other nodes."""
 
-    Concurrent renewals share one poll. Each connection to the daemon gets a new instance.
-    """
+    # Concurrent renewals share one poll. Each connection to the daemon gets a new instance.
 
     def __init__(self, extensions: Extensions) -> None:
         self.extensions = extensions
@@ -29,18 +28,15 @@ class Presence:
         self._in_flight = trio.Event()
 
     async def confirm(self) -> None:
-        """Ask the daemon whether this node may still renew locks by itself, and wait until the reply is recorded.
-
-        The reply to a request that was sent before this call does not count.
-        """
+        """Ask the daemon whether this node still has quorum, and wait until the reply is recorded."""
+        # A poll that is already in flight does not count, because its reply may describe a time before this call.
         self._wanted.set()
         await self._answered.wait()
 
     async def run(self, main: Daemon, path: str | None, readiness: Readiness) -> None:
-        """Keep asking the daemon whether this node may renew locks by itself, periodically and on demand, until
-        cancelled.
+        """Poll the daemon for this node's quorum state, periodically and on demand, until cancelled.
 
-        The requests use their own connection. If it fails, `main`, the primary connection to the daemon, is ended too.
+        The polls use their own connection. If that connection fails, the primary connection `main` is closed too.
         """
         try:
             async with Daemon(path, readiness, lambda event: None, lambda: None) as connection:

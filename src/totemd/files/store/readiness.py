@@ -1,7 +1,7 @@
 """An epoll loop that runs callbacks as soon as a file descriptor is ready, without waking a trio task.
 
-Each file write causes five such events on its node. Waking a trio task for each would double the CPU cost of the write.
-`host.loop` integrates this loop with trio.
+One write to a shared file causes five epoll events on the writing node. Waking a trio task for each event would double
+the CPU cost of the write. The module `totemd.host.loop` integrates this loop with trio.
 """
 
 import select

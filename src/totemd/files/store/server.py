@@ -84,10 +84,9 @@ class Server:
         self._sessions = count(1)
         self._connections: Counter[int] = Counter()
         """The number of connections, by uid."""
+        # It keeps such users from starving replication with many reads.
         self._read_lock = trio.Lock()
-        """The lock that lets only one read request of unprivileged users run at a time, so they cannot starve
-        replication.
-        """
+        """The lock that lets only one read request of unprivileged users run at a time."""
         self._changes = trio.Semaphore(CHANGES_MAX)
 
     async def run(self) -> None:

@@ -1,8 +1,9 @@
-"""Change counters ("stamps") in shared memory, which let the FUSE mount validate its cache without asking totemd-files.
+"""Change counters ("stamps") in shared memory, with which the FUSE mount checks whether its cache is current.
 
-The first 64-bit word counts all changes. Each file's id maps to one of the other words, which is set to that count
-whenever the file changes. totemd-files updates the words before it acknowledges a change, so cached metadata is current
-as long as its word has not increased.
+The memory holds a global 64-bit change counter, followed by an array of slots. Each file's id maps to one slot. When a
+file changes, totemd-files increments the counter and copies it to the file's slot, before it acknowledges the change. A
+file's cached metadata is therefore current as long as its slot has not increased, and the mount need not send a
+request.
 """
 
 import mmap
@@ -19,11 +20,9 @@ FILE_NAME: Final = "files.stamps"
 The file is in the same directory as the totemd-files socket.
 """
 
+# A file's counter is chosen by its id modulo this number. A prime spreads evenly spaced ids over all counters.
 SLOTS: Final = 65521
-"""The number of shared-memory counters that tell the FUSE mount which files have changed.
-
-A file's counter is chosen by its id modulo this number. A prime spreads evenly spaced ids over all counters.
-"""
+"""The number of shared-memory counters that tell the FUSE mount which files have changed."""
 
 _BYTES: Final = 8 * (1 + SLOTS)
 

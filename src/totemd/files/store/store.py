@@ -71,10 +71,9 @@ class FileStore:
         """The number of malformed messages received from other replicas."""
         self.nodes: dict[int, str] = {}
         """Node names, by node id."""
+        # Status output prefers these to the possibly outdated names in the replicated list of replicas.
         self.listed_names: dict[int, str] = {}
-        """The node names in the current nodelist, by node id. Status output prefers them to names saved with the
-        replicas.
-        """
+        """The node names in the current nodelist, by node id."""
         self.nodeid = 0
         self._clock: Callable[[], float] = trio.current_time
         self._socket = socket
@@ -96,9 +95,9 @@ class FileStore:
         self.replica: Replica | None = None
         """The replication state machine; None until the daemon has reported this node's id."""
         self.presence: Presence | None = None
-        """The poller that asks the daemon whether this node may renew locks without asking the other nodes.
+        """The poller that checks this node's quorum with the daemon, so that locks can be renewed locally.
 
-        None while the daemon is not connected, or if it is too old to support such polls.
+        None if the daemon is disconnected or too old to answer such polls.
         """
 
     # Clients

@@ -8,12 +8,10 @@ from totemd.files.core.entry import Entry
 from totemd.files.store.change_times import ChangeTimes
 from totemd.record import record
 
+# If the disk is stuck and the limit is exceeded, the oldest versions are dropped. The single largest transaction does
+# not count towards the limit.
 REPLACED_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Memory limit in bytes for older file versions that wait to be written to the file history on disk.
-
-If a stuck disk makes them exceed it, the oldest are dropped. The single largest transaction does not count towards the
-limit.
-"""
+"""Memory limit in bytes for older file versions that wait to be written to the file history on disk."""
 
 OLD_COST_BYTES: Final = 200
 """The estimated overhead in bytes of keeping one older file version. Size limits count it on top of the content."""
@@ -32,7 +30,7 @@ class Applied:
     replaced: tuple[tuple[str, Entry], ...]
     previous: tuple[tuple[int, Entry | None], ...]
     is_late: bool
-    """Whether this replica got the change late, while catching up, so that its local timestamp is not the true time."""
+    """Whether this replica received the change only while catching up, so that the recorded time is too late."""
     cost_bytes: int
 
 

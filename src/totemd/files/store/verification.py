@@ -1,8 +1,8 @@
 """Verifies that all replicas of the shared files are identical, in memory and on disk.
 
-The requesting node acquires a special cluster lock. On seeing that, all replicas check their data at the same point in
-the total order, and publish their results. Corruption in memory is repaired from disk and vice versa; checksums
-computed at write time tell which copy is correct.
+A node starts a verification by acquiring a reserved cluster lock. All replicas see that lock granted at the same point
+in the total order, check their data as of that point, and publish their results. Corruption in memory is repaired from
+disk and vice versa. Checksums computed at write time tell which copy is correct.
 """
 
 from collections.abc import Iterator, Sequence
@@ -41,8 +41,9 @@ class Finding:
     and disk are now correct.
     """
 
+    # The id is the fencing token of the cluster lock that was taken to start the verification.
     token: int
-    """The id of the verification run. It is the fencing token of the cluster lock that was taken to start the run."""
+    """The id of the verification that this result belongs to."""
     version: int
     digest: bytes
     problem: str
@@ -79,11 +80,9 @@ class Verification:
         store.followers.append(self._follow)
 
     def _follow(self, changes: Stored) -> None:
-        """Snapshot the replica for checking if `changes` shows that some node has started a verification.
-
-        The start signal is the grant of a special cluster lock, so all replicas take their snapshots at the same
-        version.
-        """
+        """Snapshot the replica for checking if `changes` shows that some node has started a verification."""
+        # The start signal is the grant of a reserved cluster lock. All replicas apply that grant at the same version,
+        # so their snapshots are comparable.
         state = self._store.state
         lock = state.locks.get(LOCK) if STORED + LOCK in changes.items else None
         if lock is not None and lock.token != self._finding.token:

@@ -15,12 +15,10 @@ EVENTS_MAX: Final = 4096
 missed.
 """
 
+# Counted as the transaction's file operations times the number of watchers. Sending more would block the server for too
+# long, so each watcher instead gets one event that tells it to reread its files.
 NOTIFICATIONS_MAX: Final = 50_000
-"""Maximum number of notifications for one transaction, counted as its file operations times the number of watchers.
-
-Sending more would block the server for too long, so each watcher instead gets one event that tells it to reread its
-files.
-"""
+"""Maximum number of file change notifications that one transaction may cause, for all watching clients together."""
 
 Names = tuple[str, ...]
 
@@ -30,11 +28,9 @@ class EventPath:
     """The path of a changed file, with the permissions that its parent directories had when it changed."""
 
     names: Names
+    # A parent is gone if the same transaction removed it. That removal has its own event.
     above: tuple[Rights, ...] | None
-    """The permissions of each parent directory of the changed path, from the root down.
-
-    None if the same transaction removed one of these directories. That removal has its own event.
-    """
+    """The permissions of each parent directory of the changed path, from the root down; None if a parent is gone."""
 
 
 @record
@@ -71,10 +67,8 @@ class Watcher:
             self._send_if_visible(place, event.version, "all")
 
     def _send_if_visible(self, place: EventPath, version: int, what: str) -> None:
-        """Notify the client of a change at the path `place`, provided that the client's user may see that path.
-
-        The change is sent only if it is at, below or above the watched path.
-        """
+        """Notify the client of a change at the path `place`, if it affects the watched path and the user may see it."""
+        # A change affects the watched path if it is at that path, below it, or at one of its parent directories.
         if self._sees(place) or (self._is_ancestor(place) and self._has_permission(place)):
             self._send(version, what, max(place.names, self._path, key=len))
 
