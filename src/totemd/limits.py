@@ -74,11 +74,10 @@ FRAME_SIZE_MAX = MESSAGE_SIZE_MAX + 65536
 FILES_STEPS_MAX = 1000
 """Maximum number of operations in one transaction on the replicated file system."""
 
+# The kernel doubles this value. A large file can then pass in a single write, which saves wakeups of the sending and
+# the receiving process.
 FILES_BUFFER_BYTES = MESSAGE_SIZE_MAX // 2
-"""The buffer size requested for the replicated file system's sockets, in bytes; the kernel doubles it.
-
-It lets a large file pass in a single write, which saves wakeups of both processes.
-"""
+"""The buffer size requested for the replicated file system's sockets, in bytes."""
 
 CLIENT_BACKLOG_BYTES_MAX = 32 * 1024 * 1024
 """Maximum number of bytes queued for a client that has stopped reading. Beyond that, it is disconnected and told
@@ -88,11 +87,9 @@ why.
 CLIENT_SILENCE_MAX_S = 30.0
 """Time without reading after which a client counts as stalled: far longer than any pause of a working client."""
 
+# A last resort: clients that merely send faster than they read are throttled long before.
 CLIENTS_BACKLOG_BYTES_MAX = 1024 * 1024 * 1024
-"""Maximum number of bytes queued for all clients together. Beyond that, the client with the most is disconnected.
-
-This is a last resort: clients that merely send faster than they read are throttled long before.
-"""
+"""Maximum bytes queued for all clients together, beyond which the client with the longest queue is disconnected."""
 
 QB_UNREAD_BYTES = 16 * 1024 * 1024
 """Number of unread bytes queued for a libqb client above which the client is throttled to send no faster than it
@@ -159,11 +156,9 @@ VOTES_MAX = 0x7FFFFFFF
 TICKET_TTL_MAX_S = 7 * 86400
 """Maximum lifetime of a join ticket in seconds. While it is valid, a ticket gives as much access as the cluster key."""
 
+# Every node stores all nodes' logs, and they must fit into one state file even in the largest ring.
 HISTORY_BYTES_PER_NODE_MAX = 40 * 1024
-"""Maximum size in bytes of one node's log of cluster events: enough for a few hundred events.
-
-Every node stores all nodes' logs, and they must fit into one state file even in the largest ring.
-"""
+"""Maximum size in bytes of one node's log of cluster events: enough for a few hundred events."""
 
 HISTORY_EVENT_BYTES_MAX = 12 * 1024
 """Maximum size in bytes of one entry in the log of cluster events. It leaves room to list hundreds of nodes."""

@@ -44,9 +44,8 @@ else:
     def replace(one, **changes):
         """Return a copy of record `one` with the fields in `changes` replaced. The record must have more than one
         field.
-
-        This takes a third of the time of `dataclasses.replace`.
         """
+        # Three times as fast as `dataclasses.replace`.
         kind = one.__class__
         made = list(kind._record_values(one))
         for name, value in changes.items():

@@ -25,11 +25,9 @@ __all__ = ["RING_SEQ_MARGIN", "RING_SEQ_MAX", "Core", "Random", "State"]
 Random: TypeAlias = Callable[[], float]
 """A source of random numbers in [0, 1). Like time, randomness is injected by the caller."""
 
+# That happens when the token of an idle ring is lent directly to a node that wants to send.
 LOAN_RETRANSMITS: Final = 10
-"""Divisor that derives the retransmit interval of a lent token from the normal token retransmit timeout.
-
-A lent token is one that is sent out of ring order, directly to a node that wants to send.
-"""
+"""The factor by which the token retransmit timeout is divided when the token is sent out of ring order."""
 LOAN_ANSWER_S: Final = 0.05
 """Maximum wait for evidence that a token lent to another node has arrived, before it is retransmitted."""
 
@@ -109,14 +107,12 @@ class Core:
             self.loopback.append(data)
 
     def unicast(self, nodeid: NodeId, data: bytes) -> None:
-        """Send a packet to one node.
-
-        A token for this node itself bypasses the network. It still waits for a pending disk write of the ring sequence
-        number, so that the number cannot be reused after a crash.
-        """
+        """Send a packet to one node, which may be this node itself."""
         if nodeid != self.me:
             self.emit(Unicast(nodeid, data))
         elif self.membership.storing:
+            # A token to this node bypasses the network. Like any packet, it must wait until the ring sequence number is
+            # on disk, or the number could be reused after a crash.
             self.membership.withhold_token(data)
         else:
             self.loopback.append(data)

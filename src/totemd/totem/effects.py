@@ -27,11 +27,12 @@ class Unicast:
 
 @record
 class PersistRingSeq:
-    """A request to replace the ring sequence number on disk with `seq`.
+    """A request to write ring sequence number `seq` to disk.
 
-    Later IO requests must wait for the write, unless `ahead` is set, which allows a background write. A handler that
-    cannot write immediately returns True. It calls `Ring.effects_performed` once it has finished the write and the
-    requests that waited.
+    Later IO requests must wait for the write, unless `ahead` is set.
+
+    The `emit` callback may defer the write by returning True. In that case, call `Ring.effects_performed` after
+    performing the write and the requests queued behind it.
     """
 
     seq: int

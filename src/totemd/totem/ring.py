@@ -224,10 +224,8 @@ class Ring:
 
     @property
     def corosync_may_be_recovering(self) -> bool:
-        """Whether members that run corosync may currently be in RECOVERY.
-
-        corosync crashes if a join or leave interrupts its recovery and the abandoned ring's token then reaches it.
-        """
+        """Whether members that run corosync may currently be in RECOVERY, when a join or leave could crash them."""
+        # corosync crashes if a join or leave interrupts its recovery and the abandoned ring's token then reaches it.
         core = self._core
         forming = core.membership.state in (State.COMMIT, State.RECOVERY) or (
             core.membership.state is State.OPERATIONAL and not core.membership.settled
@@ -249,17 +247,17 @@ class Ring:
             self._run_loopback()
 
     def renounce_grants(self, now: float) -> None:
-        """Stop counting the other members' votes and tell them, so that they need not wait for this node's quorum lease
-        to expire. Used when the ring is about to continue without this node."""
+        """Stop counting the other members' votes and notify them, because this node is about to be removed."""
+        # The others can then form their ring without waiting for this node's quorum leases to expire.
         core = self._core
         core.now = now
         if not core.membership.has_left:
             heartbeats.renounce_all(core)
 
     def note_release(self, join: Join, now: float) -> None:
-        """Handle a join or leave message from a node that is not allowed in the ring.
+        """Cancel the quorum lease granted to a node, if its join or leave message shows that it gave the lease up.
 
-        The message is used only to end the sender's quorum lease early, if it shows that the sender has given that up.
+        Call this instead of `receive` for senders that are not allowed in the ring.
         """
         core = self._core
         core.now = now
@@ -267,16 +265,15 @@ class Ring:
             gather.note_release(core, join)
 
     def set_watchdog_nodes(self, nodes: Collection[NodeId]) -> None:
-        """Set the nodes that are fenced by a watchdog. To keep fencing safe, fast crash detection is disabled for
-        them.
-        """
+        """Tell the failure detector which nodes are fenced by a watchdog."""
+        # Fast crash detection is disabled for these nodes, because peers assume that fencing is complete a fixed time
+        # after the eviction.
         self._core.detector.set_watchdog_nodes(nodes)
         if not self._core.membership.has_left:
             last_will.renew_will(self._core)
 
     def reissue_last_will(self) -> None:
-        """Emit the last will (the leave sent if the daemon crashes) once more, so that it is encrypted with the current
-        key."""
+        """Reissue the prepared leave message that is sent if this daemon crashes, so that it uses the current key."""
         if self._core.membership.will is not None:
             self._core.emit(self._core.membership.will)
 
@@ -325,18 +322,18 @@ class Ring:
             grants.report(core)
 
     def assume_previous_grants(self, bound_s: float, now: float) -> None:
-        """After a restart, assume that every node still holds a quorum lease granted by this daemon's previous run.
+        """Assume, after a restart, that all peers still hold quorum leases that this node granted before the restart.
 
-        The expiry time is derived from `bound_s`: that run's longest failure timeout, including any planned pause.
+        `bound_s` determines when those leases expire. It is the longest failure timeout in use before the restart, plus
+        the length of any `totemctl pause`.
         """
         self._core.now = now
         grants.assume_previous_grants(self._core, bound_s)
 
     def needed_bound_s(self, now: float) -> float:
-        """Return the maximum quorum lease duration to record on disk, so that a restarted daemon can wait for old
-        leases to expire.
+        """Return the limit on this node's quorum lease durations that must be stored on disk, in seconds.
 
-        The value is the failure timeout plus any planned pause.
+        After a restart, pass the stored value to `assume_previous_grants`.
         """
         self._core.now = now
         return grants.needed_bound_s(self._core)
@@ -372,8 +369,9 @@ class Ring:
         self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 
     def effects_performed(self, now: float) -> None:
-        """Resume the protocol once the caller has written the ring number to disk and sent the packets that waited
-        for that.
+        """Resume the protocol after a deferred disk write of the ring sequence number.
+
+        The caller must first send the packets that were queued behind the write.
         """
         core = self._core
         core.now = now

@@ -14,11 +14,9 @@ from totemd.wire.nodelists import SERVICE_NODELISTS
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 _SERVICE: Final = 1 << 16
+# Not the cfg service's id: corosync logs unknown cfg messages, but silently ignores unknown services.
 RELOAD_RESULT_SERVICE: Final = SERVICE_NODELISTS
-"""The service id of messages that report the result of a configuration reload.
-
-It differs from the cfg service's id because corosync logs unknown cfg messages, but silently ignores unknown services.
-"""
+"""The service id of messages that report the result of a configuration reload."""
 RELOAD_RESULT_FUNCTION: Final = 1
 RELOAD_ERROR_MAX: Final = 1000
 """Maximum length in bytes of the reason why a reload was rejected."""
@@ -101,7 +99,9 @@ def encode_kill_node(kill: KillNode) -> bytes:
 def decode_kill_node(data: bytes) -> KillNode:
     """Decode a kill request, replacing invalid UTF-8 in the reason. Raise BadPacket if it is malformed."""
     if len(data) < _KILL_NODE.size:
-        raise BadPacket("cfg kill truncated", f"{len(data)} bytes, expected at least {_KILL_NODE.size}")
+        raise BadPacket(
+            "cfg kill truncated", f"a request to kill a node has {len(data)} bytes, expected at least {_KILL_NODE.size}"
+        )
     _, _, nodeid, length, reason = _KILL_NODE.unpack_from(data)
     if length > KILL_REASON_MAX + 1:
         raise BadPacket("cfg kill reason too long", f"{length} bytes, expected at most {KILL_REASON_MAX + 1}")
@@ -116,7 +116,9 @@ def encode_shutdown() -> bytes:
 def decode_shutdown(data: bytes) -> None:
     """Check a shutdown message, which consists only of its header. Raise BadPacket if it is truncated."""
     if len(data) < _HEADER.size:
-        raise BadPacket("cfg shutdown truncated", f"{len(data)} bytes, expected at least {_HEADER.size}")
+        raise BadPacket(
+            "cfg shutdown truncated", f"a shutdown notice has {len(data)} bytes, expected at least {_HEADER.size}"
+        )
 
 
 def _decode_source(data: bytes) -> tuple[NodeId, int]:
@@ -154,7 +156,10 @@ def encode_crypto_reconfig(reconfig: CryptoReconfig) -> bytes:
 def decode_crypto_reconfig(data: bytes) -> CryptoReconfig:
     """Decode one phase of a key rotation. Raise BadPacket if it is malformed."""
     if len(data) < _CRYPTO.size:
-        raise BadPacket("cfg crypto reconfig truncated", f"{len(data)} bytes, expected at least {_CRYPTO.size}")
+        raise BadPacket(
+            "cfg crypto reconfig truncated",
+            f"a key rotation message has {len(data)} bytes, expected at least {_CRYPTO.size}",
+        )
     _, _, phase, mark = _CRYPTO.unpack_from(data)
     return CryptoReconfig(phase, mark)
 
@@ -173,13 +178,16 @@ def decode_reload_result(data: bytes) -> ReloadResult:
     """Decode a reload result, replacing invalid UTF-8 in the error text. Raise BadPacket if it is malformed."""
     if len(data) < SERVICE_HEADER_SIZE + _RESULT.size:
         raise BadPacket(
-            "reload result truncated", f"{len(data)} bytes, expected at least {SERVICE_HEADER_SIZE + _RESULT.size}"
+            "reload result truncated",
+            f"a peer's reply to a configuration reload has {len(data)} bytes, "
+            f"expected at least {SERVICE_HEADER_SIZE + _RESULT.size}",
         )
     asker, cookie, length, refused = _RESULT.unpack_from(data, SERVICE_HEADER_SIZE)
     text = data[SERVICE_HEADER_SIZE + _RESULT.size :]
     if length > RELOAD_ERROR_MAX or len(text) < length:
         raise BadPacket(
             "reload result truncated",
-            f"the error text is declared as {length} bytes (limit {RELOAD_ERROR_MAX}), and {len(text)} are present",
+            f"a peer's reply to a configuration reload declares an error text of {length} bytes, "
+            f"expected at most {min(RELOAD_ERROR_MAX, len(text))}",
         )
     return ReloadResult(asker, cookie, text[:length].decode("utf-8", "replace") if refused else None)

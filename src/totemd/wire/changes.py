@@ -58,11 +58,11 @@ class ChangesFunction(IntEnum):
 class State:
     """A node's report of its committed and pending configuration changes, sent during service synchronization.
 
-    `version` and `ident` identify its last committed change, and `digest` is a hash of the resulting settings.
-    `highest` is the highest version that it has ever accepted.
-
-    The `accepted_` fields describe a proposed change that it has accepted but not committed, and the ring in which that
-    was proposed. `accepted_seq` is 0 if there is none. `accepted_ident` is all zeros for a no-op proposal.
+    - `version`, `ident`: the node's last committed change.
+    - `digest`: a hash of the settings after that change.
+    - `highest`: the highest version that the node has ever accepted.
+    - `accepted_*`: the proposal that the node has stored but not committed, and the ring in which it was made.
+      `accepted_seq` is 0 if there is none. `accepted_ident` is all zeros if the proposal changes nothing.
     """
 
     ring: RingId
@@ -135,7 +135,9 @@ class Commit:
 
 @record
 class Withdraw:
-    """The notice that the proposed configuration change `number` has failed. A no-op proposal then supersedes it."""
+    """The notice that the proposed configuration change `number` has failed and is withdrawn."""
+
+    # A no-op proposal then supersedes the failed one.
 
     ring: RingId
     number: int
@@ -290,7 +292,8 @@ def _decode_state(reader: "_Reader") -> State:
     if count > PROCESSOR_COUNT_MAX:
         raise BadPacket(
             "changes members",
-            f"a configuration replication message lists {count} members, expected at most {PROCESSOR_COUNT_MAX}",
+            f"a configuration replication message lists too many members: {count}, "
+            f"expected at most {PROCESSOR_COUNT_MAX}",
         )
     members = reader.take(Struct(f"<{count}I"))
     accepted_seq, number, accepted_version, accepted_ident = accepted
@@ -325,8 +328,8 @@ class _Reader:
         if size > size_max or len(data) < size:
             raise BadPacket(
                 "changes message truncated",
-                f"a field of a configuration replication message is declared as {size} bytes "
-                f"(limit {size_max}), and {len(data)} are present",
+                f"a configuration replication message declares a field of {size} bytes, "
+                f"but has room for at most {min(size_max, len(data))}",
             )
         return bytes(data)
 

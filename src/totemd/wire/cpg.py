@@ -146,7 +146,10 @@ def _encode_proc_change(function: int, change: ProcChange) -> bytes:
 
 def _decode_proc_change(data: bytes) -> ProcChange:
     if len(data) < _PROC_CHANGE.size:
-        raise BadPacket("cpg process change truncated", f"{len(data)} bytes, expected at least {_PROC_CHANGE.size}")
+        raise BadPacket(
+            "cpg process change truncated",
+            f"a group join or leave message has {len(data)} bytes, expected at least {_PROC_CHANGE.size}",
+        )
     _, _, length, name, pid, reason = _PROC_CHANGE.unpack_from(data)
     return ProcChange(_name(length, name), pid, reason)
 
@@ -216,7 +219,10 @@ def decode_down_list(data: bytes) -> DownList:
 def decode_down_list_old(data: bytes) -> None:
     """Check a down list from corosync before 3.0, whose content is unused. Raise BadPacket if it is truncated."""
     if len(data) < _DOWN_LIST_OLD_SIZE:
-        raise BadPacket("cpg old down list truncated", f"{len(data)} bytes, expected at least {_DOWN_LIST_OLD_SIZE}")
+        raise BadPacket(
+            "cpg old down list truncated",
+            f"an old-format list of departed nodes has {len(data)} bytes, expected at least {_DOWN_LIST_OLD_SIZE}",
+        )
 
 
 def encode_mcast(message: Mcast) -> bytes:
@@ -292,7 +298,10 @@ def encode_partial_mcast(message: PartialMcast) -> bytes:
 def decode_partial_mcast(data: bytes) -> PartialMcast:
     """Decode a fragment of a client's message. Raise BadPacket if it is malformed."""
     if len(data) < PARTIAL_MCAST_OVERHEAD:
-        raise BadPacket("cpg partial mcast truncated", f"{len(data)} bytes, expected at least {PARTIAL_MCAST_OVERHEAD}")
+        raise BadPacket(
+            "cpg partial mcast truncated",
+            f"a message fragment has {len(data)} bytes, expected at least {PARTIAL_MCAST_OVERHEAD}",
+        )
     _, _, length, name, total, size, pid, kind, nodeid, cookie = _PARTIAL.unpack_from(data)
     end = PARTIAL_MCAST_OVERHEAD + size
     if end > len(data):

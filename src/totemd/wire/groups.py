@@ -59,7 +59,10 @@ def decode_group_packet(payload: bytes) -> GroupPacket:
     """Decode the payload of an mcast. Raise BadPacket unless the piece lengths add up to exactly its size."""
     size = len(payload)
     if size < GROUP_PACKET_HEADER_SIZE:
-        raise BadPacket("group packet truncated", f"{size} bytes, expected at least {GROUP_PACKET_HEADER_SIZE}")
+        raise BadPacket(
+            "group packet truncated",
+            f"the payload of a multicast has {size} bytes, expected at least {GROUP_PACKET_HEADER_SIZE}",
+        )
     _, _, fragmented, continuation, count = _HEADER.unpack_from(payload)
     start = GROUP_PACKET_HEADER_SIZE + PIECE_OVERHEAD * count
     if size < start:
@@ -104,9 +107,10 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
 
 
 def continued_as(payload: bytes, continuation: int) -> int:
-    """Return the fragment number of a packet that holds only the expected middle fragment of a message; otherwise 0.
+    """Return a packet's fragment number if the packet holds only the next middle fragment of a message; otherwise 0.
 
-    `continuation` is the fragment number of the sender's previous packet. The data starts at offset PART_OVERHEAD.
+    Pass the fragment number of the sender's previous packet as `continuation`. The fragment's data starts at offset
+    PART_OVERHEAD.
     """
     size = len(payload) - PART_OVERHEAD
     # Compiled code reads single bytes without allocating an object.
@@ -148,7 +152,9 @@ def decode_group_message(message: bytes) -> tuple[tuple[bytes, ...], bytes]:
     """Split a message into its destination groups and its body. Raise BadPacket if the group header is malformed."""
     size = len(message)
     if size < _U16.size:
-        raise BadPacket("group header truncated", f"{size} bytes, expected at least {_U16.size}")
+        raise BadPacket(
+            "group header truncated", f"a multicast message has {size} bytes, expected at least {_U16.size}"
+        )
     (count,) = _U16.unpack_from(message)
     if not 1 <= count <= GROUP_NAMES_MAX:
         raise BadPacket(

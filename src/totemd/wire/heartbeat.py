@@ -47,9 +47,7 @@ GONE: Final = 16
 HOST_ANSWERS: Final = 32
 """Flag in a heartbeat's report on a peer: the peer's daemon does not respond, but its host answers pings."""
 REFUSES: Final = 64
-"""Flag in a heartbeat's report on a quarantined peer: it tells that peer that the sender's ring will not readmit it
-yet.
-"""
+"""Heartbeat flag that tells a quarantined peer that the sender's ring will not readmit it yet."""
 
 
 class Condition(IntEnum):
@@ -71,10 +69,9 @@ class Condition(IntEnum):
 
 
 class PeerReport(NamedTuple):
-    """The part of a heartbeat that describes the sender's link from one peer.
+    """The part of a heartbeat that describes how well the sender receives packets from one peer."""
 
-    It is a named tuple for speed: a 32-node cluster decodes 30 000 of these per heartbeat interval.
-    """
+    # A named tuple for speed: a 32-node cluster decodes 30 000 of these per heartbeat interval.
 
     nodeid: NodeId
     echo: int
@@ -164,9 +161,8 @@ def unpack_probe(sender: NodeId, body: bytes) -> Probe:
 
 @lru_cache(maxsize=4)
 def _incompressible(size: int) -> bytes:
-    """Return `size` pseudo-random bytes, as padding that cannot be compressed. hashlib is avoided because it loads
-    OpenSSL.
-    """
+    """Return `size` pseudo-random bytes, as padding that cannot be compressed."""
+    # hashlib is avoided because importing it loads OpenSSL.
     state, padding = 1, bytearray()
     for _ in range(size):
         state = (state * 1664525 + 1013904223) & 0xFFFFFFFF

@@ -14,8 +14,9 @@ from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.record import record
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
+# Reload results, pause announcements and readmit requests share this id.
 SERVICE_NODELISTS: Final = 33
-"""The service id of nodelist announcements. Reload results, pause announcements and readmit requests use it too."""
+"""The service id of the messages in which nodes announce their nodelists."""
 STATEMENT_FUNCTION: Final = 0
 
 FORMAT: Final = 1
@@ -52,10 +53,9 @@ def stated_node(nodeid: NodeId, votes: int, address: str) -> StatedNode:
 
 @record
 class Nodelist:
-    """A nodelist that a node advertises to its peers.
+    """A nodelist that a node advertises to its peers: either its own, or one adopted from other nodes.
 
-    `digest` is a hash of the nodelist and quorum options in the sender's configuration file. That holds even if the
-    sender advertises a list that it has adopted from other nodes.
+    `digest` is always the hash of the nodelist and quorum options in the sender's own configuration file.
     """
 
     transport: int
@@ -86,9 +86,8 @@ class Nodelist:
 
 
 def fnv1a(data: bytes) -> bytes:
-    """Return the 64-bit FNV-1a hash of `data`, little-endian. A cryptographic hash is not needed, and would load
-    OpenSSL.
-    """
+    """Return the 64-bit FNV-1a hash of `data`, little-endian."""
+    # A cryptographic hash is not needed, and importing hashlib would load OpenSSL.
     value = 0xCBF29CE484222325
     for byte in data:
         value = (value ^ byte) * 0x100000001B3 & 0xFFFFFFFFFFFFFFFF
@@ -122,17 +121,25 @@ def decode_nodelist(data: bytes) -> Nodelist:
         )
     _, flags, transport, count, ring, version, digest = _HEAD.unpack_from(data)
     if not 1 <= count <= PROCESSOR_COUNT_MAX:
-        raise BadPacket("nodelist too long", f"{count} nodes, expected 1 to {PROCESSOR_COUNT_MAX}")
+        raise BadPacket(
+            "nodelist too long", f"a peer's nodelist has {count} nodes, expected 1 to {PROCESSOR_COUNT_MAX}"
+        )
     nodes: list[StatedNode] = []
     at = _HEAD.size
     for _ in range(count):
         if len(data) <= at + _NODE.size:
-            raise BadPacket("nodelist truncated", f"{len(data)} bytes do not hold the {count} declared node entries")
+            raise BadPacket(
+                "nodelist truncated",
+                f"a peer's nodelist of {len(data)} bytes does not contain the {count} nodes that it declares",
+            )
         nodeid, votes = _NODE.unpack_from(data, at)
         at += _NODE.size + 1
         end = at + _SIZES.get(data[at - 1], 0)
         if end == at or len(data) < end:
-            raise BadPacket("nodelist truncated", f"{len(data)} bytes do not hold the {count} declared node entries")
+            raise BadPacket(
+                "nodelist truncated",
+                f"a peer's nodelist of {len(data)} bytes does not contain the {count} nodes that it declares",
+            )
         if nodeid <= (nodes[-1].nodeid if nodes else 0):
             raise BadPacket(
                 "nodelist not ascending",

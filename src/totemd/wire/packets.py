@@ -77,16 +77,12 @@ FEATURES_MAGIC: Final = 0x3A746F74
 """The magic number ("tot:") that starts the list of supported features that totemd appends to a join message."""
 FEATURES_VERSION: Final = 1
 FEATURE_DIRECT_TOKEN: Final = 1
+# The decoder clears this bit, so decoded packets do not show it.
 FEATURE_NODELIST: Final = 2
-"""Feature bit that marks a join or merge detect packet as having the sender's nodelist appended.
-
-The decoder consumes this bit, so decoded packets do not show it.
-"""
+"""Feature bit that marks a join or merge detect packet as having the sender's nodelist appended."""
+# The data precedes any appended nodelist. The decoder clears this bit, so decoded packets do not show it.
 FEATURE_HEARING: Final = 4
-"""Feature bit that marks a join or merge detect packet as carrying data on which nodes can reach each other.
-
-The data precedes any appended nodelist. The decoder consumes this bit, so decoded packets do not show it.
-"""
+"""Feature bit that marks a join or merge detect packet as carrying data on which nodes can reach each other."""
 FEATURE_LAST_WILL: Final = 8
 """Feature bit in a leave message: the daemon has crashed, and a helper process sent the message on its behalf."""
 FEATURE_HISTORY: Final = 16
@@ -116,9 +112,7 @@ JOIN_FLAGS: Final = 31
 LEASES_MAGIC: Final = b"tot;"
 """The magic bytes that start the list of the members' failure timeouts, which totemd appends to a commit token."""
 LEASE_WITHHELD: Final = 1 << 31
-"""Flag on a member in the commit token: its vote does not count yet, being still promised to a node outside the new
-ring.
-"""
+"""Commit token flag: this member's vote does not count yet, because a node outside the ring may still count it."""
 
 DIRECT_LAP: Final = 0x0D12EC70
 """A magic value for the token's target_nodeid field: the representative will hold the token after this rotation."""
@@ -202,10 +196,9 @@ class Join:
     """The sender's encoded nodelist; empty if it is not included."""
     hearing: bytes = b""
     """The reachability table that older versions append (`wire.hearing`); it is not used."""
+    # The lists are then no longer the sender's own, so the join does not count for consensus.
     clipped: bool = False
-    """Whether this node removed disallowed nodes from the received join's lists. Such a join does not count for
-    consensus.
-    """
+    """Whether this node has removed nodes that are not allowed in the ring from this received join."""
     flags: int = 0
     """The bit mask of totemd's join flags (the JOIN_* constants); 0 if the sender announces no totemd extensions."""
 
@@ -244,11 +237,9 @@ class CommitToken:
     memb_index: int
     members: tuple[NodeId, ...]
     entries: tuple[CommitEntry, ...]
+    # The top bit of an entry is the flag LEASE_WITHHELD.
     leases: tuple[int, ...] = ()
-    """Each member's failure timeout in ms; 0 until filled in. Empty if any member does not use quorum leases.
-
-    The top bit marks a member whose vote is still promised to a node outside the new ring.
-    """
+    """Each member's failure timeout in ms; 0 until filled in. Empty if any member does not use quorum leases."""
 
 
 @record
@@ -267,9 +258,7 @@ class TokenAsk:
 
 
 class Lap(IntEnum):
-    """A member's request, when it returns a borrowed token, for what follows: no rotation, one, or continuous
-    rotation.
-    """
+    """How the token should rotate after a member that borrowed it gives it back: not at all, once, or continuously."""
 
     NONE = 0
     ONE = 1
@@ -298,9 +287,9 @@ class TokenLoan:
 
 @record
 class TokenTaken:
-    """The acknowledgement of a token that was passed directly, out of ring order. It is sent only if that token is
-    repeated.
-    """
+    """The acknowledgement of a token that was passed directly to a node, out of ring order."""
+
+    # Sent only in reply to a retransmission of that token.
 
     sender: NodeId
     ring: RingId
@@ -432,10 +421,10 @@ _TOKEN_FIELDS: Final = Struct("<5xIIIIIIIQIIii")
 
 
 def unpack_plain_token(data: bytes) -> tuple[int, int, int, int, int, NodeId, NodeId, int, int, int, int, int]:
-    """Decode a token without retransmit requests into a tuple of its fields. The caller must have checked its type and
-    size.
+    """Decode a token without retransmit requests into a tuple of its fields, in wire order.
 
-    The fields are in wire order. The ring id takes two (rep, seq), and the last is the number of retransmit requests.
+    The caller must have checked the packet's type and size. The ring id appears as two items, rep and seq. The tuple
+    ends with the length of the retransmit list.
     """
     return _TOKEN_FIELDS.unpack(data)
 
@@ -527,7 +516,11 @@ def _decode_join(data: bytes) -> Join:
         raise BadPacket("join truncated", f"{len(data)} bytes, expected at least {_JOIN.size}")
     (_, _, _, flags, sender, _, system_from, procs, failed, ring_seq) = _JOIN.unpack_from(data)
     if procs > PROCESSOR_COUNT_MAX or failed > PROCESSOR_COUNT_MAX:
-        raise BadPacket("join lists too long", f"{procs} known and {failed} failed nodes, limit {PROCESSOR_COUNT_MAX}")
+        raise BadPacket(
+            "join lists too long",
+            f"a join message lists {procs} known and {failed} failed nodes, "
+            f"expected at most {PROCESSOR_COUNT_MAX} of each",
+        )
     end = _JOIN.size + 4 * (procs + failed)
     if len(data) < end:
         raise BadPacket(

@@ -94,7 +94,10 @@ def decode_sync(body: bytes) -> ServiceBuild | Barrier:
 
 def _decode_head(body: bytes, ident: int, size: int) -> RingId:
     if len(body) < size:
-        raise BadPacket("sync message truncated", f"{len(body)} bytes, expected at least {size}")
+        raise BadPacket(
+            "sync message truncated",
+            f"a service synchronization message has {len(body)} bytes, expected at least {size}",
+        )
     found, _, rep, seq = _HEAD.unpack_from(body)
     if found != ident:
         raise BadPacket("sync message id", f"a synchronization message has type {found}, expected {ident}")

@@ -25,10 +25,8 @@ _NOTHING_ARRIVES: Final = (Reason.SILENT, Reason.CUT)
 
 
 def is_strict(core: Core) -> bool:
-    """Return whether quarantine is fully enforced, which requires that this ring has a majority and quorum.
-
-    A ring that needs the quarantined nodes' votes lets them rejoin without a waiting period.
-    """
+    """Return whether this ring has a majority and quorum, and can therefore afford to keep faulty nodes out."""
+    # A ring that needs the quarantined nodes' votes lets them rejoin without a waiting period.
     return core.detector.is_majority(core.membership.memb) and core.detector.voting.claims_quorum()
 
 
@@ -64,10 +62,8 @@ def _has_reported(core: Core, sender: NodeId, about: NodeId, now: float, flag: i
 
 
 def bars(core: Core, nodeid: NodeId) -> bool:
-    """Return whether this node rejects an excluded node even if other nodes propose it for a new ring.
-
-    That is the case while the node's quarantine wait is running, or while its link to this node is faulty.
-    """
+    """Return whether this node vetoes a quarantined node that its peers propose for a new ring."""
+    # The veto lasts while the node's waiting period runs, or while its link to this node is faulty.
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted or core.now < case.passed_until:
         return False
@@ -115,8 +111,7 @@ def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
 
 
 def admit(core: Core, nodeid: NodeId) -> bool:
-    """Let a node that a peer has proposed take part in forming the next ring. Return False if its quarantine forbids
-    that."""
+    """Allow a node to take part in forming the next ring. Return False if the node must stay in quarantine."""
     if bars(core, nodeid):
         return False
     if nodeid in core.detector.quarantine.cases:
@@ -195,11 +190,9 @@ def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Meas
 
 
 def ready_to_return(core: Core) -> list[NodeId]:
-    """Return the quarantined nodes that may rejoin the ring now, and mark them as admitted.
-
-    A node qualifies when it has passed its link test and no node objects. If other nodes are about to pass too, return
-    nothing yet, so that they all rejoin in one membership change.
-    """
+    """Return the quarantined nodes that may rejoin the ring now, and mark them as admitted."""
+    # A node qualifies when it has passed its link test and no node objects. It waits briefly for other nodes that are
+    # about to pass, so that they all rejoin in one membership change.
     now, timing, cases = core.now, core.detector.timing, core.detector.quarantine.cases
     ready = [nodeid for nodeid, case in cases.items() if now < case.passed_until and _both_sides_accept(core, nodeid)]
     if not ready:

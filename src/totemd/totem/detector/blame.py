@@ -13,11 +13,9 @@ from totemd.wire.heartbeat import Condition
 Cut: TypeAlias = tuple[NodeId, NodeId]
 """One direction of the network path between two nodes, as (sender id, receiver id)."""
 
+# Used to decide which end of a faulty link to exclude. Scores reflect packet loss or delay; 1 means unusable.
 CLEARLY_WORSE: Final = 0.1
-"""The margin by which one node's links must be worse than another's to decide which of the two is excluded.
-
-Links are scored by packet loss or delay, from 0 (perfect) to 1 (unusable).
-"""
+"""Minimum difference between two nodes' link quality scores (0 to 1) for one node to count as clearly worse."""
 
 
 @record
@@ -27,11 +25,9 @@ class Measurement:
     condition: Condition
     loss: float
     round_trip_s: float
+    # The greater of the packet loss rate and the round-trip time as a fraction of the highest acceptable one.
     strain: float
-    """A score for the network path, from 0 (perfect) to 1 (unusable).
-
-    It is the greater of the packet loss rate and the round-trip time as a fraction of the highest acceptable one.
-    """
+    """A score for the network path, from 0 (perfect) to 1 (unusable)."""
 
     @property
     def is_faulty(self) -> bool:
@@ -41,11 +37,9 @@ class Measurement:
 
 
 def blocking_cut(nodes: Collection[NodeId], cuts: Collection[Cut]) -> Cut | None:
-    """Return the first broken path that a ring of `nodes` cannot tolerate, or None.
-
-    The token must get from each node to the next, and joins must reach the representative. Messages lost on other paths
-    are retransmitted by other nodes.
-    """
+    """Return the first broken network path that prevents `nodes` from forming a working ring, or None."""
+    # The token must get from each node to the next, and joins must reach the representative. Messages lost on other
+    # paths are retransmitted by other nodes.
     ring = sorted(nodes)
     for place, nodeid in enumerate(ring):
         if (ring[place - 1], nodeid) in cuts:
@@ -69,11 +63,9 @@ def culprits(votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> l
 
 
 def worse_end(cut: Cut, ring: set[NodeId], votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> NodeId:
-    """Choose which end of a faulty link to exclude.
-
-    Prefer the end with faulty links to more nodes, then the end whose other links are clearly worse. Break a tie by
-    fewer votes, then by the higher node id.
-    """
+    """Choose which of the two nodes on a faulty link to exclude from the ring."""
+    # Prefer the end with faulty links to more nodes, then the end whose other links are clearly worse. Break a tie by
+    # fewer votes, then by the higher node id.
     others = ring.difference(cut)
     faulty, strain = [], []
     for end in cut:

@@ -39,9 +39,7 @@ def responsive(core: Core, nodes: Collection[NodeId]) -> list[NodeId]:
 
 
 def report_of(core: Core, reporter: NodeId, about: NodeId) -> PeerReport | None:
-    """Return node `reporter`'s latest measurements of the packets that it receives from node `about`; None if it has
-    sent none recently.
-    """
+    """Return the link quality that node `reporter` has recently reported for packets from node `about`, or None."""
     link = core.detector.links.get(reporter)
     return None if link is None else link.report_on(about, core.now, core.detector.timing)
 
@@ -59,11 +57,9 @@ def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) 
 
 
 def gets_long_timeout(core: Core, nodeid: NodeId) -> bool:
-    """Return whether an unresponsive node is evicted only after corosync's token and consensus timeouts.
-
-    This longer wait applies if its host is up and its daemon seems to be merely stalled. For a node that a watchdog
-    fences, it applies whenever the host is up.
-    """
+    """Return whether an unresponsive node gets extra time before eviction because its host still answers pings."""
+    # The node then gets corosync's token and consensus timeouts. Its daemon must also seem merely stalled, unless the
+    # node is fenced by a watchdog.
     detector = core.detector
     hosts = detector.hosts
     return hosts.is_up(nodeid) if nodeid in detector.watchdog_nodes else hosts.has_stalled_daemon(nodeid)
@@ -72,7 +68,7 @@ def gets_long_timeout(core: Core, nodeid: NodeId) -> bool:
 def paths(core: Core, nodes: Collection[NodeId], ends: Collection[NodeId] = ()) -> dict[Cut, Measurement]:
     """Return the measured quality of the network paths among this node and `nodes`, keyed by (sender, receiver).
 
-    A non-empty `ends` limits the measurements taken from peers to paths that start or end at one of those nodes.
+    If `ends` is not empty, a path between two other nodes is included only if one of them is in `ends`.
     """
     detector, now = core.detector, core.now
     found: dict[Cut, Measurement] = {}

@@ -1,6 +1,7 @@
 """The glue between the quorum lease, the ring and the quorum service (protocol/, chapter "Quorum lease").
 
-A grant is a node's time-limited promise to a member that its vote will not count in any ring without that member.
+A quorum lease ("grant") from node A lets node B count A's vote for a limited time. During that time, A's vote does not
+count in any ring that excludes B.
 """
 
 from collections.abc import Collection
@@ -12,20 +13,17 @@ from totemd.totem.core import Core, State
 from totemd.totem.detector.timing import Timing
 
 PAUSE_EXCHANGE_S: Final = 1.0
-"""Duration of the heartbeat exchange that extends the members' quorum leases when a node announces a planned pause
-(`totemctl pause`).
-"""
+"""Time for which members exchange heartbeats to extend their quorum leases before a `totemctl pause`."""
+# The quorum leases were extended for the pause. These heartbeats tell peers to restore the normal duration.
 SHORTEN_HEARTBEATS: Final = 3
-"""Number of heartbeats that announce the early end of a planned pause (`totemctl pause`).
-
-They tell peers to cut the quorum leases, which were extended for the pause, back to their normal duration.
-"""
+"""Number of heartbeats that announce the early end of a planned pause (`totemctl pause`)."""
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
-    """After a restart, assume that every node still holds a quorum lease granted by this daemon's previous run.
+    """Assume, after a restart, that all peers still hold quorum leases that this node granted before the restart.
 
-    The expiry time is derived from `bound_s`: that run's longest failure timeout, including any planned pause.
+    `bound_s` determines when those leases expire. It is the longest failure timeout in use before the restart, plus the
+    length of any `totemctl pause`.
     """
     listed = core.detector.voting.votes()
     until = core.now + Timing(bound_s, len(listed)).lease_s
@@ -64,18 +62,16 @@ def report(core: Core) -> None:
 
 
 def may_grant(core: Core, holder: NodeId) -> bool:
-    """Return whether this node may renew the quorum lease of member `holder`: only if that member is not being
-    excluded."""
+    """Return whether this node may renew member `holder`'s quorum lease. Members considered failed get no renewal."""
     membership = core.membership
     return holder in membership.proc and holder not in membership.failed
 
 
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
-    """Return the duration of a new quorum lease for member `holder`: how long it may count this node's vote.
-
-    The lease is extended to cover a planned pause (`totemctl pause`) of `holder`. It also covers a pause of this node
-    if quorum needs this node's vote. It never exceeds the maximum recorded on disk, which a restarted daemon relies on.
-    """
+    """Return the duration, in seconds, of the next quorum lease that this node grants to member `holder`."""
+    # The lease is extended to cover a planned pause (`totemctl pause`) of `holder`. It also covers a pause of this node
+    # if quorum needs this node's vote. It never exceeds the maximum recorded on disk, because a restarted daemon waits
+    # only that long for its old leases to expire.
     detector = core.detector
     if not detector.pauses:
         return detector.timing.lease_s
@@ -87,10 +83,9 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
-    """Cancel the quorum lease that this node granted to node `holder`, because `holder` no longer counts this node's
-    vote.
+    """Cancel the quorum lease granted to node `holder`, which gave the lease up in ring number `ring_seq`.
 
-    The lease stays if it was renewed in a ring newer than ring number `ring_seq`.
+    Do nothing if the lease has since been renewed in a newer ring.
     """
     detector = core.detector
     released = detector.lease.release(holder, ring_seq)
@@ -100,12 +95,10 @@ def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) ->
 
 
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
-    """Return the earliest time at which this node agrees to a new ring of `candidates`.
-
-    A quorate node first waits until the quorum leases that it granted to the nodes left out have expired. The wait is
-    not needed for safety. It avoids a brief loss of quorum in the new ring, and lets the other side notice the
-    partition first.
-    """
+    """Return the earliest time at which this node may agree to a new ring whose members are `candidates`."""
+    # A quorate node first waits until the quorum leases that it granted to the nodes left out have expired. The wait is
+    # not needed for safety. It avoids a brief loss of quorum in the new ring, and lets the other side notice the
+    # partition first.
     detector = core.detector
     until = detector.lease.owes(candidates)
     if until <= core.now or not detector.voting.claims_quorum():
@@ -115,22 +108,20 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether a restarted daemon would know that this node's quorum leases can last `bound_s` seconds.
+    """Return whether the configured or stored limit on quorum lease durations is at least `bound_s` seconds.
 
-    It would if the configured failure timeout or the duration stored on disk is at least that long. Otherwise, also
-    request that `bound_s` be stored.
+    If not, request that `bound_s` be written to disk as the new limit.
     """
+    # A restarted daemon relies on this limit to know how long its earlier leases may remain valid.
     if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
         core.detector.voting.store_bound(bound_s)
     return bound_s <= max(core.detector.stored_bound_s, core.parameters.silence_s)
 
 
 def needed_bound_s(core: Core) -> float:
-    """Return the maximum quorum lease duration to record on disk, so that a restarted daemon can wait for old leases to
-    expire.
-
-    The value is a failure timeout plus any planned pause. It covers both existing leases and new ones.
-    """
+    """Return the limit on this node's quorum lease durations that must be stored on disk, in seconds."""
+    # A restarted daemon uses the limit to wait for its old leases to expire, so it must cover both existing leases and
+    # new ones. It is expressed as a failure timeout plus any planned pause.
     detector = core.detector
     timing = detector.timing
     pause_s = max(0.0, max(detector.pauses.values(), default=0.0) - core.now)
@@ -166,10 +157,8 @@ def _exchange_longer_grants(core: Core) -> None:
 
 
 def pause_is_granted(core: Core) -> bool:
-    """Return whether this node can begin its planned pause (`totemctl pause`) without loss of quorum.
-
-    It can once it has exchanged quorum leases with all members that last until the end of the pause.
-    """
+    """Return whether this node can begin its planned pause (`totemctl pause`) without loss of quorum."""
+    # The quorum leases between this node and every member must last until the end of the pause.
     detector = core.detector
     until = detector.pauses.get(core.me, -inf)
     return core.now >= detector.shorten_until and all(

@@ -15,20 +15,18 @@ from totemd.wire.packets import HEADER_SIZE, encode_heartbeat, encode_probe
 
 SENT_MAX: Final = 256
 """Number of recent heartbeats whose send time is remembered. Acknowledgements of older ones are ignored."""
+# knet allows far larger packets, but fragments them, so this size is enough to fill a datagram.
 FULL_SIZE_MAX: Final = 9000
-"""Maximum size in bytes of the packets that test whether a link carries full-size datagrams.
-
-knet allows far larger packets, but fragments them, so this size is enough to fill a datagram.
-"""
+"""Maximum size in bytes of the packets that test a link for MTU problems."""
 U16_MAX: Final = 0xFFFF
 HEARD_MS: Final = 1000
-"""A quarantined node counts as running if a peer reports a heartbeat from it within this many milliseconds."""
+"""Time in ms for which a quarantined node counts as running after a peer has received a heartbeat from it."""
 
 
 def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[NodeId]) -> None:
     """Multicast a heartbeat with this node's link measurements for the nodes in `about`.
 
-    Also unicast a link test packet to each of them that is in `probed` or has requested one.
+    A node in `about` also gets a unicast test packet if it is listed in `probed` or has asked for one.
     """
     detector, now = core.detector, core.now
     # Start at a random number, so that echoes meant for the previous incarnation do not match.

@@ -1,7 +1,7 @@
-"""ICMP replies from the kernels of other hosts (protocol/, chapter "Failure detection", section "Hosts").
+"""Pings that tell a failed host from a failed daemon (protocol/, chapter "Failure detection", section "Hosts").
 
-The replies are only hints: they explain why a node has gone, and extend the timeout for a stalled daemon. They never
-cause an earlier eviction, because a packet filter can send them too.
+The ICMP replies are only hints. They explain why a node has gone, and give a stalled daemon a longer timeout. They
+never speed up an eviction, because a "port unreachable" reply may come from a firewall while the daemon is running.
 """
 
 from collections.abc import Collection
@@ -12,9 +12,9 @@ from totemd.ids import NodeId
 from totemd.totem.causes import Departure
 
 ASK_AGAIN_S: Final = 0.3
+# Kernels rate-limit ICMP: they answer a short burst from each host, and then one request a second.
 ASK_TIMES: Final = 4
-"""Maximum number of ICMP probes to a silent node's host. Kernels rate-limit ICMP: they answer a short burst from each
-host, and then one request a second."""
+"""Maximum number of ICMP probes sent to the host of an unresponsive node."""
 
 SURVEY_AFTER_S: Final = 0.1
 """Delay between installing a ring and the first routine ping of the members' hosts."""

@@ -27,30 +27,27 @@ DRIFT: Final = 0.01
 
 
 class Lease:
-    """The quorum lease grants that one node holds and has given. All times are by this node's clock.
+    """The quorum leases that one node has granted and received. All times are by this node's clock.
 
-    A grant is a node's time-limited promise to a member that its vote will not count in any ring without that member.
+    A quorum lease from node A lets node B count A's vote for a limited time. During that time, A's vote does not count
+    in any ring that excludes B.
     """
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self.members: tuple[NodeId, ...] = ()
         """The members of the installed ring; empty if that ring does not use quorum leases."""
+        # A member's vote starts to count when it grants this node a quorum lease in the current ring.
         self.withheld: set[NodeId] = set()
-        """Members whose votes do not count towards quorum yet, because they may still be promised to a node outside the
-        ring.
-
-        A member's vote starts to count when it grants this node a quorum lease in the current ring.
-        """
+        """Members whose votes do not count yet, because a node outside the ring may still be counting those votes."""
         self.forfeited = False
         """Whether this node has given up its claim to quorum, so that no member's vote counts until the next ring."""
         self._ring_seq = 0
         self._held: dict[NodeId, float] = {}
+        # Quorum leases that the member granted before that ring are ignored, because it may have cancelled them while
+        # the two nodes were apart.
         self._together_since: dict[NodeId, int] = {}
-        """For each live member, the number of the ring since which it has continuously shared a ring with this node.
-
-        Quorum leases that the member granted before that ring are ignored, because they may have been cancelled.
-        """
+        """For each live member, the ring number since which it has always been in the same ring as this node."""
         self._truncated_at = self._truncated_to = -inf
         self._given: dict[NodeId, tuple[float, int]] = {}
         """For each node to which this node has granted a quorum lease: the expiry time, and the number of the newest
@@ -86,7 +83,7 @@ class Lease:
     def token_arrived(self, now: float, rested_s: float) -> None:
         """Record the token's arrival at this node, which renews the quorum leases.
 
-        `rested_s` is how long, at least, the representative held the token before it started this rotation.
+        `rested_s` is a lower bound on how long the ring's representative held the token before this rotation.
         """
         self.lap_begun_at = self._passed_at
         self._passed_at = self._visited_at = now
@@ -97,9 +94,8 @@ class Lease:
         self._passed_at = now
 
     def _record_token(self) -> None:
-        """Update the quorum leases' expiry times for the last token visit. This is done lazily, to keep token
-        handling fast.
-        """
+        """Update the quorum leases' expiry times to reflect the last token visit."""
+        # This is done on demand rather than at each visit, to keep token handling fast.
         self._record_promises()
         if self._token_ring_seq == self._ring_seq:
             for nodeid in self._together_since:
@@ -126,7 +122,7 @@ class Lease:
     def grant(self, holder: NodeId, until: float, now: float) -> bool:
         """Grant member `holder` a quorum lease: the right to count this node's vote up to time `until`.
 
-        Return False instead if `holder` is not a member, or if the vote is still promised to a node outside the ring.
+        Return False, granting nothing, if `holder` is not a member or a node outside the ring still holds such a lease.
         """
         if holder not in self.members or self._withholds(now):
             return False
@@ -154,9 +150,9 @@ class Lease:
         return max([until for holder, (until, _) in self._given.items() if holder not in ring], default=-inf)
 
     def release(self, holder: NodeId, ring_seq: int) -> bool:
-        """Cancel the quorum lease granted to node `holder`, which has said that it no longer counts this node's vote.
+        """Cancel the quorum lease granted to node `holder`, which gave the lease up in ring number `ring_seq`.
 
-        `ring_seq` is the ring in which it said so. If the lease was renewed in a newer ring, keep it and return False.
+        If the lease has since been renewed in a newer ring, keep it and return False.
         """
         self._record_promises()
         if holder in self._given and ring_seq < self._given[holder][1]:
@@ -167,9 +163,9 @@ class Lease:
         return True
 
     def shorten(self, holder: NodeId, ring_seq: int, until: float) -> None:
-        """Shorten the quorum lease granted to node `holder` so that it expires by time `until`, at that node's request.
+        """Shorten the quorum lease granted to node `holder`, so that it expires by time `until`.
 
-        Ignore the request if the lease was renewed in a ring newer than ring number `ring_seq`.
+        `ring_seq` is the ring in which `holder` requested this. A lease renewed in a newer ring is left unchanged.
         """
         self._record_token()
         if holder in self._given and ring_seq >= self._given[holder][1]:
@@ -178,9 +174,9 @@ class Lease:
     def release_outsiders(self) -> None:
         """Cancel the quorum leases that this node has granted to nodes outside the ring.
 
-        Call this only when other members with a majority of the votes have granted this node leases. No outside node
-        can have quorum then.
+        The caller must ensure that no outside node can still have quorum.
         """
+        # That is certain once other members with a majority of the votes have granted this node leases.
         self._record_token()
         self._given = {holder: promise for holder, promise in self._given.items() if holder in self.members}
 
@@ -225,9 +221,7 @@ class Lease:
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
 
     def renounce(self, grantor: NodeId) -> None:
-        """Stop counting a member's vote towards quorum until the next ring. Only afterwards may the member be told
-        so.
-        """
+        """Stop counting member `grantor`'s vote until the next ring. Call this before notifying that member."""
         self._together_since.pop(grantor, None)
         self._held.pop(grantor, None)
 
@@ -245,9 +239,7 @@ class Lease:
         return (valid | {self._me}) - self.withheld
 
     def forfeit(self) -> None:
-        """Give up quorum until the next ring is installed.
-
-        Called when this node's quorum leases expire during a membership change, because another partition may then gain
-        quorum.
-        """
+        """Give up quorum until the next ring is installed."""
+        # Needed when this node's quorum leases expire during a membership change: another partition may then gain
+        # quorum, so a late renewal must not restore it here.
         self.forfeited = True

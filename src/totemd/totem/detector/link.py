@@ -16,9 +16,7 @@ LOSSY_BURSTS: Final = 3
 PROBES_JUDGED: Final = 4
 """Number of consecutive test packets of one size that must be lost before a link counts as dropping that size."""
 REORDERED_MAX: Final = 1024
-"""The largest jump in a peer's packet numbers that counts as reordering or loss. A larger one means that it
-restarted.
-"""
+"""The largest jump in a peer's packet numbers that is treated as reordering or loss, not as a peer restart."""
 
 HEARTBEAT_NUMBERS: Final = 1 << 32
 PROBE_NUMBERS: Final = 1 << 16
@@ -95,8 +93,9 @@ class Link:
         """Whether the peer sent its newest heartbeat from an installed ring, rather than while forming one."""
         self.fresh = False
         """Whether the peer is newly started and has not yet shared a ring with any node, according to its last join."""
+        # Another ring may use a longer heartbeat interval.
         self.slack_s = 0.0
-        """Extra time that the peer gets to answer, because it is in another ring and may send heartbeats less often."""
+        """Extra time that the peer gets to answer a heartbeat if it is in another ring."""
         self.round_trip_s = 0.0
         self.heartbeats = Arrivals(HEARTBEAT_NUMBERS)
         self.probes = Arrivals(PROBE_NUMBERS)
@@ -123,11 +122,9 @@ class Link:
         self._announced = -1
 
     def probes_announced(self, number: int) -> None:
-        """Record that the peer, according to its heartbeat, has sent link test packets up to `number`.
-
-        A missing test packet counts as lost only at the next heartbeat, because it may still be waiting in another
-        socket.
-        """
+        """Record that the peer, according to its heartbeat, has sent link test packets up to `number`."""
+        # A missing test packet counts as lost only at the next heartbeat, because it may still be waiting in another
+        # socket.
         if self._announced not in (-1, number):
             self.probes.expect(self._announced)
         self._announced = number

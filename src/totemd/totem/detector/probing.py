@@ -9,11 +9,9 @@ from typing import Final
 
 from totemd.ids import NodeId
 
+# Also limits how many quarantined nodes one member tests, and how many members test one quarantined node.
 FAN_OUT: Final = 4
-"""Maximum number of ring members to which one node sends link test packets.
-
-The same limit applies to the quarantined nodes that one member tests, and to the testers of one quarantined node.
-"""
+"""Maximum number of ring members to which one node sends link test packets."""
 
 
 def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
@@ -23,10 +21,8 @@ def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
 
 
 def share(me: NodeId, members: Collection[NodeId], tested: Collection[NodeId]) -> list[NodeId]:
-    """Return the quarantined nodes in `tested` whose links member `me` is responsible for testing.
-
-    The members divide this work so that a majority of them covers all quarantined nodes.
-    """
+    """Return the quarantined nodes in `tested` whose links member `me` is responsible for testing."""
+    # The members divide this work so that a majority of them covers all quarantined nodes.
     place = sum([nodeid < me for nodeid in members])
     mine = [nodeid for at, nodeid in enumerate(sorted(tested)) if (place - at) % max(1, len(members)) < FAN_OUT]
     return neighbours(me, mine)

@@ -9,12 +9,14 @@ from totemd.totem.detector.blame import Cut, Measurement
 from totemd.totem.detector.timing import Timing
 from totemd.wire.heartbeat import Condition
 
+# The wait is shorter if the failure timeout is below 1 s.
 FIRST_WAIT_S: Final = 5.0
-"""Initial time that a quarantined node waits before it may try to rejoin; less if the failure timeout is below 1 s."""
+"""Initial time that a quarantined node waits before it may try to rejoin the ring."""
 WAIT_MAX_S: Final = 300.0
 """Maximum time that a quarantined node must wait before it may try to rejoin. The wait doubles with each eviction."""
+# Each remembered eviction lengthens the node's next quarantine.
 FORGIVEN_AFTER_S: Final = 300.0
-"""Time that a node must stay in the ring for one of its past evictions to stop lengthening future quarantines."""
+"""Time that a node must stay in the ring for one of its past evictions to be forgotten."""
 PROBATION_HEARTBEATS: Final = 10
 """Number of heartbeat intervals for which a node's links must be healthy before it rejoins after its first eviction."""
 LONG_PROBATION_S: Final = 12.0
@@ -22,11 +24,9 @@ LONG_PROBATION_S: Final = 12.0
 
 It is long enough that a link that flaps often will fail again during the test.
 """
+# Even an idle node sends a merge detect every 2 s, so this must be longer than that.
 PRESENT_S: Final = 5.0
-"""Time for which a quarantined node counts as running after its last packet.
-
-It exceeds the 2 s between the merge detect packets that even an idle ring sends.
-"""
+"""Time for which a quarantined node counts as running after its last packet."""
 
 
 class Reason(Enum):
@@ -105,11 +105,9 @@ class Quarantine:
         return case
 
     def strike(self, nodeid: NodeId, now: float, timing: Timing) -> None:
-        """Count an eviction against a quarantined node, and set how long it must wait before it may try to rejoin.
-
-        A node that simply stopped responding need not wait the first time: the cause may be a reboot or an unplugged
-        cable.
-        """
+        """Count an eviction against a quarantined node, and set how long it must wait before it may try to rejoin."""
+        # A node that simply stopped responding need not wait the first time: the cause may be a reboot or an unplugged
+        # cable.
         case = self.cases[nodeid]
         case.strikes += 1
         if case.strikes > 1 or case.reason is not Reason.SILENT:
@@ -123,8 +121,9 @@ class Quarantine:
             self._records[nodeid] = case.strikes, now
 
     def forgive(self, nodeid: NodeId, now: float) -> None:
-        """End the exclusion of a node that was silent because it had crashed, and do not count that eviction against
-        it."""
+        """End the quarantine of a node that turns out to have crashed, and do not count the eviction as a link
+        fault.
+        """
         case = self.cases[nodeid]
         case.strikes = max(0, case.strikes - 1)
         self.close(nodeid, now)

@@ -90,11 +90,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
 
 
 def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
-    """Quarantine a node, and return the kind of fault that it is quarantined for.
-
-    Also raise its eviction count, which lengthens quarantines, if there is evidence of the fault and the remaining
-    nodes are a majority.
-    """
+    """Quarantine a node, and return the kind of fault that it is quarantined for."""
     detector, ring = core.detector, core.membership.new_memb
     # A fault between two excluded nodes is no evidence against either.
     links = {cut: path for cut, path in measured.items() if nodeid in cut and (cut[0] in ring or cut[1] in ring)}
@@ -104,6 +100,8 @@ def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) 
         reason = Reason.FLAPPING
     case = detector.quarantine.exclude(nodeid, reason, core.now)
     admission.take_evidence(core, case, reason, evidence.faults_of(nodeid, links))
+    # The eviction counts against the node, and lengthens its quarantines, only if there is evidence of the fault and
+    # the remaining nodes are a majority.
     if (case.evidence or marks) and detector.is_majority(ring):
         detector.quarantine.strike(nodeid, core.now, detector.timing)
     return reason

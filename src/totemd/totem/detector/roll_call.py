@@ -1,7 +1,7 @@
-"""The roll call, which finds broken links in a working ring (protocol/, chapter "Partial connectivity").
+"""Periodic reachability reports, which find broken links in a working ring (protocol/, "Partial connectivity").
 
-Members take turns to multicast the list of members that they hear. A broken link that the current ring tolerates may
-keep a node out of the next ring.
+Members take turns to multicast the list of members that they hear. A ring can work despite a broken link that the token
+does not use. The link still matters: after a membership change, the token may need it.
 """
 
 from math import inf
@@ -10,17 +10,13 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.totem.detector.blame import Cut
 
+# Because members take turns, the total packet rate does not grow with the ring.
 INTERVAL_PER_MEMBER_S: Final = 10.0
-"""Time between two members' turns to multicast the list of members from which they receive packets.
+"""Interval between reachability reports, which the ring's members take turns to multicast."""
 
-Because they take turns, the total packet rate does not grow with the ring.
-"""
-
+# Three reports plus a margin: random packet loss is unlikely to hit that many in a row.
 UNHEARD_AFTER: Final = 3.5
-"""Number of consecutive reachability reports that must be missed before their sender counts as unreachable.
-
-The value means three reports plus a margin; that many are not lost by chance.
-"""
+"""Number of consecutive reachability reports that must be missed before their sender counts as unreachable."""
 
 
 class RollCall:

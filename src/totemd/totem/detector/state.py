@@ -34,10 +34,9 @@ class Voting(Protocol):
         """
 
     def store_bound(self, seconds: float) -> None:
-        """Write the maximum duration of this node's quorum leases to disk, so that a restarted daemon can wait for them
-        to expire.
+        """Start writing `seconds` to disk as the limit on the duration of this node's quorum leases.
 
-        `seconds` is the failure timeout plus any planned pause. The implementation calls `Ring.bound_stored` when done.
+        The implementation must call `Ring.bound_stored` when the write has finished.
         """
 
 
@@ -70,20 +69,18 @@ class Detector:
         self.hosts = Hosts()
         self.roll_call = RollCall(me)
         self.links: dict[NodeId, Link] = {}
+        # These nodes must not be evicted early: peers assume that fencing is complete a fixed time after the eviction,
+        # and the watchdog might not have fired by then.
         self.watchdog_nodes: frozenset[NodeId] = frozenset()
-        """The nodes that fence themselves by watchdog.
-
-        They must not be evicted early, because peers assume that fencing is complete a fixed time after the eviction.
-        """
+        """The nodes that fence themselves with a watchdog."""
         # The installed ring
         self.ring = NO_RING
         self.timeouts: dict[NodeId, float] = {}
         """Each member's configured failure timeout, in seconds; empty if the ring does not use quorum leases."""
         self.timing = Timing(timeout_s, 1)
+        # True during startup, and in rings that use quorum leases.
         self.enabled = timeout_s > 0
-        """Whether the failure detector may declare nodes failed. It may during startup, and in rings that use quorum
-        leases.
-        """
+        """Whether the failure detector may declare nodes failed."""
         self.guards = False
         """Whether the ring is guarded by the failure detector: it uses the quorum lease and has more than one
         member."""
@@ -93,11 +90,9 @@ class Detector:
         """When this node began to grant quorum leases long enough to cover the members' planned pauses (`totemctl
         pause`).
         """
+        # The quorum leases were extended for the pause. The announcement makes peers restore the normal duration.
         self.shorten_until = -inf
-        """The time until which this node's heartbeats announce that a planned pause (`totemctl pause`) has ended early.
-
-        Peers then cut the quorum leases back to their normal duration.
-        """
+        """The time until which this node's heartbeats announce that a `totemctl pause` has ended early."""
         self.renounced = False
         """Whether this node has stopped counting the other members' votes for the rest of this ring, and told them
         so."""
@@ -108,12 +103,10 @@ class Detector:
         """The members whose votes the quorum service was last told to count; None means all members."""
         self.lease_deadline = inf
         """The earliest time at which a quorum lease held by this node may expire, so that quorum must be rechecked."""
+        # The failure timeout plus any planned pause. A restarted daemon uses it to wait for its earlier leases to
+        # expire.
         self.stored_bound_s = 0.0
-        """The maximum duration of this node's quorum leases, as recorded on disk: the failure timeout plus any planned
-        pause.
-
-        It tells a restarted daemon how long earlier leases may remain valid.
-        """
+        """The limit on the duration of this node's quorum leases that is currently stored on disk, in seconds."""
         # Progress
         self.progress_at = 0.0
         """The time of the last token visit at which the ring was making progress."""
@@ -141,11 +134,9 @@ class Detector:
         self.answer_until = -inf
         self.measure_until = -inf
         """The time until which heartbeats and probes continue after a stall, to collect evidence about faulty links."""
+        # Peers need time to reply after this node starts sending heartbeats, or resumes from a stall of its own.
         self.judge_after = -inf
-        """The earliest time at which a peer may be declared failed.
-
-        It gives peers time to reply after this node starts sending heartbeats, or resumes from a stall of its own.
-        """
+        """The earliest time at which a peer may be declared failed."""
         self.send_at = -inf
         self.sent_at = -inf
         self.number = 0
@@ -153,7 +144,7 @@ class Detector:
         """Send times of the most recent heartbeats, by number."""
 
     def check(self, members: tuple[NodeId, ...], *, operational: bool) -> None:
-        """Assert that the failure detector's state is consistent. It must be after every packet or timer."""
+        """Assert the failure detector's invariants, which must hold after every packet or timer."""
         self.lease.check()
         assert self.lease.members in ((), members), "the lease is of another ring"
         assert not self.guards or self.deadline != inf, "nothing would notice a failure"

@@ -4,15 +4,13 @@ from typing import Final
 
 from totemd.config.model import TotemParameters
 
+# Even an idle ring needs regular token rotations, because they renew the quorum leases.
 REST_MAX_S: Final = 0.25
-"""Maximum time that an idle token stays at one node. It must keep rotating, because its rotations renew the quorum
-leases."""
+"""Maximum time for which one node holds the token while the ring is idle."""
 INTERVAL_MAX_S: Final = 0.1
+# Every heartbeat reaches all nodes, even those in other rings, so large clusters must send less often.
 NODES_PER_INTERVAL_STEP: Final = 16
-"""The number of nodes per step by which the heartbeat interval grows with the cluster's size.
-
-Every heartbeat reaches all nodes, even those in other rings, so large clusters must send less often.
-"""
+"""The heartbeat interval grows by its base value for every this many nodes in the cluster."""
 RENEWAL_S: Final = 0.06
 """Time added to a quorum lease so that it can still be renewed after an outage as long as the failure timeout."""
 RENEWAL_PER_MEMBER_S: Final = 0.002
@@ -38,19 +36,15 @@ class Timing:
         self.interval_s = step_s * crowding
         """The interval between heartbeats."""
         self.urgent_s = min(3 * self.interval_s, timeout_s / 2)
-        """A node whose quorum would lapse within this time asks its peers for lease renewals at four times the
-        normal rate.
-        """
+        """The remaining quorum lease time below which a node requests renewals at four times the normal rate."""
         self.late_s = self.rest_s + step_s + RENEWAL_PER_MEMBER_S * members / 2
         """Time without ring progress after which the failure detector starts sending heartbeats."""
         self.silent_s = max(2.5 * self.interval_s, timeout_s / 3)
         """Time without an expected heartbeat after which the link from a peer is classified as silent."""
+        # Another ring may use a longer heartbeat interval. With a failure timeout of 0.8 s or more, this ring already
+        # uses the longest interval, so the slack is 0.
         self.outsider_slack_s = 2.5 * (INTERVAL_MAX_S - step_s) * crowding
-        """Extra time allowed for a heartbeat from a node in another ring, because that ring may send heartbeats less
-        often.
-
-        It is 0 if this ring's failure timeout is 0.8 s or more.
-        """
+        """Extra time allowed for a heartbeat to arrive from a node in another ring."""
         self.responsive_s = (self.silent_s + self.lease_s) / 2
         """A peer counts as responsive if it has acknowledged a packet that this node sent at most this long ago."""
         self.stall_s = timeout_s - self.rest_s

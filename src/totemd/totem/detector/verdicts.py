@@ -22,11 +22,9 @@ from totemd.totem.membership import gather
 from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Condition
 
+# Blame is assigned at most twice per failure timeout, so one outage shorter than that timeout never evicts a node.
 STALLS_BEFORE_EVICTION: Final = 3
-"""Number of times a running node must be blamed for stalling the ring before it is evicted.
-
-Blame is assigned at most twice per failure timeout, so one outage shorter than that timeout never evicts a node.
-"""
+"""Number of times a running node must be found to stall the ring before it is evicted."""
 MEASURE_TIMEOUTS: Final = 5
 """Duration of the link measurements that follow a ring stall, as a multiple of the failure timeout."""
 POSTPONE_LEASES: Final = 3
@@ -96,11 +94,9 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
 
 
 def give_up(core: Core, cause: Cause) -> None:
-    """Declare the nodes in `cause` failed, and start forming a ring without them.
-
-    If this node cannot reach a majority without them, its joins mark the decision as one that peers may overrule.
-    """
+    """Declare the nodes in `cause` failed, and start forming a ring without them."""
     rest = [nodeid for nodeid in evidence.peers(core) if nodeid not in cause.nodes]
+    # If the remaining responsive nodes are no majority, the joins mark the decision as one that peers may overrule.
     backed = core.detector.is_majority([core.me, *evidence.responsive(core, rest)])
     gather.give_up(core, cause, unilateral=core.detector.enabled and not backed)
 
@@ -126,11 +122,12 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
 
 
 def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) -> bool:
-    """Unblock a gather in which a node from another ring claims that other participants have failed.
+    """Resolve a disagreement in GATHER, where a node from another ring claims that other nodes have failed.
 
-    Drop either that node or the nodes that it accuses, but never a member of this node's ring. Return whether any node
-    was dropped. Plain Totem ignores such claims by non-members, and would wait for the consensus timeout.
+    Return True if the accusing node or any accused nodes were dropped from the next ring.
     """
+    # Members of this node's ring are never dropped. Plain Totem ignores such claims by non-members, and would wait for
+    # the consensus timeout.
     membership = core.membership
     for accuser, join in membership.latest_joins.items():
         if accuser in membership.memb or accuser not in peers:
@@ -143,8 +140,11 @@ def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) ->
             cause = Cause(CauseKind.MEMBER_LOST_NODES, outsiders, (accuser,))
         else:
             continue
-        text = f"node {accuser} has declared node {_listed(accused)} failed"
-        core.log("notice", f"{text}; forming a ring without node {_listed(cause.nodes)}")
+        core.log(
+            "notice",
+            f"node {accuser} has declared node {_listed(accused)} failed; "
+            f"forming a ring without node {_listed(cause.nodes)}",
+        )
         gather.give_up(core, cause, unilateral=False)
         return True
     return False
@@ -198,9 +198,9 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
 
 
 def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
-    """Stop sending the token directly (out of ring order) to members that do not answer this node.
+    """Stop passing the token out of ring order to members that do not answer this node.
 
-    If the token has already been lost that way, form a new ring with the same members and return True.
+    If the token was already passed to such a member and is lost, start forming a new ring and return True.
     """
     answering, lending = evidence.responsive(core, peers), core.lending
     cut_off = [nodeid for nodeid in peers if nodeid not in answering]
@@ -243,10 +243,8 @@ def postpones(core: Core) -> bool:
 
 
 def blames_another(core: Core) -> bool:
-    """Return whether to defer "FAILED TO RECEIVE", because this node's missing messages may be another node's fault.
-
-    With a long failure timeout, `fail_recv_const` would otherwise expire before the failure detector finds the cause.
-    """
+    """Return whether to defer "FAILED TO RECEIVE", because this node's missing messages may be another node's fault."""
+    # With a long failure timeout, `fail_recv_const` would otherwise expire before the failure detector finds the cause.
     detector = core.detector
     measuring = detector.guards and core.now < detector.progress_at + POSTPONE_LEASES * detector.timing.lease_s
     return (measuring or postpones(core)) and core.me not in detector.suspects

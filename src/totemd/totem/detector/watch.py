@@ -17,10 +17,9 @@ from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Heartbeat, Probe
 from totemd.wire.packets import encode_probe
 
+# The actual wait is longer by two network round trips.
 ANSWER_INTERVALS: Final = 3
-"""Number of heartbeat intervals that peers get to reply before any can be declared failed. Two round trips are
-added.
-"""
+"""Number of heartbeat intervals that peers get to reply before any of them can be declared failed."""
 
 
 def run(core: Core) -> None:

@@ -168,12 +168,10 @@ def _send(core: Core) -> int:
 
 
 def _account(core: Core, seq: int) -> None:
-    """Add the mcasts up to `seq`, sent while the token was not rotating, to its flow control count (fcc).
-
-    The count is capped at the window size, because a larger value would block all senders for one rotation.
-    """
+    """Update the token's flow control count (fcc) for the messages up to `seq`, sent while the token was held."""
     lending = core.lending
     window = window_packets(core.parameters, wide=lending.in_ring)
+    # The count is capped at the window size, because a larger value would block all senders for one rotation.
     counted = min(seq - lending.seq, max(0, window - lending.fcc))
     lending.fcc += counted
     core.ordering.count_sent(counted, seq)

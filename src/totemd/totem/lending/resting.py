@@ -23,30 +23,23 @@ from totemd.wire.packets import DIRECT_LAP, PLAIN_TOKEN_SIZE, Lap, pack_plain_to
 
 US_PER_S: Final = 1_000_000
 
+# Afterwards the token rotates, to confirm that all members have received the messages.
 QUIET_S: Final = 0.005
-"""Time that a node keeps the token after sending, in case it has more to send. The token then rotates to confirm
-receipt.
-"""
+"""Time for which a node keeps the token after sending, in case it has more to send."""
 
+# Kept short: more messages are unlikely to follow, and a lost message is only recovered once the token rotates.
 RARE_QUIET_S: Final = 0.001
-"""Time that a node keeps the token after sending on a previously idle ring.
-
-It is short because more messages are unlikely to follow, and the next token rotation is what recovers a lost one.
-"""
+"""Time for which a node keeps the token after sending on a previously idle ring."""
 
 QUIET_MEMBERS: Final = 16
-"""The ring size above which a node keeps the token longer after sending, because rotations are expensive."""
+"""The number of ring members above which a node keeps the token longer after sending."""
+# Rotations are expensive in a large ring: one after every message would leave no CPU time for the messages.
 QUIET_PER_MEMBER_S: Final = 0.003
-"""Time per additional member for which a node of a large ring keeps the token after sending.
+"""Time for which a node keeps the token after sending, per ring member in excess of 16 (QUIET_MEMBERS)."""
 
-Rotations are expensive in a large ring: one after every message would leave no CPU time for the messages.
-"""
-
+# A new ring must be formed before the sequence numbers run out, and only a rotating token triggers that.
 RESTING_SEQ_MAX: Final = 0x70000000 - 2 * SEQUENCE_WINDOW
-"""The message sequence number above which the token always rotates, instead of being lent directly to senders.
-
-Only a rotating token triggers the new ring that is needed before the sequence numbers run out.
-"""
+"""The message sequence number above which the token always rotates, instead of being lent directly to senders."""
 
 BUSY_LAPS: Final = 4
 """Number of consecutive low-traffic token rotations after which a busy ring counts as idle, so that the token may
@@ -54,7 +47,7 @@ stop.
 """
 
 HURRIED_LAPS: Final = 2
-"""Number of token rotations that follow a slow rotation without a pause, in order to renew the quorum leases."""
+"""Number of back-to-back token rotations that are run to renew the quorum leases after a slow rotation."""
 
 VISITS_PER_LOAN: Final = 4
 """The estimated cost of lending the token directly to a sender, as a number of ordinary token hops.
@@ -138,11 +131,9 @@ def _must_renew_leases(core: Core) -> bool:
 
 
 def _stays(core: Core, seq: int, aru: int) -> bool:
-    """Return whether the representative may hold the token instead of starting another rotation.
-
-    Three conditions must be met. Every member has all messages from before the last rotation. No member is waiting to
-    deliver a SAFE message. At most one node wants to send.
-    """
+    """Return whether the representative may hold the token instead of starting another rotation."""
+    # It may if every member has all messages from before the last rotation, no member is waiting to deliver a SAFE
+    # message, and at most one node wants to send.
     ordering, lending = core.ordering, core.lending
     lending.safe_laps = lending.safe_laps + 1 if ordering.window.released >= lending.safe_high else 0
     if not lending.called or lending.cancelled or not in_force(core):
@@ -244,9 +235,7 @@ def _rebuild_token(core: Core) -> bytes:
 
 
 def has_rested(core: Core) -> bool:
-    """Return whether the ring is idle: the token stopped rotating a few milliseconds ago or more, and nothing was
-    sent since.
-    """
+    """Return whether the token has been held for at least a few milliseconds without any message being sent."""
     lending = core.lending
     return lending.seq == lending.base and core.now + core.rest_s - lending.rest_end >= QUIET_S - RARE_QUIET_S
 

@@ -14,11 +14,9 @@ class Lending:
     """
 
     def __init__(self) -> None:
+        # Until they respond again, they get the token through a normal rotation.
         self.unreached: set[NodeId] = set()
-        """The nodes to which the token must not be sent directly, because the direct network path to them seems broken.
-
-        Until they respond again, they get the token through a normal rotation.
-        """
+        """The nodes to which this node must not pass the token out of ring order, because the path seems broken."""
         self.hurried_laps = 0
         self.held = False
         """Whether the token has stopped rotating because the ring is idle, as far as this node knows."""
@@ -30,7 +28,7 @@ class Lending:
         self.reset()
 
     def check(self, *, operational: bool, representative: bool) -> None:
-        """Assert that the token lending state is consistent. It must be after every packet or timer."""
+        """Assert the invariants of the token lending state, which must hold after every packet or timer."""
         assert not (self.parked and (self.holding or self.lent)), "the token is in two places"
         assert representative or not (self.parked or self.lent), "the token rests away from the representative"
         assert not (representative and self.holding), "the representative has borrowed its own token"
@@ -94,9 +92,7 @@ class Lending:
         self.given_token_seq = 0
         # The representative's view of the last rotation
         self.favourite = 0
-        """The node expected to send next, because it was the only recent sender; 0 if none. It gets the token
-        without asking.
-        """
+        """The node to which the token is lent in advance because it was the only recent sender; 0 if none."""
         self.lap_base = 0
         """The token's seq (highest message number) at the start of the latest token rotation."""
         self.lap_token_seq = 0

@@ -55,10 +55,8 @@ def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
 
 
 def _refuse(core: Core, token: CommitToken) -> None:
-    """Reject a commit token that omits a live node or includes a failed one, by sending a new join message.
-
-    The join carries the token's ring number, because nodes that are already in COMMIT ignore joins with a lower one.
-    """
+    """Reject a commit token that omits a live node or includes a failed one, by sending a new join message."""
+    # The join carries the token's ring number, because nodes that are already in COMMIT ignore joins with a lower one.
     membership = core.membership
     membership.refused_ring_seq = token.ring.seq
     membership.token_ring_seq = max(membership.token_ring_seq, token.ring.seq)
@@ -97,9 +95,8 @@ def enter_commit(core: Core, token: CommitToken) -> None:
 
 
 def pass_on(core: Core, token: CommitToken) -> None:
-    """Send the commit token to the next member. Use a short retransmit timeout if all members tolerate duplicate
-    tokens.
-    """
+    """Send the commit token to the next member, and schedule its retransmission."""
+    # A short retransmit timeout can produce duplicate tokens, so it is used only if all members tolerate them.
     membership = core.membership
     core.stats.memb_commit_token_tx += 1
     send_token(core, membership.successor(token.members), encode_commit_token(token))
@@ -111,10 +108,10 @@ def pass_on(core: Core, token: CommitToken) -> None:
 
 
 def is_complete(core: Core, token: CommitToken) -> bool:
-    """Return whether commit token `token` is for the ring being formed, and all members have filled in their entries.
-
-    This node's own entry must also be unchanged.
+    """Return whether commit token `token` is for the ring being formed, and all members have filled in their
+    entries.
     """
+    # This node's own entry must also have come back as this node wrote it.
     membership = core.membership
     if token.ring != membership.ring or token.memb_index != len(token.members) or token.members != membership.new_memb:
         return False
@@ -127,11 +124,12 @@ def is_complete(core: Core, token: CommitToken) -> bool:
 
 
 def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
-    """Return the commit token's list of failure timeouts, with this node's timeout added.
+    """Return the commit token's list of the members' failure timeouts, with this node's timeout added.
 
-    The added entry is flagged if this node's vote is still promised to a node outside the new ring. The list is empty
-    if any node so far has no failure timeout; the new ring then runs without quorum leases.
+    An empty result means that the new ring will run without quorum leases.
     """
+    # The list is empty if any node so far has no failure timeout. This node's entry is flagged if a node outside the
+    # new ring may still be counting its vote.
     if not token.leases or not core.parameters.silence_s:
         return ()
     own = round(core.parameters.silence_s * 1000)

@@ -23,7 +23,7 @@ from totemd.wire.packets import (
 )
 
 NODES_PER_JOIN_TIMEOUT: Final = 8
-"""Number of nodes in a gather that lengthen the interval between join messages by one join timeout (totem.join)."""
+"""The interval between join messages grows by totem.join for every this many nodes that are forming a ring."""
 
 
 def start(core: Core) -> None:
@@ -83,8 +83,8 @@ def join_interval_s(core: Core) -> float:
 
 
 def send_join(core: Core) -> None:
-    """Multicast a join with this node's proc and failed sets. This node receives it too, so a single node reaches
-    consensus."""
+    """Multicast a join message with this node's proc and failed sets."""
+    # This node processes its own join too, so that it can reach consensus when it is alone.
     membership = core.membership
     membership.join_deadline = core.now + join_interval_s(core)
     core.stats.memb_join_tx += 1
@@ -120,7 +120,7 @@ def _flags(core: Core) -> int:
 
 
 def resume(core: Core) -> float:
-    """Continue a gather that was waiting for the quorum leases of departed nodes to expire, if they now have.
+    """Continue forming the new ring if the quorum leases of departed nodes have expired by now.
 
     Return the time at which to check again, or inf if there is nothing left to wait for.
     """
@@ -147,10 +147,8 @@ def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
 
 
 def _overtake_proposal(core: Core) -> None:
-    """Raise the ring number in this node's joins, so that peers that are already in COMMIT do not ignore them as stale.
-
-    Those peers may have accepted a commit token that never reached this node.
-    """
+    """Raise the ring number in this node's joins, so that peers already in COMMIT do not ignore the joins as stale."""
+    # Those peers may have accepted a commit token, with a higher ring number, that never reached this node.
     membership = core.membership
     membership.refused_ring_seq = max(membership.refused_ring_seq, membership.token_ring_seq + commit.RING_SEQ_STEP)
 
@@ -253,11 +251,9 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """Cancel the quorum lease granted to the sender of `join`, if the message shows that it no longer counts our vote.
-
-    A leave shows that, and so does a member's join that lists this node as failed. A non-member's join does not: its
-    sender may still hold a lease from before this node restarted.
-    """
+    """Cancel the quorum lease granted to the sender of `join`, if the sender has stopped counting this node's vote."""
+    # A leave shows that the sender has stopped, and so does a member's join that lists this node as failed. A
+    # non-member's join does not: its sender may still hold a lease from before this node restarted.
     if join.is_leave or (core.me in join.failed_list and join.system_from in core.membership.memb):
         grants.release(core, join.system_from, join.ring_seq, gone=join.is_leave)
         resume(core)
@@ -280,10 +276,8 @@ def _note_sender(core: Core, join: Join) -> bool:
 
 
 def is_late(core: Core, sender: NodeId, ring_seq: int) -> bool:
-    """Return whether a packet is stale, because it was sent before its sender's leave message but arrived after it.
-
-    Dropping it is safe even if the sender has restarted, because the sender then repeats the packet.
-    """
+    """Return whether a packet is stale, because it was sent before its sender's leave message but arrived after it."""
+    # A packet from a restarted sender may be mistaken for a stale one. That is harmless, because the sender repeats it.
     seq, until = core.membership.farewells.get(sender, (0, 0.0))
     if core.now >= until:
         core.membership.farewells.pop(sender, None)
@@ -305,10 +299,8 @@ def note_installed(core: Core, sender: NodeId, ring_seq: int) -> None:
 
 
 def _is_late_join(core: Core, join: Join) -> bool:
-    """Return whether a join message is outdated, because its sender has since left or installed a newer ring.
-
-    The first join of a restarted node, which lists only that node, is never outdated, even with a lower ring number.
-    """
+    """Return whether a join message is outdated, because its sender has since left or installed a newer ring."""
+    # The first join of a restarted node, which lists only that node, is never outdated, even with a lower ring number.
     if join.is_leave:
         return False
     if len(join.proc_list) == 1:
@@ -364,10 +356,8 @@ def _is_stale(core: Core, join: Join) -> bool:
 
 
 def _will_refuse(core: Core, join: Join) -> bool:
-    """Return whether the sender of `join` is certain to reject the current commit token.
-
-    It is if its join lists a new or a failed node that the proposed membership does not take into account.
-    """
+    """Return whether the sender of `join` is certain to reject the current commit token."""
+    # The sender rejects it if the join lists a new or failed node that the proposed membership does not reflect.
     membership = core.membership
     if not set(join.proc_list) <= membership.proc.keys():
         return True
@@ -435,10 +425,8 @@ def _merge(core: Core, join: Join) -> None:
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Return whether to overrule a join that declares other nodes failed, and treat its sender as failed instead.
-
-    That happens if this node can still reach some of those nodes, and can reach a majority without the sender.
-    """
+    """Return whether to overrule a join that declares other nodes failed, and treat its sender as failed instead."""
+    # The join is overruled if this node still reaches some of the accused nodes, and a majority without the sender.
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]
     answering = evidence.responsive(core, others)
     if set(answering).isdisjoint(join.failed_list):

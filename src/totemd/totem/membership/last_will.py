@@ -15,10 +15,8 @@ NO_WILL: Final = LastWill(b"", repeat=False)
 
 
 def encode_leave(core: Core, ring_seq: int, features: int = 0) -> bytes:
-    """Encode this node's leave message.
-
-    It lists only this node as failed, because corosync hits an assertion if a message leaves no live node.
-    """
+    """Encode the message that announces that this node is leaving the ring."""
+    # Only this node is listed as failed, because corosync hits an assertion if a message leaves no live node.
     proc = tuple(
         nodeid for nodeid in core.membership.proc if nodeid != core.me and nodeid not in core.membership.failed
     )
@@ -26,7 +24,7 @@ def encode_leave(core: Core, ring_seq: int, features: int = 0) -> bytes:
 
 
 def renew_will(core: Core) -> None:
-    """Update the last will (the leave that the crash notifier sends if the daemon dies), if its content has changed."""
+    """Update the prepared leave message that a helper process sends if this daemon crashes."""
     will = _will(core)
     if will != core.membership.will:
         core.membership.will = will
@@ -50,11 +48,9 @@ def _will(core: Core) -> LastWill:
 
 
 def counts(core: Core, will: Join) -> bool:
-    """Return whether to accept a last will (a leave message sent on behalf of a crashed daemon).
-
-    Reject duplicates and wills of unknown nodes. Also reject a will if its node has since used a higher ring number, so
-    that a delayed will cannot evict a restarted node.
-    """
+    """Return whether to accept a last will (a leave message sent on behalf of a crashed daemon)."""
+    # Reject duplicates and wills of unknown nodes. Also reject a will if its node has since used a higher ring number,
+    # so that a delayed will cannot evict a restarted node.
     membership = core.membership
     sender = will.system_from
     newest = max(membership.join_ring_seqs.get(sender, 0), membership.wills.get(sender, -1) + 1)

@@ -98,11 +98,9 @@ def note_recovered(core: Core, message: Mcast) -> None:
 
 
 def next_to_recover(core: Core) -> Mcast | None:
-    """Return the next message of the old ring that no member has resent during recovery yet, or None.
-
-    Skipping resent messages matters: in a large, busy ring, duplicates could fill the message window and block
-    recovery.
-    """
+    """Return the next message of the old ring that no member has resent during recovery yet, or None."""
+    # If every member resent every message, the duplicates could fill the window of a large, busy ring and block
+    # recovery.
     recovery = core.membership.recovery
     while recovery.queue:
         message = recovery.queue.popleft()
@@ -124,9 +122,10 @@ def unwrap(message: Mcast) -> Mcast | None:
 def count_rotations(core: Core, retrans_flg: int, token_seq_high: int, token_aru: int) -> tuple[int, bool]:
     """Update the recovery counters for one token visit.
 
-    Return the token's new retrans_flg, and whether to install the ring at this visit. All members must count
-    identically, or one would send ordinary messages to others that are not ready for them.
+    Return the token's new retrans_flg, and whether to install the ring at this visit.
     """
+    # All members must count identically. One that installed the ring too early would send ordinary messages to others
+    # that are not ready for them.
     membership, recovery = core.membership, core.membership.recovery
     if recovery.queue:
         if not retrans_flg:

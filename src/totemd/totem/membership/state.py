@@ -12,14 +12,13 @@ from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.effects import LastWill
 from totemd.wire.packets import Join, Mcast
 
+# No cluster reaches this number in practice.
 RING_SEQ_USUAL: Final = 1 << 48
-"""The ring sequence number up to which any value from a peer is plausible. No cluster reaches it in practice."""
+"""The highest ring sequence number that is accepted from a peer without further plausibility checks."""
 
+# Applies above RING_SEQ_USUAL. It keeps bad packets from exhausting the numbers: that would take 2**30 jumps.
 RING_SEQ_STRIDE: Final = 1 << 32
-"""The largest jump that a peer may cause in an already implausibly high ring sequence number.
-
-The limit keeps bad packets from exhausting the numbers: that would take 2**30 jumps.
-"""
+"""Maximum increase of the ring sequence number that is accepted from a peer once the number is unusually high."""
 
 RING_SEQ_MAX: Final = 1 << 62
 """The upper limit of ring sequence numbers. It is far above any legitimate value, and guards against overflow."""
@@ -74,9 +73,7 @@ class Recovery:
         self.timeouts: tuple[float, ...] = ()
         """The failure timeout of each member of the new ring; empty if that ring has no quorum lease."""
         self.withheld: tuple[NodeId, ...] = ()
-        """The new ring's members whose votes do not count towards quorum yet, being still promised to a node outside
-        it.
-        """
+        """The new ring's members whose votes do not count yet, because an outside node may still be counting them."""
         self.largest_part: tuple[NodeId, ...] = ()
         """The members of the new ring that come from the largest previous ring."""
         self.deliver_from: frozenset[NodeId] = frozenset()
@@ -170,12 +167,9 @@ class Membership:
         """The encoded nodelist that this node advertises to peers by appending it to its join messages."""
         self.announced = 0
         """The feature bits that this node's join messages announce on behalf of the layers above the ring."""
+        # If peers heard this node, they would keep trying to form a ring with it.
         self.silent = False
-        """Whether this node suppresses all its multicasts, because it has excluded itself from the ring for a too small
-        MTU.
-
-        Peers that heard it would keep trying to form a ring with it.
-        """
+        """Whether this node suppresses all its multicasts, to stay out of the ring while its MTU is too small."""
         self.will: LastWill | None = None
         """The leave message that a helper process will send if this daemon crashes."""
         # Ring numbers
@@ -209,7 +203,7 @@ class Membership:
         """The earliest time at which this representative sends its next merge detect."""
 
     def check(self) -> None:
-        """Assert that the membership state is consistent. It must be after every packet or timer."""
+        """Assert the invariants of the membership state, which must hold after every packet or timer."""
         assert self.failed.keys() <= self.proc.keys(), "a failed node is not in proc"
         assert len(self.proc) <= PROCESSOR_COUNT_MAX + 1, "proc grows without bound"
         assert not self.memb or self.me in self.memb, "this node is not in its own ring"
@@ -232,9 +226,8 @@ class Membership:
 
     @property
     def has_left(self) -> bool:
-        """Whether this node has left the ring for good. This can become true during delivery, through a shutdown
-        request.
-        """
+        """Whether this node has left the ring for good."""
+        # This can become true in the middle of delivery, when a delivered message makes the daemon shut down.
         return self.state is State.LEFT
 
     @property
@@ -243,8 +236,8 @@ class Membership:
         return max(self.ring.seq, self.refused_ring_seq)
 
     def is_credible(self, ring_seq: int) -> bool:
-        """Return whether a peer's ring number is plausible. Without this check, one packet could exhaust the ring
-        numbers."""
+        """Return whether a ring sequence number received from a peer is plausible."""
+        # Without this check, one packet with a huge number could use up all remaining ring numbers.
         return ring_seq < max(self.token_ring_seq, RING_SEQ_USUAL) + RING_SEQ_STRIDE
 
     def all_announced(self, feature: int, nodes: Iterable[NodeId]) -> bool:

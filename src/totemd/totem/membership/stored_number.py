@@ -9,10 +9,8 @@ from totemd.totem.effects import PersistRingSeq
 
 
 def stored_at_start(stored: int, margin: int = RING_SEQ_MARGIN) -> int:
-    """Return the ring sequence number that a starting daemon writes to disk, to reserve a range above the `stored` one.
-
-    The range is twice the usual reserve (`margin`), because peers that restart too may begin one reserve higher.
-    """
+    """Return the ring sequence number that a starting daemon writes to disk, to reserve a range above `stored`."""
+    # The range is twice the usual reserve (`margin`), because peers that restart too may begin one reserve higher.
     return _ahead(stored, 2 * margin)
 
 
@@ -43,10 +41,9 @@ def claim(core: Core, seq: int) -> None:
 
 
 def renew(core: Core, *, lost_members: bool) -> None:
-    """Reserve more ring sequence numbers on disk after a ring is installed. This also checks that the disk is writable.
-
-    If members were lost, reserve twice as many, because a restarted member returns with a much higher number.
-    """
+    """Reserve more ring sequence numbers on disk after a ring is installed."""
+    # The write also checks that the disk is writable. If members were lost, reserve twice as many: a restarted member
+    # continues from the end of its own reserve, and so returns with a much higher number.
     _store_ahead(
         core, _ahead(core.membership.token_ring_seq, core.membership.stored.margin * (2 if lost_members else 1))
     )

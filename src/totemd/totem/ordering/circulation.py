@@ -59,10 +59,10 @@ def resend_token(core: Core) -> None:
 
 
 def _search_again_s(core: Core) -> float:
-    """Return how long the representative waits before it retransmits an overdue token again, with exponential backoff.
-
-    Several attempts may be needed in a large ring, because retransmissions can be lost too.
+    """Return how long the representative waits before it retransmits an overdue token again, with exponential
+    backoff.
     """
+    # Several attempts may be needed in a large ring, because retransmissions can be lost too.
     answer_s = _lap_answer_s(core)
     again_s: float = answer_s * (1 << min(core.ordering.searches // RETRANSMITS_PER_BACKOFF, BACKOFF_STEPS_MAX))
     return min(again_s, max(SEARCH_S, answer_s)) if core.detector.guards else again_s
@@ -92,11 +92,9 @@ def end_lap(core: Core) -> None:
 
 
 def handle_copy(core: Core) -> None:
-    """Handle a duplicate of the last token received.
-
-    The representative retransmits a token that is overdue. Each other member reacts to the duplicate by resending the
-    last token that it sent, so the retransmission reaches the hop where the token was lost.
-    """
+    """Handle a duplicate of the last token received."""
+    # The representative retransmits a token that is overdue. Each other member reacts to the duplicate by resending the
+    # last token that it sent, so the retransmission reaches the hop where the token was lost.
     ordering = core.ordering
     if core.membership.is_representative:
         # A duplicate soon after a search shows that the token was only slow. Later duplicates come from members that

@@ -27,11 +27,10 @@ def take_in_order(
     begin: int,
     node_of: Callable[[NodeId | str], NodeId | None],
 ) -> int:
-    """Store and deliver the in-sequence multicast messages in `datagrams`, from index `begin`. Return how many there
-    were.
+    """Store and deliver consecutive multicast messages from `datagrams[begin:]`, and return their number.
 
-    Stop at the first datagram that needs full protocol handling, or whose source address is not its sender's. `node_of`
-    maps source addresses to node ids.
+    Stop at the first datagram that needs full protocol handling, or that comes from the wrong address. `node_of` maps
+    source addresses to node ids.
     """
     membership, ordering = core.membership, core.ordering
     if membership.state is not State.OPERATIONAL:

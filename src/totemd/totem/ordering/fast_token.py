@@ -93,22 +93,22 @@ class NextToken:
         """The previous member in the ring, from which this node receives the token."""
         self.target = target
         """The next member in the ring, to which this node forwards the token."""
+        # Its token_seq is that of the previous token, and its other counters are zero.
         self.like = like
-        """An encoded token to compare incoming datagrams with, in order to recognize the next token.
-
-        Its token_seq is that of the previous token, and its other counters are zero.
-        """
+        """An encoded token to compare incoming datagrams with, in order to recognize the next token."""
         self.fcc_max = fcc_max
 
 
 def next_token(core: Core) -> NextToken | None:
-    """Return a template with which the caller can recognize and forward the next token before the ring processes it.
+    """Return a template that lets the caller recognize the next token and forward it without delay.
 
-    Return None if that token may need full processing. Any other input to the ring invalidates the template.
+    Return None if the next token may need full processing. Any other input to the ring invalidates the template.
 
-    To forward the token, the caller sets its sender, increments token_seq and sets aru to seq. It then passes the
-    original to `handle_token_fast`, which produces the same packet. It must not forward a token whose aru_addr shows
-    that a member is missing messages.
+    When the token arrives, the caller must:
+
+    1. Check aru_addr, and not forward the token if a member is missing messages.
+    2. Forward a copy with this node as sender, token_seq incremented, and aru set to seq.
+    3. Pass the original to `handle_token_fast`, which updates the ring's state and produces the same copy.
     """
     membership, ordering = core.membership, core.ordering
     ring, members = membership.ring, membership.new_memb

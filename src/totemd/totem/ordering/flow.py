@@ -7,11 +7,9 @@ from totemd.config.model import TotemParameters
 BURST_PACKETS: Final = 44
 """Number of packets sent in one burst: as many Ethernet-sized packets as one system call can send."""
 
+# Members support it if they support token lending. WIDE_WINDOW_BYTES reduces the window if packets are large.
 WIDE_WINDOW_PACKETS: Final = 4 * BURST_PACKETS
-"""The flow control window, in packets per token rotation, of a ring whose members all support totemd's token lending.
-
-A separate limit in bytes reduces the window if packets are large.
-"""
+"""The enlarged flow control window, in packets per token rotation, that totemd uses if all members support it."""
 
 WIDE_WINDOW_BYTES: Final = 1 << 19
 """Maximum bytes per token rotation when totemd raises the flow control window above totem.window_size.
@@ -23,7 +21,7 @@ It is half the size of a node's receive buffer.
 def visit_packets(parameters: TotemParameters, *, wide: bool) -> int:
     """Return the maximum number of packets that a node may send per token visit.
 
-    `wide` selects the higher limit for rings whose members all support token lending (protocol rule [DIR-22]).
+    `wide` selects totemd's higher limit, which all members must support (protocol rule [DIR-22]).
     """
     return max(parameters.max_messages_packets, BURST_PACKETS) if wide else parameters.max_messages_packets
 
@@ -39,11 +37,9 @@ def window_packets(parameters: TotemParameters, *, wide: bool) -> int:
 def allowance(
     *, max_messages: int, window_size: int, fcc: int, token_backlog: int, own_backlog: int, own_previous_backlog: int
 ) -> int:
-    """Return how many packets, including retransmissions, this node may send at this token visit.
-
-    The nodes share the ring's flow control window in proportion to their backlogs. If a node's share rounds down to
-    zero, the proportional limit is not applied, so that no node starves.
-    """
+    """Return how many packets, including retransmissions, this node may send at this token visit."""
+    # The nodes share the ring's flow control window in proportion to their backlogs. If a node's share rounds down to
+    # zero, the proportional limit is not applied, so that no node starves.
     allowed = min(max_messages, max(0, window_size - fcc))
     total_backlog = token_backlog + own_backlog - own_previous_backlog
     if total_backlog > 0:

@@ -12,12 +12,10 @@ from totemd.totem.lending.resting import in_force
 from totemd.totem.ordering.flow import BURST_PACKETS
 from totemd.wire.packets import FEATURE_GAPS, Gap, encode_gap
 
+# Enough for the loss of one whole burst of packets. A node that misses more is overloaded, and must use the token so
+# that flow control slows the senders.
 PACKETS_MAX: Final = BURST_PACKETS
-"""Maximum number of missing messages that a node requests directly from a member, instead of through the token.
-
-It covers the loss of one whole burst of packets. A node that misses more is overloaded, and must use the token so that
-flow control slows the senders.
-"""
+"""Maximum number of missing messages that a node requests directly from a member, instead of through the token."""
 
 ANSWER_S: Final = 0.005
 """Time to wait for a member to answer a unicast retransmit request, before requesting the messages through the

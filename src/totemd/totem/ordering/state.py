@@ -94,18 +94,16 @@ class Ordering:
         """The estimated duration of the next token rotation, in seconds."""
         self.copied_at = -inf
         """When this member last resent its token in response to a duplicate token from its predecessor."""
+        # A duplicate token soon after this time shows that the original was only slow, not lost.
         self.found_at = -inf
-        """When the token returned to the representative after being retransmitted.
-
-        A duplicate token soon after this time shows that the original was only slow, not lost.
-        """
+        """When the token last returned to the representative after a retransmission."""
         # Timers
         self.token_deadline = inf
         self.retransmit_deadline = inf
         self.heartbeat_deadline = inf
 
     def check(self, *, operational: bool) -> None:
-        """Assert that the message ordering state is consistent. It must be after every packet or timer."""
+        """Assert the invariants of the message ordering state, which must hold after every packet or timer."""
         assert self.aru <= self.high, "aru is above the highest message"
         assert len(self.window) < SEQUENCE_WINDOW, "the window holds too many messages"
         assert self.window.released <= self.high_delivered, "a message was released before its delivery"

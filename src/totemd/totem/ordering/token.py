@@ -30,12 +30,9 @@ CALM_VISITS = 3
 corrupt.
 """
 
+# Fewer visits could just mean repeated packet loss, which is common for large, fragmented messages.
 UNSERVED_VISITS_MIN: Final = 20
-"""Minimum number of token visits for which a retransmit request must go unanswered before the message counts as lost on
-all nodes.
-
-Fewer visits could just mean repeated packet loss, which is common for large, fragmented messages.
-"""
+"""Minimum number of token visits with a retransmit request unanswered before the message counts as lost for good."""
 
 SLOWER_S: Final = 0.005
 """The longest time by which a multicast is assumed to lag behind the token. A message missing for longer counts as
@@ -127,11 +124,9 @@ def handle_token(core: Core, token: OrfToken) -> None:
 
 
 def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
-    """Report a token visit to the failure detector, and return the retrans_flg value for the outgoing token.
-
-    Outside recovery, rings that use quorum leases repurpose that field. It then carries the time, in microseconds, for
-    which the representative held the token before this rotation.
-    """
+    """Report a token visit to the failure detector, and return the retrans_flg value for the outgoing token."""
+    # Outside recovery, rings that use quorum leases repurpose retrans_flg. It then carries the time, in microseconds,
+    # for which the representative held the token before this rotation.
     membership, detector = core.membership, core.detector
     if membership.state is not State.OPERATIONAL or not membership.settled or not detector.guards:
         detector.lease.token_arrived(core.now, 0.0)
@@ -188,10 +183,9 @@ def share(core: Core, token_backlog: int, fcc: int) -> int:
 
 
 def _mcasts_of_last_rotation(core: Core, token: OrfToken) -> int:
-    """Return the number of multicasts in the last token rotation, from the token's flow control count (fcc).
-
-    If an idle ring's count exceeds the flow control window, discard it as corrupt: it would block all senders forever.
-    """
+    """Return the number of multicasts in the last token rotation, from the token's flow control count (fcc)."""
+    # On an idle ring, a count above the flow control window must be corrupt. It is discarded, or it would block all
+    # senders forever.
     calm = core.ordering.calm_visits >= CALM_VISITS and token.fcc > window_packets(
         core.parameters, wide=core.lending.in_ring
     )
@@ -201,12 +195,12 @@ def _mcasts_of_last_rotation(core: Core, token: OrfToken) -> int:
 def _serve_retransmits(
     core: Core, window: Window, token: OrfToken, allowed: int
 ) -> tuple[list[tuple[RingId, int]], int]:
-    """Retransmit the messages that the token requests and this node has. Return the remaining requests and the number
-    served.
+    """Retransmit the messages that the token requests, as far as this node has them.
 
-    Invalid requests are dropped, so that they do not fill the token. A repeated request is served but also left in the
-    token for other nodes, because the requester may be unable to receive from this one.
+    Return the remaining requests and the number of messages retransmitted.
     """
+    # Invalid requests are dropped, so that they do not fill the token. A repeated request is served but also left in
+    # the token for other nodes, because the requester may be unable to receive from this node.
     ordering = core.ordering
     if not token.rtr_list:
         return [], 0
