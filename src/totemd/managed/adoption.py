@@ -39,9 +39,10 @@ _TEXT_MAX: Final = 1024
 class LeaderAnnouncement:
     """The message that identifies the coordinating node while `totemctl cluster adopt` runs on all nodes.
 
-    It is sent whenever the command starts on another node. `digest` is a hash of the coordinator's corosync.conf that
-    ignores comments and formatting.
+    `digest` is a hash of the settings in the coordinator's corosync.conf.
     """
+
+    # The coordinator sends this whenever the command starts on another node. The hash ignores comments and formatting.
 
     digest: bytes
 
@@ -160,7 +161,8 @@ def _mac(secret: bytes, sender: NodeId, body: bytes) -> bytes:
 def _octets(value: object, least: int, most: int) -> bytes:
     if type(value) is not bytes or not least <= len(value) <= most:
         raise BadPacket(
-            "bad adoption message", f"totemctl cluster adopt expected a binary field of {least} to {most} bytes"
+            "bad adoption message",
+            f"totemctl cluster adopt received an invalid value: expected a binary field of {least} to {most} bytes",
         )
     return value
 
@@ -168,7 +170,8 @@ def _octets(value: object, least: int, most: int) -> bytes:
 def _text(value: object, most: int = _TEXT_MAX) -> str:
     if type(value) is not str or len(value) > most:
         raise BadPacket(
-            "bad adoption message", f"totemctl cluster adopt expected a text field of up to {most} characters"
+            "bad adoption message",
+            f"totemctl cluster adopt received an invalid value: expected a text field of up to {most} characters",
         )
     return value
 

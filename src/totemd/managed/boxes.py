@@ -21,8 +21,9 @@ if TYPE_CHECKING:
 BOX_VERSION: Final = 1
 TAG_SIZE: Final = 16
 BOX_OVERHEAD_BYTES: Final = 1 + KEY_SIZE + TAG_SIZE
+# Enough for eight cluster keys of the largest size.
 BOX_DATA_MAX: Final = 64 * 1024
-"""Maximum size in bytes of a secret encrypted for one node. Enough for eight cluster keys of the largest size."""
+"""Maximum size in bytes of a secret that is encrypted with a node's public key."""
 
 _NONCE: Final = bytes(12)
 

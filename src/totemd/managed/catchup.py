@@ -51,11 +51,9 @@ CANDIDATES_MAX: Final = 64
 SERVED_MAX: Final = 16
 """Maximum number of nodes to which a member sends the configuration at the same time."""
 
+# This limits the sender's CPU use: a request is cheap, but compressing and encrypting the reply is not.
 NEW_PARCEL_S: Final = 0.5
-"""Minimum interval between two configuration downloads by the same node.
-
-This limits CPU use: a request is cheap, but compressing and encrypting the reply is not.
-"""
+"""Minimum interval between two configuration downloads by the same node."""
 
 PARCELS_PER_S: Final = 10
 """Maximum sustained rate, per second, at which a member accepts new configuration downloads from outdated nodes."""
@@ -100,12 +98,13 @@ class Environment(Protocol):
 
 
 class CatchUp:
-    """The state machine that fetches the current configuration when this node's is outdated, and serves it to other
-    nodes.
+    """Downloads the cluster configuration when this node's copy is outdated, and serves such downloads to others.
 
-    If `identity` is None, the cluster's nodes have no key pairs of their own. Senders are then authenticated only by
-    the ring's encryption, and the cluster keys are not transferred.
+    `identity` holds this node's key pair. It is None in a cluster whose nodes have no key pairs.
     """
+
+    # Without key pairs, senders are authenticated only by the ring's encryption, and the cluster keys are not
+    # transferred.
 
     def __init__(
         self,
@@ -205,10 +204,8 @@ class CatchUp:
         self._ask(self._fetch, now)
 
     def _can_trust(self, nodeid: NodeId) -> bool:
-        """Return whether a configuration from node `nodeid` may be accepted.
-
-        That requires knowing the node's public key, unless this cluster's nodes have no key pairs.
-        """
+        """Return whether this node can authenticate a configuration sent by node `nodeid`."""
+        # In a cluster without per-node key pairs, the ring's encryption is the only authentication.
         return self._identity is None or self._environment.public_key(nodeid) is not None
 
     def _ask(self, fetch: "_Fetch", now: float) -> None:

@@ -18,11 +18,9 @@ from totemd.managed.boxes import BOX_DATA_MAX, open_box, seal_box
 from totemd.managed.identity import Identity
 from totemd.record import record
 
+# A cluster of 384 nodes needs a fifth of this.
 PARCEL_SIZE_MAX: Final = 1024 * 1024
-"""Maximum compressed size in bytes of the configuration and keys sent to an outdated node.
-
-A cluster of 384 nodes needs a fifth of this.
-"""
+"""Maximum compressed size in bytes of the configuration and keys sent to an outdated node."""
 
 HANDOVER_SIZE_MAX: Final = 4 * 1024 * 1024
 """Maximum size in bytes of the received configuration and keys after decompression."""
@@ -75,17 +73,21 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
     """
     if identity is None:
         if parcel[:1] != _PLAIN:
-            raise BadPacket("bad handover", "the received configuration is encrypted, but this node has no key pair")
+            raise BadPacket(
+                "bad handover",
+                "the configuration downloaded from another node is encrypted, but this node has no key pair",
+            )
         return _unpack(parcel[1:])
     if parcel[:1] != _BOXED or sender_public_key is None:
         raise BadPacket(
-            "bad handover", "the received configuration is not encrypted, or its sender's public key is unknown"
+            "bad handover",
+            "the configuration downloaded from another node is not encrypted, or its sender's public key is unknown",
         )
     parts: list[bytes] = []
     at = 1
     while at < len(parcel):
         if at + _LENGTH.size > len(parcel):
-            raise BadPacket("bad handover", "the received configuration is truncated")
+            raise BadPacket("bad handover", "the configuration downloaded from another node is truncated")
         (size,) = _LENGTH.unpack_from(parcel, at)
         at += _LENGTH.size
         box, at = parcel[at : at + size], at + size
@@ -121,11 +123,12 @@ def _unpack(data: bytes) -> Handover:
         if not inflater.eof:
             raise BadPacket(
                 "bad handover",
-                f"the received configuration is truncated, or expands to more than {HANDOVER_SIZE_MAX} bytes",
+                "the configuration downloaded from another node is truncated, "
+                f"or expands to more than {HANDOVER_SIZE_MAX} bytes",
             )
         match msgpack.unpackb(fields, max_array_len=2, max_map_len=0):
             case [bytes(handed), bytes() | None as key_ring]:
                 return Handover(handed, key_ring)
     except (zlib.error, ValueError, RecursionError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException):
         pass
-    raise BadPacket("bad handover", "the received configuration cannot be decompressed or decoded")
+    raise BadPacket("bad handover", "the configuration downloaded from another node cannot be decompressed or decoded")

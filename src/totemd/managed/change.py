@@ -16,11 +16,9 @@ from totemd.ids import NodeId
 Kind: TypeAlias = Literal["create", "edit", "join", "count", "abort-join", "remove", "leave", "rotate-key", "rollback"]
 KINDS: Final[tuple[str, ...]] = get_args(Kind)
 
+# The text must fit into one ring message together with any new keys. A configuration with 64 nodes has about 10 KiB.
 TEXT_MAX_BYTES: Final = 256 * 1024
-"""Maximum size of a replicated corosync.conf, which must fit into one ring message together with any new keys.
-
-For comparison, a configuration with 64 nodes has about 10 KiB.
-"""
+"""Maximum size in bytes of a replicated corosync.conf."""
 
 BOXES_MAX_BYTES: Final = 256 * 1024
 """Maximum total size of the encrypted copies of the cluster keys (one per node) in a configuration change."""
@@ -102,8 +100,10 @@ class HistoryEntry:
     - `outcome`: committed, rejected, aborted, rolled-back, superseded or reverted.
     - `reasons`: the error from each node that rejected the change.
     - `text`: the configuration file's content, kept only for the latest changes.
-    - `why`: a cluster-wide cause of rejection, such as a timeout. It is not sent to nodes that catch up later.
+    - `why`: a cause of rejection that is not specific to one node, such as a timeout.
     """
+
+    # `why` is omitted when the history is sent to an outdated node.
 
     ident: bytes
     kind: Kind
@@ -147,10 +147,8 @@ def entry_of(change: Change, outcome: str, reasons: Mapping[NodeId, str] = _NO_R
 
 
 def box_context(cluster_id: bytes, change: Change) -> bytes:
-    """Return the AES-GCM associated data for encrypting the new cluster keys in a configuration change.
-
-    It contains the cluster's id and the change's id, but not the version number, which is assigned later.
-    """
+    """Return the AES-GCM associated data for encrypting the new cluster keys in a configuration change."""
+    # The version number cannot be included, because it is assigned after the keys are encrypted.
     return b"totemd key ring" + cluster_id + change.ident
 
 

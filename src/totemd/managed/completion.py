@@ -1,13 +1,14 @@
-"""Finishes the joins and departures of nodes, each of which takes several configuration changes.
+"""Proposes the follow-up configuration changes for nodes that are joining or leaving the cluster.
 
-A joining node is listed without votes. It gets them once it is a member, or else its entry is dropped. A leaving node
-has given up its votes. As soon as it is gone, it is removed permanently and the other nodes get a new key. Votes change
-one at a time, so that every majority before a change overlaps every majority after it.
+A joining node is first added to the nodelist without votes. It gets its votes once it is in the ring, and is removed
+again if it never appears. A leaving node first gives up its votes. Once it has left the ring, it is removed permanently
+and the other nodes get a new key. Votes change one at a time, so that old and new majorities always overlap.
 
-Every node of a managed cluster runs this state machine, but only the full member with the lowest id in a quorate
-partition acts. So completion does not depend on the sponsor or the leaving node still being there. The acting member
-proposes a change, and retries if it has no effect. The caller calls `update` after every change of configuration,
-membership or quorum, and `decide` when `next_deadline` is reached.
+Every node runs this state machine, so no particular node has to stay up. Only one member of the quorate partition
+proposes changes: the one with the lowest id that is neither joining nor leaving. It retries changes that have no
+effect.
+
+Call `update` after every change of configuration, membership or quorum. Call `decide` when `next_deadline` is reached.
 """
 
 from collections.abc import Collection
@@ -32,16 +33,14 @@ from totemd.managed.node_status import is_leaving, joining_votes
 from totemd.record import record
 
 RETRY_S: Final = 1.0
-"""Initial delay before retrying a configuration change that completes a node's join or departure."""
+"""Initial delay before retrying a configuration change that gives a joining node a vote or removes an absent node."""
+# Retries back off up to this limit, because each leaves an entry in the configuration history.
 RETRY_MAX_S: Final = 60.0
-"""Maximum delay before retrying a configuration change that completes a node's join or departure.
-
-Retries back off up to this limit, because each leaves an entry in the configuration history.
-"""
+"""Maximum delay before retrying a configuration change that gives a joining node a vote or removes an absent node."""
 
 
 class AlreadyCompleted(OperatorError):
-    """Another change has already completed the node's join or removal."""
+    """Raised if another configuration change has already given the joining node its votes, or removed the node."""
 
 
 @record
@@ -56,12 +55,13 @@ class Completion:
     nodeid: NodeId
     name: str
     votes: int = 0
+    # Each change adds only one vote.
     joins: bool = False
-    """Whether the node's join is still incomplete after this change, because it gets its votes one at a time."""
+    """Whether the joining node still lacks some of its votes after this configuration change."""
+    # Removing two_node in a separate change could cost the running nodes their quorum.
     ends_two_node: bool = False
-    """Whether this configuration change gives a vote to a third node, and therefore also removes the option two_node.
-
-    Doing both in one change ensures that the running nodes keep quorum.
+    """Whether this configuration change gives a vote to a third node, and therefore also removes the option
+    two_node.
     """
 
     @property
@@ -103,25 +103,24 @@ class Completion:
 
 
 class CompletionPlanner:
-    """Proposes the final configuration changes of joins and departures: granting votes, or removing the node."""
+    """Plans the configuration changes that give joining nodes their votes and remove departed nodes from the
+    nodelist.
+    """
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self._due: list[tuple[float, Completion]] = []
         self._absent_since: dict[NodeId, float] = {}
         self._not_before = -inf
+        # A change in any of them resets the retry delay.
         self._last_view: tuple[object, ...] = ()
-        """The configuration version, members and quorum state at the last update.
-
-        A change in any of them resets the backoff for retrying joins and departures.
-        """
+        """The configuration version, ring members and quorum state at the last call of `update`."""
         self._retry_delay_s = RETRY_S
 
     def update(self, configuration: Configuration, members: Collection[NodeId], quorate: bool, now: float) -> None:
-        """Work out which joins and departures this node must complete, given the current configuration, members and
-        quorum.
+        """Plan which joining nodes to give votes to, and which absent joining or leaving nodes to remove.
 
-        `members` are those of the synchronized ring.
+        `members` must be the members of a ring that has finished synchronizing.
         """
         view = (configuration.config_version, frozenset(members), quorate)
         if view != self._last_view:
@@ -145,11 +144,11 @@ class CompletionPlanner:
         self._due.sort(key=lambda due: (due[0], due[1].nodeid))
 
     def next_deadline(self) -> float:
-        """Return when the next configuration change to complete a join or departure is due; inf if there is none."""
+        """Return when the next configuration change for a joining or leaving node is due; inf if none is planned."""
         return max(self._due[0][0], self._not_before) if self._due else inf
 
     def decide(self, now: float) -> Completion | None:
-        """Return the next configuration change that completes a join or departure, or None if none is due yet."""
+        """Return the next configuration change to propose for a joining or leaving node; None if none is due yet."""
         if now < self.next_deadline():
             return None
         self._not_before = now + self._retry_delay_s

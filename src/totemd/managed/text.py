@@ -20,11 +20,9 @@ DIGEST_SIZE_BYTES = 16
 _VERSION_KEY = "config_version"
 _BLANKS = " \t\r\v\f"
 
+# Repeats of any other section are merged, and the last value of a key wins.
 _REPEATED = ("nodelist.node", "removed.node", "totem.interface", "logging.logger_subsys", "uidgid")
-"""The corosync.conf sections of which each occurrence is a separate item, such as a node.
-
-Repeats of any other section are merged, and the last value of a key wins.
-"""
+"""The names of the corosync.conf sections that may occur once per item, such as one `node` section per node."""
 
 
 def with_version(text: str, version: int) -> str:
@@ -74,9 +72,9 @@ def digest(text: str) -> bytes:
 
 
 def dropped_tombstones(old: str, new: str) -> list[str]:
-    """Return the names or ids of former nodes whose removal records are in configuration `old` but missing from `new`.
+    """Return the names or ids of the former nodes that `old` lists in its section `removed`, but `new` does not.
 
-    These records form the section `removed`. Raises ConfigError if either text does not parse.
+    Both arguments are corosync.conf texts. Raises ConfigError if either does not parse.
     """
     kept = {_tombstone(section) for section in _removed(new)}
     lost = [section for section in _removed(old) if _tombstone(section) not in kept]
@@ -86,8 +84,9 @@ def dropped_tombstones(old: str, new: str) -> list[str]:
 def dropped(old: str, new: str) -> list[str]:
     """Return the names or ids of the nodes in the nodelist of `old` but not of `new`.
 
-    Raises ConfigError if either text does not parse or has a non-numeric id, so that a typo cannot drop a node.
+    Both arguments are corosync.conf texts. Raises ConfigError if either does not parse or has a non-numeric node id.
     """
+    # A mistyped id must be an error: otherwise it would look like the removal of that node.
     kept = {_nodeid(section) for section in _listed(new)}
     lost = [section for section in _listed(old) if _nodeid(section) not in kept]
     return [_value(section, "name") or f"node {_value(section, 'nodeid')}" for section in lost]

@@ -88,8 +88,8 @@ class Host(Protocol):
     def persist(self, name: str, data: bytes, stored: Callable[[str | None], None] | None = None) -> None:
         """Atomically write `data` to the file `name` in the state directory.
 
-        The size limit is STATE_FILE_BYTES_MAX. The callback `stored` gets None once this data or newer data is on disk,
-        or the error text if the write fails.
+        The callback `stored` is called with None when the file is on disk, or with the error text if the write fails.
+        The file may by then hold the data of a later call.
         """
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
@@ -108,10 +108,11 @@ class BatchHost(Host, Protocol):
     def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
         """Queue several service messages of one type for multicast in agreed order, and return how many were queued.
 
-        Message i is `heads[i]` followed by `data[i]`. Queueing stops at the first message that does not fit, and
-        nothing is queued during synchronization. If `fill` is false, part of the send queue is left free. To learn why
-        a message was not queued, pass it to `multicast`.
+        Each message is a header from `heads` followed by the matching payload from `data`. Queueing stops at the first
+        message that does not fit. Nothing is queued during synchronization. If `fill` is false, part of the send queue
+        is left free for other senders.
         """
+        # To learn why a message was not queued, pass it to `multicast`.
 
     def whisper(self, nodeid: NodeId, group: bytes, pid: int, data: bytes) -> bool:
         """Send a cpg client's message to one node, unordered and unreliably. Return False if unicast is unavailable."""
@@ -127,17 +128,20 @@ class MessageHandler(Protocol):
         """Handle a transitional or regular configuration. Called before synchronization."""
 
     def retry_pending(self) -> bool | None:
-        """Multicast messages that could not be queued earlier. The node ignores the result.
+        """Multicast the service's messages that could not be queued earlier.
 
-        Called when the send queue has room again and after synchronization.
+        The node calls this method after synchronization, and whenever the send queue has room again. The return value
+        is ignored.
         """
 
 
 class Service(MessageHandler, Protocol):
-    """The interface of a service such as cpg or votequorum, whose name and message counters are shown in cmap.
+    """The interface that every service, such as cpg or votequorum, implements.
 
-    A service with state that all members must agree on also implements `sync.api.Synchronizable`.
+    A service that synchronizes its state after membership changes also implements `sync.api.Synchronizable`.
     """
+
+    # Each service's name and message counters are shown in cmap.
 
     @property
     def service_id(self) -> int:
@@ -153,7 +157,7 @@ class Service(MessageHandler, Protocol):
 
 
 class ServiceMaker(Protocol):
-    """The type of a service class whose constructor takes only the node's interface for services (`Host`)."""
+    """The type of a service class that can be constructed from just the node that hosts it."""
 
     @property
     def name(self) -> str: ...

@@ -88,11 +88,11 @@ class _Vote:
 
 
 class Cfg:
-    """The cfg service (id 1): reports link status, kills nodes, shuts down with the clients' consent, and reloads the
-    configuration.
-
-    The node calls `retry_pending` whenever the send queue has room again and when synchronization has completed.
+    """The cfg service (id 1): reports link status, kills nodes, shuts down with the clients' consent, and reloads
+    the configuration.
     """
+
+    # The node must call `retry_pending` after synchronization, and whenever the send queue has room again.
 
     service_id: ClassVar[int] = ServiceId.CFG
     name: ClassVar[str] = "cfg"
@@ -124,11 +124,9 @@ class Cfg:
         """Callbacks for this node's reload requests that the ring has not delivered yet, by request id (cookie)."""
         self._reloading: list[ReloadDone] | None = None
         """The callbacks that wait for the configuration reload in progress; None if no reload is running."""
+        # When the running reload ends, one more reload serves all of these requests.
         self._reload_again: list[ReloadDone] | None = None
-        """The callbacks of reload requests that arrived during a running reload; None if there are none.
-
-        These requests share one further reload.
-        """
+        """The callbacks of reload requests that arrived while a reload was running; None if there are none."""
         self._handlers: Final[dict[int, Callable[[NodeId, bytes], None]]] = {
             CfgFunction.RING_REENABLE: self._receive_ring_reenable,
             CfgFunction.KILL_NODE: self._receive_kill_node,
@@ -228,10 +226,10 @@ class Cfg:
         self._answer(listener, agreed=agreed)
 
     def disconnect(self, listener: Listener) -> None:
-        """Clean up after a client has disconnected.
+        """Update the pending shutdown request after a client has disconnected.
 
-        If the client requested the pending shutdown, that is cancelled. If it was asked to approve a shutdown and has
-        not replied, it counts as agreeing.
+        If this client made the request, the shutdown is cancelled. If this client had yet to approve the shutdown, it
+        counts as agreeing.
         """
         if self._vote is not None and self._vote.caller is listener:
             vote, self._vote = self._vote, None
@@ -388,8 +386,7 @@ class Cfg:
             self._cmap.publish(key, CmapEntry(CmapType.U8, flag))
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Pass the new membership on, so that cluster-wide reloads stop waiting for results from nodes that have
-        left."""
+        """Stop waiting for configuration reload results from nodes that have left the ring."""
         self.rounds.members_changed(change.members)
 
 

@@ -48,10 +48,7 @@ class LinkTrials:
         self.trial: Trial | None = None
         self.heard: dict[NodeId, TrialResult] = {}
         self.on_change: Callable[[Trial | None], None] = _ignore
-        """Callback for the start and end of a new link's test.
-
-        It gets the test's parameters at the start, else None.
-        """
+        """Callback that gets the parameters of a new link's connectivity test when it starts, and None when it ends."""
 
     def begin(self, trial: Trial) -> None:
         """Start a test of a new network on all members, unless another test is running."""

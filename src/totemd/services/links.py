@@ -16,11 +16,9 @@ class PeerLink:
     """The status of one link from this node to another: addresses, connectivity and MTU."""
 
     number: int
+    # With the transports udp and udpu, this is the remote node's address, not the local one.
     source: str
-    """The link's source address in corosync-cfgtool's output.
-
-    With transports udp and udpu, this field holds the remote node's address instead.
-    """
+    """The address that corosync-cfgtool shows as the link's source."""
     destination: str
     connected: bool
     mtu_bytes: int

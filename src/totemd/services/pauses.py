@@ -10,15 +10,15 @@ from totemd.ids import NodeId
 from totemd.services.base import Host, ServiceId
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
+# The limit is needed because the whole ring delivers no messages while it waits.
 PAUSE_MAX_S: Final = 60
-"""The longest host stall that a node may announce. The whole ring delivers no messages while it waits for the node."""
+"""The longest planned stall of its host that a node may ask the other members to wait for."""
 
 GRANT_POLL_S: Final = 0.02
+# Their agreement lets the node keep quorum during the pause. After the last check, the client that announced the pause
+# gets its reply even without that agreement.
 GRANT_POLLS_MAX: Final = 150
-"""Maximum number of polls for the members' agreement that this node keeps quorum during a planned host stall.
-
-After the last poll, the client that announced the stall gets its reply even without that agreement.
-"""
+"""How many times a node checks whether the other members have agreed to wait for its planned pause."""
 
 PAUSE_FUNCTION: Final = 2
 _SECONDS: Final = Struct("<H")
@@ -29,10 +29,7 @@ class PausableRing(Protocol):
 
     @property
     def notices_silence(self) -> bool:
-        """Whether the ring uses totemd's heartbeat failure detector.
-
-        Without it, nodes cannot announce planned stalls.
-        """
+        """Whether the ring uses totemd's heartbeat failure detector, which is required for announcing pauses."""
 
     def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
         """Extend the failure timeout for a node that has announced a pause of `seconds`."""
@@ -58,11 +55,11 @@ class Pauses:
         self._granting: list[Callable[[], None]] = []
 
     def announce(self, seconds: int, done: Callable[[], None]) -> None:
-        """Announce that this node will stall for up to `seconds`, so that the other members wait instead of declaring
-        it failed.
+        """Announce that this node will stall for up to `seconds`, so that the members do not declare it failed.
 
-        `done` is called when all members know, and the time counts from then. ServiceError: NOT_SUPPORTED (not all
-        members support pauses), TRY_AGAIN.
+        `done` is called when all members have the announcement. The pause starts at that moment.
+
+        ServiceError: NOT_SUPPORTED (not all members support pauses), TRY_AGAIN (the announcement cannot be sent now).
         """
         if not self._ring.notices_silence:
             text = (

@@ -77,9 +77,9 @@ class Quorum:
 
     @property
     def membership(self) -> MembershipChanged:
-        """The id and members of the last synchronized ring, as an event that lists no nodes as joined or left.
+        """A membership event with the id and members of the last synchronized ring, and empty joined and left lists.
 
-        Before the first synchronization, the id is the placeholder NO_RING.
+        Before the first synchronization, the ring id is the placeholder NO_RING.
         """
         return MembershipChanged(self._membership.ring, self._membership.members, (), ())
 
@@ -100,12 +100,14 @@ class Quorum:
         return TYPE_SET if self._has_provider else TYPE_FREE
 
     def track_start(self, listener: Listener, model: int, *, current: bool, changes: bool) -> None:
-        """Subscribe a listener to quorum events: send it the current state if `current` is set, and later changes if
-        `changes` is set.
+        """Subscribe a listener to quorum events.
 
-        ServiceError: EXIST if the listener is already registered, whatever the flags (the current state is still
-        pushed); INVALID_PARAM for an unknown model.
+        `current` requests the current state at once, and `changes` requests later changes.
+
+        ServiceError: EXIST (already subscribed), INVALID_PARAM (unknown `model`).
         """
+        # A subscribed listener gets EXIST whatever it requests, but is still sent the current state if it asks for
+        # that.
         if model not in (MODEL_NOTIFICATION, MODEL_MEMBERSHIP):
             raise ServiceError(Code.INVALID_PARAM, f"invalid quorum tracking model {model}: expected 0 or 1")
         if current:

@@ -9,8 +9,9 @@ from totemd.record import record
 from totemd.services.base import Host
 from totemd.wire.cfg import ReloadResult, decode_reload_result, encode_reload_result
 
+# The clients' own timeout is twice as long.
 RESULT_TIMEOUT_S: Final = 5.0
-"""How long to wait for the members' results of a cluster-wide configuration reload. Clients wait twice as long."""
+"""How long to wait for the members' results of a cluster-wide configuration reload."""
 UNSENT_MAX: Final = 100
 _TIMER: Final = "cfg.reload."
 
@@ -88,7 +89,7 @@ class ReloadResults:
         return not self._unsent
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """Handle a member's result. Raise BadPacket if it is invalid."""
+        """Handle a member's report of its configuration reload. Raise BadPacket if the message is invalid."""
         result = decode_reload_result(message)
         request = self._rounds.get(result.cookie) if result.asker == self._host.nodeid else None
         if request is not None and sender in request.waits_for:

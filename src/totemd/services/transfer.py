@@ -1,9 +1,11 @@
-"""State transfer: sends data that exceeds one message, in chunks after synchronization, to members that lack it.
+"""Sends a service's state in chunks to the members that lack it, when the state is too large for one message.
 
-Synchronization blocks all client messages, so a service exchanges only versions and digests during it. Afterwards one
-member that has the data calls `send`, and those that lack it call `expect`. Chunks are totally ordered like any
-message, so whatever follows the last chunk follows the data on every member. Only a few chunks are in flight at a time,
-which leaves room for other messages.
+The transfer runs after synchronization, because synchronization blocks all client messages. During synchronization a
+service exchanges only versions and digests. Then one member that has the state calls `send`, and the members that lack
+it call `expect`.
+
+Chunks are totally ordered, so every receiver has the whole state before it sees any message sent after the last chunk.
+Only a few chunks are in flight at a time, which leaves room for other messages.
 """
 
 from collections.abc import Callable
@@ -23,9 +25,8 @@ PIECES_IN_FLIGHT_MAX: Final = 8
 class Transfer:
     """Sends and receives a service's state in chunks, when that state is too large for one message.
 
-    `function` is the service's message type for chunks.
-
-    The service passes those messages to `receive`, forwards `retry_pending`, and calls `stop` on membership changes.
+    `function` is the message type that the service uses for chunks. The service must call `receive` for each chunk,
+    `retry_pending` when the send queue has room again, and `stop` when the membership changes.
     """
 
     def __init__(self, host: Host, service_id: int, function: int, received: Callable[[bytes], None]) -> None:
@@ -76,7 +77,7 @@ class Transfer:
         return self._in_flight >= PIECES_IN_FLIGHT_MAX or self._sent >= len(self._sending)
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """Handle a chunk. Raise BadPacket if it is invalid."""
+        """Handle a received chunk of a service's state. Raise BadPacket if the chunk is invalid."""
         piece = decode_piece(message)
         if sender == self._host.nodeid and piece.digest == self._digest:
             self._in_flight -= 1

@@ -28,10 +28,9 @@ class Versions:
         return self._own if nodeid == self._host.nodeid else self._known.get(nodeid)
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Forget the software versions of nodes that left, and prepare to announce this node's to the new ring.
-
-        A restarted node is always forgotten, because it is never in the transitional membership.
-        """
+        """Forget the software versions of nodes that left, and prepare to announce this node's version to the ring."""
+        # A node that restarted, possibly with another version, is missing from the transitional membership. So its old
+        # version is always forgotten.
         self._known = {nodeid: version for nodeid, version in self._known.items() if nodeid in change.members}
         self._unsent = change.kind is MembershipKind.REGULAR and len(change.members) > 1
 

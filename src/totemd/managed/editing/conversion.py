@@ -36,10 +36,11 @@ def adopted_text(
     cluster_id: bytes,
     transport: TransportKind,
 ) -> tuple[str, list[str]]:
-    """Convert a hand-written configuration into the first version for a managed cluster.
+    """Convert a hand-written corosync.conf into one that totemd replicates and manages for the cluster.
 
-    Return the new text, with config_version raised by one, and the keys that were removed from it. `configuration` is
-    the parsed `text`. Raises OperatorError if a node's entry cannot be written or a node has no address on link 0.
+    `configuration` is the parsed `text`. Return (the new text, the names of the removed settings). The new text's
+    config_version is one higher. Raise OperatorError if a node's entry cannot be written or a node has no address on
+    link 0.
     """
     file = EditedText(text)
     removed_keys: dict[str, None] = {}
@@ -76,15 +77,14 @@ def adopted_text(
 
 
 def _drop_knet_settings(file: EditedText, removed_keys: dict[str, None]) -> None:
-    """Remove the settings that only knet uses from the configuration text, and record their keys in `removed_keys`.
-
-    The interface sections of links other than 0 are removed too, because those links derive their ports from link 0.
-    """
+    """Remove the knet-only settings from a corosync.conf, and add their names to `removed_keys`."""
     for path in ("totem", "totem.interface"):
         keys = {entry.key for entry in SCHEMA.directives if entry.section == path and entry.status is Status.BY_KNET}
         for block in file.all(path):
             # Drop netmtu too: with knet it does not mean the datagram size.
             _drop(file, block, (keys | {"netmtu"}).__contains__, removed_keys)
+            # The converted cluster no longer uses knet, and derives every link's port from that of link 0. So the
+            # interface sections of the other links are removed too.
             if path == "totem.interface" and block.value("linknumber") not in (None, "0"):
                 removed_keys[f"interface {block.value('linknumber')}"] = None
                 file.drop(block.start, block.end)

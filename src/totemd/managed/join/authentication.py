@@ -1,10 +1,12 @@
 """Challenge-response authentication of a joining node, and encrypted delivery of the cluster's keys to it (protocol/,
 chapter "Joining", section "The proof").
 
-Everything that a node claims about itself is in a world-readable file, and others may see a ticket. So the member
-encrypts a random value to the claimed public key and continues only if the joining node returns it. The encryption uses
-an ephemeral key for this connection and is bound to the member certificate named in the ticket, so an attacker cannot
-relay a challenge to the real node.
+A node's uuid and public key are world-readable, and a join ticket may leak, so none of them proves who the peer is. The
+admitting member therefore encrypts a random value with the peer's claimed public key. The join continues only if the
+peer returns the decrypted value.
+
+The encryption uses a new key for each connection, and covers the fingerprint of the member's certificate. An attacker
+with a different certificate therefore cannot get the real node to decrypt the value.
 """
 
 from collections.abc import Callable
@@ -83,11 +85,9 @@ class Prover:
         return Proof(value)
 
     def open_keys(self, keys: bytes) -> bytes:
-        """Decrypt and return the cluster keys that the admitting member has sent to this joining node.
-
-        Early totemd versions send no challenge and do not encrypt the keys separately. In that case, return `keys`
-        unchanged.
-        """
+        """Decrypt and return the cluster keys that the admitting member has sent to this joining node."""
+        # A member with an early totemd version sends no challenge and does not encrypt the keys separately. Its `keys`
+        # are returned unchanged.
         if self._member_key is None or not keys:
             return keys
         return open_box(self._identity, self._member_key, keys, _KEYS_CONTEXT + self._binding)

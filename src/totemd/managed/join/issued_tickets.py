@@ -1,8 +1,9 @@
 """A member's record of the one-time join tickets that it has issued, and of their use (STATE_DIR/tickets).
 
-A ticket is used up when its holder's join is committed. Only that node may present it again, to recover what it may
-have lost in a crash. After an aborted join the ticket is unused again. A revoked ticket is also stored as expired, so
-that an older totemd that reads the file rejects it too.
+A ticket is used up when a node has been added to the nodelist with it. Only that node may present the ticket again, to
+resume its join after a crash. If the join is aborted, the ticket becomes usable again.
+
+Older totemd versions do not know about revocation, so the file marks a revoked ticket as expired too.
 """
 
 import json
@@ -22,11 +23,9 @@ TICKETS_MAX: Final = 64
 KEPT_S: Final = 86400
 """How long an expired join ticket is remembered, so that it is rejected as expired rather than as unknown."""
 
+# Each aborted join adds two entries to the configuration history. The limit keeps them from flooding it.
 ABORTED_MAX: Final = 5
-"""Maximum number of aborted joins with one join ticket, after which the ticket is refused.
-
-The limit keeps failing joins from flooding the configuration history with two entries each.
-"""
+"""Maximum number of aborted joins with one join ticket, after which the ticket is refused."""
 
 
 USES_MAX: Final = 3
@@ -99,8 +98,9 @@ class Tickets:
 
     def __init__(self) -> None:
         self._tickets: dict[bytes, IssuedTicket] = {}
+        # Another join with the same key or ticket must wait.
         self.busy: set[bytes] = set()
-        """The public keys and ticket hashes in use by unfinished joins. A second join with any of them must wait."""
+        """The public keys and ticket hashes of the nodes that are joining right now."""
 
     def add(self, ticket: IssuedTicket, now: int) -> None:
         """Record a newly issued join ticket. Raise TooManyTickets if too many are still unused and unexpired."""
@@ -135,10 +135,9 @@ class Tickets:
                 self._tickets[ticket.digest] = replace(ticket, used_by=None, aborted=ticket.aborted + aborted)
 
     def note(self, digest: bytes, use: TicketUse) -> None:
-        """Add an attempt to a join ticket's usage log, replacing any entry with the same peer and result.
-
-        If the log is full, its oldest entry is dropped, preferring rejected attempts.
-        """
+        """Record a join attempt in the usage log of its ticket."""
+        # The attempt replaces any entry with the same peer and result. If the log is full, its oldest entry is dropped,
+        # preferring rejected attempts.
         known = self._tickets.get(digest)
         if known is None:
             return

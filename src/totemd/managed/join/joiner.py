@@ -172,10 +172,11 @@ class Joiner:
         return [Finish(self._reservation.nodeid, self._reservation.patience_s)]
 
     def probed(self, problems: tuple[str, ...], proofs: Proofs = (), links: Links = ()) -> list[JoinerAction]:
-        """Report the joining node's connectivity test to the member that admits it.
+        """Send the result of the joining node's connectivity test to the member that admits it.
 
-        `proofs` are the HMACs from the members' probe replies, and `links` are this host's addresses on links other
-        than link 0. If there are `problems`, they are sent for the member's log and the join fails.
+        - `problems`: the failures found. If there are any, the member logs them and the join fails.
+        - `proofs`: the HMACs from the members' probe replies.
+        - `links`: this host's addresses on the links other than link 0.
         """
         if problems:
             return [Send(Report(problems)), Fail("unreachable", problems)]

@@ -14,10 +14,9 @@ _SHOWN_MAX: Final = 4
 def choose_links(order: ProbeOrder, given: Sequence[str], machine: Sequence[tuple[str, int]]) -> Links:
     """Choose a joining host's address on each of the cluster's links other than link 0.
 
-    The `given` addresses are assigned in link order. Each remaining link gets the host's only address in the members'
-    subnet. `machine` lists the host's addresses with their prefix lengths.
-
-    Raises OperatorError, with a list of the links and the host's addresses, if there is no unique choice.
+    `given` holds the addresses that the operator specified, in link order. `machine` lists the host's addresses with
+    their prefix lengths. For a link without a given address, the host must have exactly one address in that link's
+    subnet; otherwise OperatorError is raised.
     """
     networks = (order, *order.further)
     if len(given) > len(order.further):

@@ -46,8 +46,9 @@ NEWEST: Final = 3
 
 PROOF_SIZE: Final = 32
 LENGTH_SIZE: Final = 4
+# The largest message is a report of many connectivity problems.
 FROM_JOINER_MAX: Final = 64 * 1024
-"""Maximum size in bytes of a message from a joining node. The largest is a report of many connectivity problems."""
+"""Maximum size in bytes of a message from a joining node."""
 
 FIRST_MAX: Final = 2048
 """Maximum size in bytes of the first message on a join connection, whose sender is not authenticated yet."""
@@ -110,7 +111,8 @@ class Proof:
 class Report:
     """The message in which a joining node reports its connectivity test with the members.
 
-    If there are no `problems`, `proofs` holds the values from the members' replies, which show that the test succeeded.
+    `problems` lists the failures. After a successful test, `proofs` holds the HMACs from the members' probe replies, as
+    evidence that the replies arrived.
     """
 
     problems: tuple[str, ...]
@@ -123,9 +125,10 @@ class Report:
 class Reservation:
     """A member's notice to the joining node that it has been added to the nodelist as `nodeid`, without votes yet.
 
-    The joining node must store `record`, the committed change with the configuration text, and `keys`, the key ring.
-    The keys are encrypted for the joining node if it was asked to prove its identity.
+    The joining node must store `record`, the serialized configuration, and `keys`, the cluster keys.
     """
+
+    # The keys are encrypted with the joining node's public key if the node was asked to prove its identity.
 
     nodeid: NodeId
     record: bytes
@@ -180,7 +183,7 @@ def _fields(message: Message) -> dict[str, Any]:
 
 def _octets(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) != size:
-        raise BadPacket("bad join message", f"expected a binary field of {size} bytes")
+        raise BadPacket("bad join message", f"the peer sent an invalid value: expected a binary field of {size} bytes")
     return value
 
 
@@ -193,20 +196,26 @@ def _public_key(value: object) -> bytes:
 
 def _octets_up_to(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) > size:
-        raise BadPacket("bad join message", f"expected a binary field of up to {size} bytes")
+        raise BadPacket(
+            "bad join message", f"the peer sent an invalid value: expected a binary field of up to {size} bytes"
+        )
     return value
 
 
 def _text(value: object, size: int = TEXT_MAX) -> str:
     if type(value) is not str or len(value) > size:
-        raise BadPacket("bad join message", f"expected a text field of up to {size} characters")
+        raise BadPacket(
+            "bad join message", f"the peer sent an invalid value: expected a text field of up to {size} characters"
+        )
     return value
 
 
 def _number(value: object, low: int, high: int) -> int:
     if type(value) is not int or not low <= value <= high:
         found = value if type(value) is int else type(value).__name__
-        raise BadPacket("bad join message", f"expected a number from {low} to {high}, got {found}")
+        raise BadPacket(
+            "bad join message", f"the peer sent an invalid value: expected a number from {low} to {high}, got {found}"
+        )
     return value
 
 
@@ -247,14 +256,19 @@ def _prove(fields: dict[str, Any]) -> Prove:
 def _probe_order(fields: dict[str, Any]) -> ProbeOrder:
     further = fields.get("further", [])
     if type(further) is not list or len(further) >= LINKS_MAX:
-        raise BadPacket("bad join message", f"expected a list of up to {LINKS_MAX} links")
+        raise BadPacket(
+            "bad join message", f"the peer sent an invalid value: expected a list of up to {LINKS_MAX} links"
+        )
     return _order(fields, 0, tuple(_order(order, _number(order["link"], 1, LINKS_MAX - 1)) for order in further))
 
 
 def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = ()) -> ProbeOrder:
     members, group = fields["members"], fields["mcast_address"]
     if type(members) is not list or len(members) > MEMBERS_MAX:
-        raise BadPacket("bad join message", f"expected a list of up to {MEMBERS_MAX} members to probe")
+        raise BadPacket(
+            "bad join message",
+            f"the peer sent an invalid value: expected a list of up to {MEMBERS_MAX} members to probe",
+        )
     return ProbeOrder(
         probe_id=_octets(fields["probe_id"], PROBE_ID_SIZE),
         key=_octets(fields["key"], 32),
@@ -278,9 +292,14 @@ def _target(value: object) -> Target:
 def _report(fields: dict[str, Any]) -> Report:
     proofs, links = fields.get("proofs", []), fields.get("links", [])
     if type(proofs) is not list or len(proofs) > 3 * MEMBERS_MAX * LINKS_MAX:
-        raise BadPacket("bad join message", f"expected a list of up to {3 * MEMBERS_MAX * LINKS_MAX} probe results")
+        raise BadPacket(
+            "bad join message",
+            f"the peer sent an invalid value: expected a list of up to {3 * MEMBERS_MAX * LINKS_MAX} probe results",
+        )
     if type(links) is not list or len(links) >= LINKS_MAX:
-        raise BadPacket("bad join message", f"expected a list of up to {LINKS_MAX} links")
+        raise BadPacket(
+            "bad join message", f"the peer sent an invalid value: expected a list of up to {LINKS_MAX} links"
+        )
     return Report(_texts(fields["problems"]), tuple(map(_proof, proofs)), tuple(map(_link, links)))
 
 

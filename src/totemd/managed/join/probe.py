@@ -33,11 +33,9 @@ _HEAD: Final = struct.Struct(">4sBBH16sI16s")
 PROBE_SIZE_MIN: Final = _HEAD.size + MAC_SIZE
 PROBE_SIZE_MAX: Final = 65507
 
+# Forged probes count too, because each costs CPU time for two HMACs.
 ANSWERS_PER_S: Final = 500
-"""Maximum number of connectivity probes from joining nodes that a member verifies per second.
-
-Forged probes count too, because each costs CPU time for two HMACs.
-"""
+"""Maximum number of connectivity probes from joining nodes that a member verifies per second."""
 
 PERIOD_S: Final = 0.1
 PROBE_TIMEOUT_S: Final = 3.0
@@ -73,8 +71,9 @@ class Probe:
     def to_bytes(self, key: bytes, size: int, proof: bytes = b"") -> bytes:
         """Serialize the connectivity probe, authenticated with `key` and padded to `size` bytes.
 
-        A reply also carries `proof`, the HMAC that the joining node presents later; it is truncated to fit `size`.
+        For a reply, pass as `proof` the HMAC with which the joining node can show that the reply arrived.
         """
+        # The proof is truncated if it does not fit into `size` bytes.
         packed = _packed(self.address)
         head = _HEAD.pack(MAGIC, self.kind, self.asked, self.link, self.probe_id, self.nodeid, packed)
         return (head + _mac(key, head) + proof[: max(0, size - PROBE_SIZE_MIN)]).ljust(size, b"\0")
@@ -121,10 +120,11 @@ def probe_key(secret: bytes, cluster_id: bytes, probe_id: bytes) -> bytes:
 
 
 def answer_proof(secret: bytes, cluster_id: bytes, probe_id: bytes, way: ProbePath, address: str) -> bytes:
-    """Return the HMAC that a member includes in its reply to a connectivity probe from the joining node at `address`.
-
-    The joining node lacks the cluster's `secret`, so presenting this HMAC proves that it received the reply.
+    """Return the HMAC that a member includes in its reply to a connectivity probe from the joining node at
+    `address`.
     """
+    # The joining node lacks the cluster's `secret` and cannot compute this value. So by presenting the value, the node
+    # proves that it received the reply.
     nodeid, asked = way
     about = cluster_id + probe_id + nodeid.to_bytes(4, "big") + bytes((asked,)) + _packed(address)
     return hmac.digest(secret, b"totemd probe answer 1" + about, "sha256")[:ANSWER_PROOF_SIZE]

@@ -54,9 +54,9 @@ class ClusterView(Protocol):
         """Return the cluster keys to send to a joining node, in the format of the key file."""
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
-        """Return instructions for the joining node at `address` to test its connectivity to the online members.
+        """Prepare the connectivity test between the joining node at `address` and the online members.
 
-        Also return the HMACs that their replies on link 0 will contain, for verifying the node's report.
+        Return (the instructions for that node, the HMACs that it must collect from the members' replies on link 0).
         """
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
@@ -97,11 +97,9 @@ class Sponsor:
         self._fingerprint = fingerprint
         self._random_bytes = random_bytes
         self._state = _SponsorState.HELLO
+        # Kept so that refused attempts can be recorded in the ticket's usage log too.
         self._unverified_hello: Hello | None = None
-        """The joining node's first message, before any verification.
-
-        Kept so that refused attempts can be recorded too.
-        """
+        """The joining node's first message, before any verification."""
         self._challenge: tuple[Hello, IdentityVerifier] | None = None
         """The joining node's first message and the verifier of its private key; None until the challenge is sent."""
         self._hello: Hello | None = None
@@ -117,7 +115,7 @@ class Sponsor:
         self._links: Links = ()
         """The joining node's addresses on the links other than link 0."""
         self._claimed = False
-        """Whether the join ticket is provisionally marked as used, while the change that adds the node is undecided."""
+        """Whether the join ticket is reserved for this joining node while the cluster decides on adding the node."""
 
     @property
     def authenticated(self) -> bool:
@@ -181,10 +179,9 @@ class Sponsor:
         return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
 
     def committed(self) -> list[SponsorAction]:
-        """Continue a join after its configuration change has been committed.
+        """Handle the commit of the configuration change that adds a joining node or removes it again.
 
-        If the change added the node, send the node the configuration and keys. If the change undid an aborted join,
-        make the join ticket usable again.
+        An added node is sent the configuration and keys. After a removal, the join ticket becomes usable again.
         """
         assert self._hello is not None
         self._claimed = False
@@ -208,11 +205,8 @@ class Sponsor:
         return self._refuse("rejected", *reasons)
 
     def disconnected(self) -> list[SponsorAction]:
-        """Clean up after the connection to the joining node is lost.
-
-        If the node is already in the nodelist but has not confirmed storing the configuration, propose to drop it
-        again.
-        """
+        """Clean up after the connection to the joining node is lost."""
+        # If the node is already in the nodelist but has not confirmed storing the configuration, propose to remove it.
         gave_up = self._state is _SponsorState.STORED and self._pending() is not None
         self._state = _SponsorState.DONE
         if gave_up:
@@ -226,10 +220,8 @@ class Sponsor:
             self._tickets.busy -= _claims(self._hello)
 
     def undecided(self, reason: str) -> list[SponsorAction]:
-        """Tell the joining node to retry, because the outcome of the proposed configuration change is not known yet.
-
-        The change may still be committed, so the node keeps its ticket and identity.
-        """
+        """Tell the joining node to retry, because the cluster has not yet decided whether to add it."""
+        # The change may still be committed, so the node must retry with the same ticket and identity.
         self._claimed = False
         if self._state is _SponsorState.DONE:
             self.forget()
@@ -237,14 +229,12 @@ class Sponsor:
         return self._refuse("busy", reason)
 
     def _claim_ticket(self) -> list[SponsorAction]:
-        """Mark the join ticket as used, then propose adding the node to the configuration.
-
-        This order admits only one node if several present the same ticket.
-        """
+        """Mark the join ticket as used, then propose adding the node to the configuration."""
         assert self._hello is not None
         found = self._ticket_for(self._hello)
         if isinstance(found, Refused):
             return self._refuse(found.code, *found.reasons)
+        # Marking the ticket first ensures that only one node is admitted if several present the same ticket.
         self._tickets.use(found.digest, self._hello.uuid)
         self._claimed = True
         self._state = _SponsorState.RESERVING
@@ -346,10 +336,8 @@ class Sponsor:
         return [Send(order)]
 
     def _handle_report(self, report: Report) -> list[SponsorAction]:
-        """Check the joining node's connectivity report, and propose adding the node if it has reached all members.
-
-        A report of success is accepted only with the values from the members' probe replies.
-        """
+        """Check the joining node's connectivity report, and propose adding the node if it has reached all members."""
+        # A report of success is believed only if it contains the HMACs from the members' probe replies.
         if report.problems:
             return self._refuse("unreachable", *report.problems)
         if [number for number, _ in report.links] != [order.link for order in self._extra_link_orders]:
@@ -414,5 +402,6 @@ def _candidate(hello: Hello, links: Links = ()) -> Candidate:
 
 
 def _claims(hello: Hello) -> set[bytes]:
-    """Return a joining node's public key and the hash of its join ticket. Concurrent joins may share neither."""
+    """Return a joining node's public key and the hash of its join ticket."""
+    # Two joins that have either value in common must not run at the same time.
     return {hello.public_key, secret_digest(hello.secret)}

@@ -77,7 +77,7 @@ class Environment(Protocol):
     def obstacle(self) -> str:
         """Return why this partition must not commit configuration changes now, or "" if it may.
 
-        It must not if it has no quorum, or has quorum only through a quorum device.
+        Committing requires quorum without counting the votes of a quorum device.
         """
 
     def unix_time(self) -> int:
@@ -90,7 +90,7 @@ class Environment(Protocol):
         """
 
     def has_keys(self, key_ring: bytes) -> bool:
-        """Return whether this node already encrypts with the active key of `key_ring`. Also true without encryption."""
+        """Return True if this node already encrypts with the active key of `key_ring`, or if encryption is off."""
 
     def accept_keys(self, key_ring: bytes) -> None:
         """Accept packets encrypted with the new key in `key_ring`, in addition to those encrypted with the current

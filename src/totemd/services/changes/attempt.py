@@ -8,11 +8,9 @@ from totemd.config.model import Configuration
 from totemd.ids import NodeId
 from totemd.managed.change import Change
 
+# After the timeout the change is aborted, unless an earlier ring may already have committed it.
 PREPARE_TIMEOUT_S: Final = 10.0
-"""Timeout for the members' votes on a proposed configuration change.
-
-After the timeout the change is aborted, unless an earlier ring may already have committed it.
-"""
+"""How long to wait for the members' votes on a proposed configuration change."""
 
 DISK_TIMEOUT_S: Final = 5.0
 """How long a member waits for its disk before it reports that it cannot store a configuration change."""
@@ -38,13 +36,12 @@ class Attempt:
     reasons: dict[NodeId, str] = field(default_factory=dict)
     """The error text from each node that rejected the configuration change, by node id."""
     unable: dict[NodeId, str] = field(default_factory=dict)
+    # A later ring might contain no node that knows of the rejection. That ring could still commit the change, if one of
+    # its members has kept a copy.
     forgettable: bool = False
-    """Whether too few nodes could write the rejection of a configuration change to disk to make it final.
-
-    A later ring may then still commit the change, if any node has kept it.
-    """
+    """Whether the rejection of a configuration change is not final, because too few nodes could store it."""
     remembered: bool = False
-    """Whether the proposed configuration change may be on the disk of a member that reported a write failure."""
+    """Whether a member may have stored the proposed configuration change despite reporting a disk error."""
     storing_since: float = inf
     """When this node started writing its vote on the configuration change to disk; inf if no write is pending."""
     prepared: set[NodeId] = field(default_factory=set)
@@ -57,7 +54,7 @@ class Attempt:
 
     @property
     def subject(self) -> Change:
-        """The change that is being accepted or rejected."""
+        """The configuration change that this two-phase commit accepts or rejects."""
         subject = self.change if self.change is not None else self.refused
         assert subject is not None
         return subject

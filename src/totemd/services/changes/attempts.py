@@ -43,25 +43,22 @@ class Attempts:
         self._tolerates_disk_failure = False
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """Discard the current vote on a change when a new ring forms. Synchronization recovers any change that the
-        previous ring left undecided."""
+        """Abandon the running two-phase commit of a configuration change, because a new ring has formed."""
+        # The change is not lost: synchronization recovers any change that the previous ring left undecided.
         self._ring, self._members = ring, members
         self._number = 0
         self._tolerates_disk_failure = False
         self.current = None
 
     def synchronized(self, *, spares: bool) -> None:
-        """Record whether the new ring can commit configuration changes without a member whose disk has failed.
-
-        The argument `spares` is true if all members support this feature.
-        """
+        """Record whether all members support committing a configuration change when one member's disk has failed."""
         self._tolerates_disk_failure = spares
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
         """Start the two-phase commit of a proposed configuration change.
 
-        If `objection` is not empty, this node rejects the change with that reason. `firm` means that an earlier ring
-        may already have committed the change; `objection` is then ignored.
+        A non-empty `objection` is a reason for this node to vote against the change. Set `firm` if an earlier ring may
+        already have committed the change. Such a change cannot be rejected, so `objection` is ignored.
         """
         self._number += 1
         self.current = Attempt(self._number, change, firm, self._host.now + PREPARE_TIMEOUT_S, self._members)
@@ -97,12 +94,13 @@ class Attempts:
             self.current.prepared.add(sender)
 
     def rejected(self, sender: NodeId, message: Rejected) -> None:
-        """Record that a member rejects the change."""
+        """Record a member's vote against the proposed configuration change."""
         if self.current is not None and self.current.number == message.number:
             self.current.reasons[sender] = clipped(message.reason) or "no reason given"
 
     def withdrawn(self, sender: NodeId, message: Withdraw) -> None:
-        """Handle the coordinator's abort of a configuration change, by starting a two-phase commit of the rejection."""
+        """Handle the coordinator's abort of a configuration change: have all members record the change as rejected."""
+        # The rejection goes through a two-phase commit of its own.
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
             return
@@ -117,16 +115,14 @@ class Attempts:
         self._accept(self.current)
 
     def unable(self, sender: NodeId, message: Unable) -> None:
-        """Handle a member's report that it cannot write the proposed configuration change to disk.
-
-        If the other members hold enough votes, they restart the two-phase commit without it. The restart is needed
-        because each stored vote lists the participants.
-        """
+        """Handle a member's report that it cannot write the proposed configuration change to disk."""
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender not in attempt.voters:
             return
         reason = clipped(message.reason) or "no reason given"
         voters = tuple(nodeid for nodeid in attempt.voters if nodeid != sender)
+        # If the other members hold enough votes, they go on without the sender. They must restart the two-phase commit
+        # for that, because the prepare records on their disks still list the sender as a participant.
         enough = can_decide_without_others(self._environment.configuration(), voters)
         if not enough and attempt.firm:
             # The change may already be decided, so the attempt stays open until the member has stored it.
@@ -272,16 +268,19 @@ class Attempts:
     def objection(self, meaning: Configuration, members: tuple[NodeId, ...]) -> str:
         """Return why this node cannot switch to a proposed configuration, or "" if it can.
 
-        `meaning` is the parsed proposal. Changes of quorum votes are checked for a ring of `members`; pass no members
-        to skip that check.
+        `meaning` is the proposed configuration in parsed form. `members` are the current ring members, which must keep
+        quorum after the switch. If `members` is empty, quorum votes are not checked.
         """
         objections = [*self._environment.objections(meaning)]
         votes = problem(self._environment.configuration(), meaning, members) if members else None
         return clipped("; ".join([*objections, votes] if votes else objections))
 
     def decide(self) -> None:
-        """Advance the vote on a change. On the coordinator, send COMMIT once all voters have prepared, or WITHDRAW
-        after a rejection or timeout. On any member, report a local disk write that takes too long."""
+        """Advance the two-phase commit of a configuration change.
+
+        The coordinator commits the change once all participants have agreed, and aborts it after a rejection or
+        timeout. Any member whose own disk write takes too long reports that to the ring.
+        """
         attempt = self.current
         if (
             attempt is not None

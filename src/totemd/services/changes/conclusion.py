@@ -25,25 +25,20 @@ class Conclusion:
     doubtful: bytes | None
     """The id of a configuration change whose two-phase commit was interrupted and must be repeated, or None."""
     doubtful_holders: tuple[NodeId, ...]
+    # If true, the new ring must commit the change too and cannot reject it.
     firm: bool
-    """Whether a configuration change whose two-phase commit was interrupted may already be committed on some node.
-
-    If so, the change can no longer be rejected.
-    """
+    """Whether the configuration change left undecided by an earlier ring may already be committed on some node."""
+    # This can happen after a split brain that a quorum option or an operator allowed.
     conflict: bool
-    """Whether members have different configurations with the same version number.
-
-    This can happen after a split brain that a quorum option or an operator allowed.
-    """
+    """Whether members have different configurations with the same version number."""
     spares: bool
     """Whether all members support committing a change without a member that cannot write it to disk."""
 
 
 def conclude(states: dict[NodeId, State]) -> Conclusion:
-    """Choose a new ring's configuration from the versions that its members have announced in `states`.
+    """Choose the configuration version for a new ring: the highest that any member has committed.
 
-    The highest committed version wins. If some members have rolled it back and others have confirmed that it works, it
-    is kept. The result also names any later change whose two-phase commit was interrupted.
+    `states` holds each member's announcement. The result also names any proposed change that is still undecided.
     """
     latest = max(state.version for state in states.values())
     of_latest = {nodeid: state for nodeid, state in states.items() if state.version == latest}
@@ -52,6 +47,7 @@ def conclude(states: dict[NodeId, State]) -> Conclusion:
     )[2]
     holding = {nodeid: state for nodeid, state in of_latest.items() if state.ident == ident}
     confirmed = any(state.flags & FLAG_CONFIRMED for state in holding.values())
+    # If some members have rolled the version back while others have confirmed that it works, the version is kept.
     reverted = not confirmed and any(state.flags & FLAG_REVERTED for state in holding.values())
     flags = FLAG_CONFIRMED if confirmed else FLAG_REVERTED if reverted else 0
     mask = FLAG_CONFIRMED | FLAG_REVERTED
@@ -80,8 +76,7 @@ def _holder_count(states: dict[NodeId, State], ident: bytes) -> int:
 def _in_doubt(states: dict[NodeId, State]) -> tuple[bytes | None, tuple[NodeId, ...], bool]:
     """Find the latest configuration change whose two-phase commit was interrupted after the prepare phase.
 
-    Return its id, the nodes that have it, and whether another partition may have committed it. A commit is possible if
-    all of its participants in this ring have prepared it, or if an earlier ring concluded the same.
+    Return (the change's id, the nodes that have stored it, whether another partition may have committed it).
     """
     accepted = {nodeid: state for nodeid, state in states.items() if state.accepted_seq}
     if not accepted:
@@ -93,6 +88,8 @@ def _in_doubt(states: dict[NodeId, State]) -> tuple[bytes | None, tuple[NodeId, 
         return None, (), False
     one = last[min(last)]
     present_voters = [nodeid for nodeid in one.accepted_members if nodeid in states]
+    # A commit needs the agreement of every participant. So it may have happened if all participants that are in this
+    # ring have prepared the change, or if an earlier ring has already found a commit possible.
     firm = bool(one.flags & FLAG_FIRM) or all(nodeid in last for nodeid in present_voters)
     return ident, tuple(sorted(last)), firm
 

@@ -1,8 +1,10 @@
 """Automatic rollback of a new configuration version that makes the cluster lose quorum.
 
-A version is confirmed, and safe from rollback, once a ring has kept quorum with it. If quorum stays lost for too long,
-a node provisionally returns to the previous version. That is undone if the node later meets one that has seen the
-confirmation. Otherwise the next quorate ring commits the old text as a new version.
+A version is confirmed once a ring has kept quorum with it. A confirmed version is never rolled back.
+
+A node that stays without quorum for too long under an unconfirmed version returns to the previous version. This
+rollback is provisional: the node cancels it on learning that other nodes have confirmed the new version. Otherwise the
+next quorate ring makes the rollback permanent, by committing the old text under a new version number.
 """
 
 import hashlib
@@ -19,11 +21,9 @@ from totemd.totem.causes import Cause, CauseKind
 from totemd.wire.changes import ChangesMessage, Confirm, Revert
 
 CONFIRM_AFTER_MIN_S: Final = 0.1
+# The required time is one token timeout, capped at this value. A working configuration is safe from automatic rollback.
 CONFIRM_AFTER_MAX_S: Final = 5.0
-"""Upper limit of the trial period for a new configuration, which is normally one token timeout.
-
-Once a ring has kept quorum for that period, the configuration is safe from automatic rollback.
-"""
+"""The longest time for which a ring must keep quorum before a new configuration counts as working."""
 
 ROLLBACK_AGAIN_S: Final = 10.0
 
@@ -95,7 +95,7 @@ class Confirmation:
         )
 
     def ring_begins(self) -> None:
-        """Roll back to the previous configuration if a rollback is overdue, when a new ring starts to synchronize.
+        """Perform any overdue automatic rollback of the configuration when a new ring starts to synchronize.
 
         Call this before the members exchange their configuration versions.
         """
@@ -122,9 +122,9 @@ class Confirmation:
             self._environment.form_ring(Cause(CauseKind.VERSION_REVERTED, (), (message.version,)))
 
     def rollback(self, members: tuple[NodeId, ...], version: int) -> Change | None:
-        """Build the change that makes an automatic rollback permanent: the previous configuration as a new version.
+        """Build a change that commits the previous configuration again, making an automatic rollback permanent.
 
-        Return None if this node should not propose it now.
+        Return None if there is no rollback for this node to propose.
         """
         ledger, now = self._store.ledger, self._host.now
         if (

@@ -10,11 +10,9 @@ from totemd.services.base import Host
 from totemd.services.changes.api import Outcome, OutcomeDone
 from totemd.wire.changes import ChangesMessage, Check, Checked
 
+# The limit applies separately to the dry runs that this node requests and to those that it answers.
 DRY_RUNS_MAX: Final = 16
-"""Maximum number of concurrent dry runs of configuration changes.
-
-The limit applies separately to those that this node requests and those that it answers.
-"""
+"""Maximum number of concurrent dry runs of configuration changes."""
 
 DRY_RUN_TIMEOUT_S: Final = 10.0
 
@@ -98,7 +96,9 @@ class DryRuns:
         self._examine(message.ident, text, examined)
 
     def answered(self, sender: NodeId, message: Checked) -> None:
-        """Record a member's result, and finish the dry run when all have replied."""
+        """Record whether a member would accept the tested configuration, and finish the dry run once all have
+        replied.
+        """
         entry = self._dry_runs.get(message.ident)
         if entry is None:
             return

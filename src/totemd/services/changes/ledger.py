@@ -1,9 +1,11 @@
-"""A node's on-disk record of the cluster's configuration versions, written before anything depends on it.
+"""The files in which a node stores the cluster's configuration versions.
 
-The state directory has three files. "committed" holds the active configuration, with which the daemon starts. "state"
-holds the current and previous versions and this node's vote on the next. "history" lists past changes for information.
-They are written in this order, so a crash can leave "committed" with a newer version than "state", or with an older one
-during a rollback.
+- "committed": the active configuration, with which the daemon starts.
+- "state": the current and previous versions, and this node's vote on any proposed change.
+- "history": past changes, for information only.
+
+A node stores each vote or version before relying on it. The files are written in the order above, so after a crash
+"state" may not reflect the latest commit or rollback. In that case "committed" takes precedence.
 """
 
 from collections.abc import Mapping
@@ -36,10 +38,11 @@ _U64_MAX: Final = 2**64 - 1
 
 @record
 class Accepted:
-    """This node's durable vote (the prepare record of a two-phase commit) on the next configuration version.
+    """The record that this node writes to disk in the prepare phase of a configuration change's two-phase commit.
 
-    - `change`: the accepted change, or None to keep the current version.
-    - `seq`, `number`: the ring's sequence number and a counter within that ring, which order the votes.
+    - `change`: the change that this node has agreed to, or None if it has agreed to keep the current version.
+    - `seq`: the sequence number of the ring in which the two-phase commit ran.
+    - `number`: the two-phase commit's serial number within that ring.
     - `members`: the participants.
     - `firm`: whether an earlier ring may already have committed the change, so that it can no longer be rejected.
     """
@@ -72,9 +75,8 @@ class Ledger:
         return self.previous if self.reverted and self.previous is not None else self.current
 
     def committed(self, change: Change) -> "Ledger":
-        """Return a copy of this record with `change` as the current configuration version, still subject to
-        rollback.
-        """
+        """Return a copy of this version record with `change` as the newly committed configuration."""
+        # The new version starts unconfirmed, so it can still be rolled back automatically.
         previous = replace(self.active, boxes={})
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
@@ -166,11 +168,10 @@ def load(stored: Mapping[str, bytes]) -> Ledger | None:
 
 
 class WriteOrder:
-    """Ensures that the active configuration (file "committed") is on disk before the version record (file "state").
+    """Ensures that the state file with the active configuration is written before the file that tracks versions."""
 
-    If only the version record were updated, the node would appear after a restart to have rolled back to the previous
-    version, and would make the other nodes roll back too.
-    """
+    # If only "state" were updated, "committed" would still hold the previous version. After a restart that looks like a
+    # rollback, and this node would make the other nodes roll back too.
 
     def __init__(self) -> None:
         self._committed_write_failed = False
@@ -214,7 +215,7 @@ class History:
         return next((entry for entry in reversed(self.entries) if entry.ident == ident), None)
 
     def learn(self, entries: list[HistoryEntry]) -> None:
-        """Merge in the missing entries from another node, and sort the history by version."""
+        """Add the missing entries from another node's configuration history, and sort the history by version."""
         known = {entry.ident for entry in self.entries}
         lacking = [_without_texts(entry) for entry in entries if entry.ident not in known]
         if lacking:

@@ -1,12 +1,12 @@
-"""Checks that a change of votes is safe: no old majority may be disjoint from a new majority.
+"""Checks that changing the nodes' quorum votes cannot cause split brain.
 
-During a change, some nodes count by the old configuration and some by the new one. If every old majority shares a node
-with every new one, two partitions can never both have quorum (protocol/, chapter "Replicated configuration"). Adding or
-removing one vote in total is always safe; larger steps usually are not.
+During a change, some nodes count votes by the old configuration and some by the new one. If every old majority shares a
+node with every new majority, two partitions can never both have quorum (protocol/, chapter "Replicated configuration").
+Adding or removing one vote in total is always safe; larger steps usually are not.
 
-Halves that win by a tie breaker are not majorities and are ignored: if they counted, no vote could ever change, so no
-node could be added or removed. With auto_tie_breaker, a change of votes is therefore safe only if no network split
-coincides with it.
+The check ignores that auto_tie_breaker can give quorum to exactly half of the votes. Covering that case would forbid
+every change of votes, including adding or removing a node. So with auto_tie_breaker, a change of votes is safe only if
+the network does not split during the change.
 """
 
 from collections.abc import Collection, Mapping
@@ -18,11 +18,9 @@ from totemd.managed.node_status import joining_votes
 from totemd.record import record
 from totemd.wire.votequorum import DEVICE_NODEID
 
+# With more votes, a cheaper approximation is used, which may refuse some safe changes.
 EXACT_VOTES_MAX: Final = 10_000
-"""Maximum total votes for which a change of quorum votes is checked for split brain with an exact algorithm.
-
-With more votes, a cheaper and stricter check is used.
-"""
+"""The largest vote total for which the split-brain check of a configuration change uses an exact algorithm."""
 
 
 @record
@@ -63,10 +61,11 @@ def overlap(old: VotingRights, new: VotingRights) -> bool:
 
 
 def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
-    """Return the most votes that a minority under the old configuration can hold under the new one.
+    """Return the most `new` votes that any set of nodes can hold while holding at most `left` of the `old` votes.
 
-    `old` and `new` map node ids to votes, and a minority has at most `left` old votes. This is a knapsack problem.
+    `old` and `new` map node ids to their votes before and after a configuration change.
     """
+    # This is a knapsack problem.
     free = 0
     best = [0] * (left + 1)
     for nodeid, votes in new.items():
@@ -119,22 +118,17 @@ def _pending_votes(configuration: Configuration, node: NodeEntry) -> int:
 
 
 def _tie_breaker_differs(old: QuorumSettings, new: QuorumSettings) -> bool:
-    """Return whether `old` and `new` both enable auto_tie_breaker, but choose the tie-breaking node differently.
-
-    During such a change, both halves of a split cluster could have quorum.
-    """
+    """Return whether `old` and `new` both enable auto_tie_breaker, but choose the tie-breaking node differently."""
+    # While nodes switch from one rule to the other, both halves of a split cluster could have quorum.
     if TieBreaker.NONE in (old.tie_breaker, new.tie_breaker):
         return False
     return (old.tie_breaker, old.tie_breaker_nodes) != (new.tie_breaker, new.tie_breaker_nodes)
 
 
 def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]) -> str:
-    """Check that `members` hold a majority without the quorum device, as configuration changes require. Return the
-    error text if not, otherwise "".
-
-    A quorum device votes for one partition at a time but stores nothing, so two successive partitions might not know of
-    each other's changes.
-    """
+    """Return an error text if `members` lack a majority of the votes without the quorum device; otherwise ""."""
+    # Configuration changes need such a majority. A quorum device may give quorum first to one partition and then to a
+    # disjoint one. The device stores no configuration, so the second partition would miss the first one's changes.
     votes = configuration.votes
     total, present = sum(votes.values()), sum(votes.get(nodeid, 0) for nodeid in members)
     if 2 * present > total:
@@ -147,20 +141,17 @@ def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]
 
 
 def can_decide_without_others(configuration: Configuration, nodes: Collection[NodeId]) -> bool:
-    """Return whether `nodes` hold enough votes to decide on a configuration change without the other nodes.
-
-    They do if every future ring that can commit changes must include one of them.
-    """
+    """Return whether `nodes` hold enough votes to decide on a configuration change without the other nodes."""
+    # They have enough if every future ring that can commit changes must include one of them, and so learns the
+    # decision.
     votes = configuration.votes
     present = sum(votes.get(nodeid, 0) for nodeid in nodes)
     return present > 0 if configuration.quorum.two_node else 2 * present > sum(votes.values())
 
 
 def can_go_back(old: Configuration, new: Configuration) -> bool:
-    """Return whether the configurations `old` and `new` have the same votes and quorum rules.
-
-    Only then can a node safely roll back from `new` to `old` without the others' agreement.
-    """
+    """Return whether the configurations `old` and `new` have the same votes and quorum rules."""
+    # Only if they are the same can a node safely roll back from `new` to `old` without the other nodes' agreement.
     before, after = voting_rights(old), voting_rights(new)
     if before.quorum != after.quorum or _quorum_options(old.quorum) != _quorum_options(new.quorum):
         return False

@@ -32,11 +32,9 @@ class Proposal:
     on_its_way: bool = False
     uncertain: bool = False
     elsewhere: bool = False
+    # If true, this node does not propose the change again, and votes against it if it was already multicast.
     abandoned: bool = False
-    """Whether the client that requested this configuration change has disconnected.
-
-    The change is then not proposed again, and this node rejects it if the ring delivers it.
-    """
+    """Whether the client that requested this configuration change has disconnected."""
 
 
 class Proposals:
@@ -74,32 +72,31 @@ class Proposals:
                     self.finish(proposal, Outcome(False, why=CLIENT_DISCONNECTED))
 
     def ring_changed(self) -> None:
-        """After a membership change, mark the already multicast configuration changes as having an unknown outcome.
-
-        Such a change survives only if some node has stored it.
-        """
+        """Mark the outcome of all configuration changes in flight as unknown, because the membership has changed."""
+        # The new ring recovers such a change only if some node has stored it.
         for proposal in self._queue:
             proposal.uncertain |= proposal.on_its_way
             proposal.on_its_way = False
             proposal.elsewhere = proposal.uncertain
 
     def finish(self, proposal: Proposal, outcome: Outcome) -> None:
-        """Remove a proposal and report its outcome."""
+        """Remove a configuration change from the queue, and report its outcome to the requesting client."""
         self._queue.remove(proposal)
         proposal.done(outcome)
 
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
         """Report the outcome of a configuration change to the local client that requested it.
 
-        Set `forgettable` if the change was rejected, but too few nodes have stored the rejection. The change could then
-        still be committed from a surviving copy, so the outcome is reported as unknown if a copy may exist. That is the
-        case if a member's disk may have one (`remembered`), or if the change was sent in an earlier ring.
+        `forgettable` means that the change was rejected, but too few nodes could store that decision. `remembered`
+        means that a member may still have the change on disk.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:
+                # If the rejection is lost, a later ring could commit a surviving copy of the change. So the outcome is
+                # reported as unknown if a copy may exist, either on a member's disk or on a node of an earlier ring.
                 undecided = forgettable and (remembered or proposal.elsewhere)
                 self.finish(proposal, replace(outcome, undecided=undecided))
 
     def all(self) -> list[Proposal]:
-        """Return all proposals, in order."""
+        """Return all queued configuration changes, oldest first."""
         return list(self._queue)

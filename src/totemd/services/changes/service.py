@@ -51,7 +51,7 @@ from totemd.wire.changes import (
 
 TICK_S: Final = 0.5
 REPORT_REJECTION_AFTER_S: Final = 3.0
-"""How long to wait for all members to store the rejection of a configuration change before telling the client."""
+"""How long the reply to a rejected configuration change waits for all members to store the rejection."""
 
 GONE: Final = "this node is no longer in the nodelist"
 _TICK: Final = "tick"
@@ -61,10 +61,11 @@ _SAFE: Final = (Propose, Commit, Withdraw, Confirm, Revert)
 class ReplicatedConfiguration:
     """The "changes" service (id 32), through which all nodes agree on each new version of the cluster configuration.
 
-    `stored` holds the contents of the state files by name, and must include "committed", the active configuration.
-    BadPacket is raised if they are corrupt. `configuration` is the active configuration in parsed form. The node calls
-    `retry_pending` when the send queue has room again and after synchronization.
+    `stored` maps state file names to their contents, and must include the file "committed". A corrupt file raises
+    BadPacket. `configuration` is the active configuration in parsed form.
     """
+
+    # The node must call `retry_pending` after synchronization, and whenever the send queue has room again.
 
     service_id: ClassVar[int] = ServiceId.CHANGES
     name: ClassVar[str] = "changes"
@@ -104,8 +105,10 @@ class ReplicatedConfiguration:
         self._proceed()
 
     def drop(self, ident: bytes) -> None:
-        """Abandon the proposed change with the id `ident`, because its client has disconnected. The change is rejected
-        unless this node has already voted for it (PREPARED)."""
+        """Cancel the configuration change with the id `ident`, because the requesting client has disconnected.
+
+        If this node has already voted for the change, the change may still be committed.
+        """
         self._proposals.drop(ident)
 
     def dry_run(self, text: str, done: OutcomeDone) -> None:
@@ -146,19 +149,19 @@ class ReplicatedConfiguration:
         return self._attempts.pending()
 
     def record_for(self, nodeid: NodeId) -> bytes:
-        """Serialize the committed configuration and its recent history, to bring the outdated node `nodeid` up to date.
-
-        Cluster keys are included, encrypted, only if the latest change replaced them. A node that missed an earlier key
-        change must get the keys separately.
+        """Serialize the committed configuration and its recent history, to bring the outdated node `nodeid` up to
+        date.
         """
+        # The result includes the encrypted cluster keys only if the latest change replaced them. A node that missed an
+        # earlier key change must get the keys separately.
         return encode_record(self._store.ledger, self._store.history)
 
     def catch_up(self, data: bytes, key_ring: bytes | None, done: OutcomeDone) -> int:
-        """Adopt a newer configuration received from a member, and return the version that will be activated.
+        """Adopt a newer configuration downloaded from a member, and return the version that will become active.
 
-        `data` comes from that member's `record_for`, and `key_ring` has its keys if they are new. The version becomes
-        active in the next ring, which starts forming immediately. If it does not list this node, the daemon stops.
-        Raise BadPacket if `data` is invalid.
+        `data` is the serialized configuration with its history; invalid data raises BadPacket. `key_ring` holds any new
+        cluster keys. A new ring is formed to activate the configuration. If the new nodelist omits this node, the
+        daemon stops.
         """
         record, entries = decode_record(data)
         own = self._store.ledger
@@ -173,11 +176,9 @@ class ReplicatedConfiguration:
         return record.active.version
 
     def _is_worth_adopting(self, record: Ledger, key_ring: bytes | None) -> bool:
-        """Return whether to adopt a configuration fetched from another node although this node has the same version.
-
-        Adopting forms a new ring, so it needs one of these reasons: the cluster keys are new, the version is not active
-        on this node, or only the other node knows that the version is safe from rollback.
-        """
+        """Return whether a downloaded configuration is useful although this node already has that version number."""
+        # Adopting forms a new ring, which is disruptive. It is worthwhile only if the cluster keys are new, the version
+        # is not active on this node, or only the other node knows that the version is safe from rollback.
         own = self._store.ledger
         if own.active.ident != self._store.in_force or (
             key_ring is not None and not self._environment.has_keys(key_ring)
@@ -212,11 +213,9 @@ class ReplicatedConfiguration:
             self._store.end(record.active)
 
     def accept_keys(self) -> None:
-        """Start accepting packets encrypted with the new cluster keys of a pending configuration change.
-
-        Once this node has voted for the change, other nodes may commit it and use those keys. The node calls this after
-        startup and whenever it drops keys.
-        """
+        """Start accepting packets encrypted with the new cluster keys of a pending configuration change."""
+        # Once this node has voted for the change, other nodes may commit it and use the new keys at any moment. So the
+        # node calls this after startup, and again whenever it discards keys.
         accepted = self._store.ledger.accepted
         if accepted is None or accepted.change is None:
             return
@@ -343,8 +342,8 @@ class ReplicatedConfiguration:
         )
 
     def _may_follow(self, change: Change) -> bool:
-        """Return whether a delivered proposal can be voted on as the next version now. Only replicated state is used,
-        so all members reach the same answer."""
+        """Return whether the members can start voting on a proposed configuration change now."""
+        # Use only replicated state here, so that all members reach the same answer.
         ledger, in_doubt = self._store.ledger, self._synchronization.in_doubt
         if self._attempts.current is not None or change.base_version != ledger.current.version:
             return False
@@ -425,7 +424,7 @@ class ReplicatedConfiguration:
             first = self._proposals.first
 
     def _expire_proposals(self, attempt: Attempt) -> None:
-        """Fail local clients' configuration changes that have timed out waiting for the running two-phase commit."""
+        """Fail the queued configuration changes that have waited too long for a two-phase commit to finish."""
         missing = sorted(set(attempt.voters) - attempt.prepared)
         waits = f"version {attempt.subject.version} is waiting for node {', '.join(map(str, missing))}"
         # By then the reasons for the rejection are known, although not all members have stored it.

@@ -1,8 +1,8 @@
 """Storage, parsing and activation of the cluster's configuration versions on one node.
 
-State files are written in order. The write of a committed change is retried until it succeeds, since other nodes have
-the change too. The write of this node's vote reports its result instead, because the vote may be sent only once it is
-on disk.
+State files are written in order. A failed write of a committed change is retried until it succeeds, because the other
+nodes already use the change. A failed write of this node's vote on a change is reported to the caller, because the
+caller may send the vote only once it is on disk.
 """
 
 from collections.abc import Callable, Mapping
@@ -56,9 +56,7 @@ class ChangeStore:
             self.history.add(entry_of(ledger.current, "committed"))
         self.in_force = ledger.active.ident
         self._on_disk = [ledger]
-        """Snapshots of this node's record of configuration versions: the one on disk, then those still being
-        written.
-        """
+        """The configuration state that is known to be on disk, followed by the newer states still being written."""
         self.gone = False
         """Whether this node has been removed from the cluster."""
         self._host = host
@@ -105,7 +103,7 @@ class ChangeStore:
             self._environment.check(ident, text)
 
     def configuration_checked(self, ident: bytes, meaning: ParseResult) -> None:
-        """Pass a parse result to the waiting callbacks."""
+        """Pass the result of parsing a configuration text to the callbacks that wait for it."""
         for then in self._parse_callbacks.pop(ident, []):
             then(meaning)
 
@@ -184,8 +182,8 @@ class ChangeStore:
 
     @property
     def accepted(self) -> Accepted | None:
-        """This node's latest vote on the next configuration version that is known to be on disk. Votes still being
-        written are ignored: their write may fail, and they have not been announced."""
+        """This node's latest vote on a proposed configuration change, counting only votes already on disk."""
+        # A vote that is still being written is ignored: its write may fail, and no other node has been told of it.
         known = self._on_disk[0]
         return known.accepted if known.current.ident == self.ledger.current.ident else None
 
@@ -194,7 +192,8 @@ class ChangeStore:
     def commit(self, change: Change, configuration: Configuration | None, key_ring: bytes | None) -> None:
         """Store and activate a committed configuration change.
 
-        `configuration` is its parsed text, or None if the change removes this node, which then stops.
+        `configuration` is the new configuration in parsed form. Pass None if the change removes this node from the
+        cluster; the daemon then stops.
         """
         before = self.ledger
         if before.reverted:
@@ -240,10 +239,9 @@ class ChangeStore:
 
     @property
     def can_revert(self) -> bool:
-        """Whether this node may roll back to the previous configuration without agreement from the others.
-
-        It may if the new version has not proven to work yet, and changed neither the quorum rules nor the keys.
-        """
+        """Whether this node may roll back to the previous configuration without the other nodes' agreement."""
+        # A rollback is allowed if the new version has not proven to work yet, and changed neither the quorum rules nor
+        # the keys.
         ledger = self.ledger
         if ledger.confirmed or ledger.reverted or ledger.current.boxes:
             return False
@@ -251,16 +249,17 @@ class ChangeStore:
         return old is not None and new is not None and can_go_back(old, new)
 
     def revert(self) -> None:
-        """Roll back to the previous configuration on this node, provisionally, because the new one has no quorum."""
+        """Roll this node back to the previous configuration, because the cluster lost quorum with the new one."""
+        # The rollback is provisional until a quorate ring commits it.
         self.ledger = replace(self.ledger, reverted=True)
         self.history.add(entry_of(self.ledger.current, "reverted"))
         self.store_all()
         self.enforce(None)
 
     def enforce(self, key_ring: bytes | None) -> None:
-        """Switch the running node and its files to the current configuration and to any new keys, if not yet done.
+        """Apply the current configuration version and its keys to the running node, and update the node's files.
 
-        The version's text must already be parsed.
+        The configuration must have been parsed first. Nothing happens if it is already applied.
         """
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:

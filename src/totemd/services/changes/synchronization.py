@@ -86,8 +86,8 @@ class Synchronization:
         self._key_ring: bytes | None = None
 
     def queue_fetched(self, ledger: Ledger, entries: list[HistoryEntry], key_ring: bytes | None) -> None:
-        """Queue a newer configuration, fetched from another node, for adoption when the next ring forms. All members
-        then adopt it at the same point."""
+        """Queue a newer configuration, fetched from another node, for adoption when the next ring forms."""
+        # Waiting for the next ring lets all members switch at the same point in the total order.
         self._fetched = (ledger, entries, key_ring)
 
     def begin(self, ring: RingId, members: tuple[NodeId, ...]) -> None:

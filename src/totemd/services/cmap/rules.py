@@ -42,12 +42,10 @@ _READ_ONLY_KEYS: Final = frozenset(
     + ["config.reload_in_progress", "config.totemconfig_reload_in_progress"]
 )
 
+# These keys grant access to the daemon, or tell corosync-qdevice, which runs as root, where to connect and which
+# programs to run.
 _ADMINISTRATIVE_PREFIXES: Final = ("uidgid.", "quorum.device.")
-"""Prefixes of the cmap keys that would let a client gain privileges by writing them.
-
-These keys grant access to the daemon, or tell corosync-qdevice, which runs as root, where to connect and which programs
-to run.
-"""
+"""Prefixes of the cmap keys that would let a client gain privileges by writing them."""
 
 _VOTING_KEYS: Final = frozenset(("quorum.expected_votes", "quorum.two_node", "quorum.cancel_wait_for_all"))
 
@@ -85,10 +83,10 @@ def decides_quorum(key: str) -> bool:
 
 
 def is_public(key: str) -> bool:
-    """Return whether read-only users may see a cmap key: only daemon status and known corosync.conf options qualify.
-
-    Other keys may be secrets of other programs, or secrets under a misspelled name.
+    """Return whether read-only users may see a cmap key. They see only daemon status and known corosync.conf
+    options.
     """
+    # Any other key might hold a secret: another program may have stored one, or a secret option may be misspelled.
     if key.startswith(_DAEMONS_PREFIXES):
         return True
     directive = SCHEMA.of_key(key)

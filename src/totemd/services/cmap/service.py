@@ -1,9 +1,8 @@
 """The cmap service: the key/value map of a node, and the check of config_version between nodes (chapter "Services").
 
-Every node announces its totem.config_version during synchronization. When a node first meets other nodes, it shuts down
-if one of them has a newer version, because its own nodelist may be incomplete. A corosync node shuts down whenever the
-versions differ, whereas a totemd node with a newer configuration may join. In both, a joining node never stops nodes
-that are already running.
+Every node announces its totem.config_version during synchronization. A node that joins other nodes for the first time
+shuts down if any of them has a newer version, because its own nodelist may be incomplete. Unlike in corosync, a node
+whose own version is newer may join. As in corosync, the check never stops existing members.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -37,9 +36,10 @@ _LIVE_TIMER: Final = "live keys"
 class Cmap:
     """The cmap service (id 0): the typed key/value map that a node's daemon and clients share.
 
-    `addresses_of` returns a node's known numeric addresses, one per link. The node calls `retry_pending` whenever the
-    send queue has room again and when synchronization has completed.
+    The callback `addresses_of` returns a node's known IP addresses, one per link.
     """
+
+    # The node must call `retry_pending` after synchronization, and whenever the send queue has room again.
 
     service_id: ClassVar[int] = ServiceId.CMAP
     name: ClassVar[str] = "cmap"
@@ -197,12 +197,10 @@ class Cmap:
     def replace_configuration(self, entries: Mapping[str, CmapEntry]) -> None:
         """Atomically replace the cmap keys that come from corosync.conf with `entries`.
 
-        On a ServiceError, nothing changes.
-
-        Keys in the file's sections that the new file lacks are deleted, even if a client set them. Keys that belong to
-        the daemon (such as runtime.*) are left alone, even if the file has them. Trackers are notified once all changes
-        are applied: first of deletions, then of the rest, each in key order.
+        Configuration keys that are missing from `entries` are deleted, even if a client set them. The daemon's own
+        keys, such as runtime.*, are never changed. If ServiceError is raised, the map is unchanged.
         """
+        # Trackers are notified once all changes are applied: first of deletions, then of the rest, each in key order.
         new = {}
         for key, entry in sorted(entries.items()):
             if key.startswith(_DAEMON_PREFIXES):
@@ -225,7 +223,7 @@ class Cmap:
         ]
 
     def is_joined(self, nodeid: NodeId) -> bool:
-        """Return whether the map shows the node as a member of the ring."""
+        """Return whether the runtime.members keys in cmap show the node as a member of the ring."""
         status = self._store.find(f"runtime.members.{nodeid}.status")
         return status is not None and status.value == "joined"
 

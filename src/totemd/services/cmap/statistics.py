@@ -151,7 +151,10 @@ class Statistics:
                     self._trackers.notify_prefix_trackers(CmapChanged(TrackKind.ADD, key, entry, None))
 
     def goes(self, keys: Iterable[str]) -> None:
-        """Report the removal of statistics `keys` to the clients that track a matching prefix. Call before removing."""
+        """Tell the clients that track a matching prefix that statistics `keys` are being removed.
+
+        Call this while the keys still exist.
+        """
         if self._trackers:
             for key in keys:
                 entry = self._find(key)

@@ -50,15 +50,15 @@ class LocalProcess:
         self.joined = False
         """Whether the ring has delivered this process's join message."""
         self.initial_configuration = initial_configuration
+        # If true, the process must send the message again from its first fragment.
         self.interrupted = False
-        """Whether the group's membership has changed since this process sent the first fragment of a fragmented
-        message. It must then start that message again."""
+        """Whether a membership change has interrupted the fragmented message that this process is sending."""
         self.unsent_leave: CpgReason | None = None
         """The reason code for this process's departure from its group, if the leave message is still unsent; else
         None.
         """
         self.head = b""
-        """The encoded header of this process's last multicast, reused while the payload size stays the same."""
+        """The cached header of this process's last cpg multicast, reused for messages of the same size."""
         self.head_size = -1
 
     @property

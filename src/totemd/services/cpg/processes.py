@@ -1,6 +1,6 @@
-"""The replicated table of group memberships, identical on every member of the ring.
+"""The replicated table of cpg group memberships, identical on every member of the ring.
 
-It changes only on delivery in total order, so its size limits drop the same entries on every node.
+All nodes apply the same updates in the same order. So if the table is full, they all refuse the same joins.
 """
 
 from bisect import bisect_left, insort

@@ -8,8 +8,9 @@ from totemd.wire.cpg import JoinList, JoinListEntry
 
 
 class Round:
-    """The process lists that members exchange during one cpg synchronization. It is created by sync_init and discarded
-    by sync_activate or sync_abort, so nothing leaks into the next synchronization."""
+    """The lists of group members that the nodes exchange during one cpg synchronization."""
+
+    # Created by sync_init and discarded by sync_activate or sync_abort, so nothing leaks into the next synchronization.
 
     def __init__(self, members: tuple[NodeId, ...]) -> None:
         self._members = members

@@ -1,7 +1,7 @@
-"""Batch delivery: the fast path for small messages.
+"""Batch delivery of cpg messages, the fast path for small messages.
 
-A process's messages of one size start with the same header, which is therefore decoded once and cached. Messages from
-one node to one group that arrive in one packet are passed to local clients together, as a run.
+A batch (called a run) consists of the messages in one packet that go from one node to one group. Local clients get the
+whole batch at once. Decoded headers are cached, because equally sized messages from one process have the same header.
 """
 
 from collections.abc import Callable
@@ -17,7 +17,7 @@ HEADS_MAX: Final = 1024
 
 
 class McastHead:
-    """The decoded header of a client's message."""
+    """The decoded header of a cpg client's multicast message."""
 
     __slots__ = ("encoded", "group", "mapped", "pid", "size")
 
@@ -76,7 +76,7 @@ class McastHeads:
 
 
 class CpgRun:
-    """Consecutive messages from one node to one group that arrived together."""
+    """A batch of consecutive cpg messages from one node to one group, received together."""
 
     __slots__ = ("_data", "bodies", "encoded", "heads", "nodeid")
 
@@ -97,13 +97,16 @@ class CpgRun:
         return self._data
 
     def events(self) -> list[CpgDelivered]:
-        """Return the messages as individual events."""
+        """Return one delivery event for each cpg message in this batch."""
         return [
             CpgDelivered(head.group, self.nodeid, head.pid, data)
             for head, data in zip(self.heads, self.data(), strict=True)
         ]
 
 
+# A listener without this method gets the messages one at a time.
 TakeRun: TypeAlias = Callable[[CpgRun], None]
-"""The type of a listener's optional `push_run` method, which receives a batch of messages in one call. Listeners
-without it get the messages one at a time. It must not call back into the service."""
+"""The type of a cpg listener's optional `push_run` method, which receives a batch of messages in one call.
+
+The method must not call back into the cpg service.
+"""

@@ -53,9 +53,10 @@ _SENDING_STATES: Final = (EndpointState.JOIN_STARTED, EndpointState.JOIN_COMPLET
 class Cpg:
     """The cpg service (id 2): closed process groups, with totally ordered multicast and membership events.
 
-    A listener represents one process in one group, so a client has one listener per group. The node calls
-    `retry_pending` whenever the send queue has room again and when synchronization has completed.
+    A client passes a separate listener (event receiver) for each group that it joins.
     """
+
+    # The node must call `retry_pending` after synchronization, and whenever the send queue has room again.
 
     service_id: ClassVar[int] = ServiceId.CPG
     name: ClassVar[str] = "cpg"
@@ -159,9 +160,10 @@ class Cpg:
             self._begin_leave(process, CpgReason.PROC_DOWN)
 
     def dismiss(self, gone: Callable[[], None]) -> bool:
-        """Disconnect all cpg clients because the daemon is stopping, and return whether any must still leave a group.
+        """Disconnect all cpg clients, because the daemon is stopping.
 
-        If so, the callback `gone` is called once all have left.
+        Return True if some clients' group leaves are still in progress. In that case, the callback `gone` is called
+        when the last leave is done.
         """
         for endpoint in (*self._connected.values(), *self._local.listeners()):
             self.disconnect(endpoint)
@@ -191,9 +193,10 @@ class Cpg:
     def multicast_all(self, endpoint: Listener, data: Sequence[Buffer], *, fill: bool = True) -> int:
         """Multicast several messages to a client's group in agreed order, and return how many were queued.
 
-        Each may have up to CPG_DATA_MAX bytes. Queueing stops at the first message that does not fit. If `fill` is
-        false, part of the send queue is left free. To learn why a message was not queued, pass it to `multicast`.
+        Each message may have up to CPG_DATA_MAX bytes. Queueing stops at the first message that does not fit. If `fill`
+        is false, part of the send queue is left free for other senders.
         """
+        # To learn why a message was not queued, pass it to `multicast`.
         process = self._local.by_endpoint.get(id(endpoint))
         if process is None or process.state not in _SENDING_STATES:
             return 0

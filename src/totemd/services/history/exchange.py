@@ -1,9 +1,8 @@
-"""Replication of the history between members (protocol/, chapter "History").
+"""Replication of the cluster's event history between members (protocol/, chapter "History").
 
-When a ring forms with new members, each merging partition announces once the latest event that it has from each node.
-All members then know who lacks what, and one member per originating node sends the missing events in sequential chunks.
-Afterwards every node multicasts its new events. Knowledge of the other members' state is derived only from totally
-ordered messages, so it is the same everywhere.
+When partitions merge, each announces the latest event that it has from every node. All members then know which events
+each member lacks. For each node's events, one member is chosen to send the missing ones in chunks. Afterwards every
+node multicasts its own new events. All members make the same choices, because they use only totally ordered messages.
 """
 
 from collections.abc import Callable, Iterable
@@ -57,7 +56,8 @@ class Store(Protocol):
         """Append received history events to the local copy of `node`'s log. They must follow that log's last event."""
 
     def settle(self) -> None:
-        """Mark this node's stored history events as needing no replication, because no other member keeps a history."""
+        """Mark this node's stored history events as replicated, when the ring has no other member to send them to."""
+        # Members that do not support the history do not count.
 
 
 class Exchange:
@@ -73,16 +73,12 @@ class Exchange:
         self._members: tuple[NodeId, ...] = ()
         self._transitional: tuple[NodeId, ...] = ()
         """The members of the last transitional configuration: those that were in this node's previous ring too."""
+        # Members with equal inner maps share one object.
         self._positions: dict[NodeId, LatestNumbers] = {}
-        """For each member, which history events it has: a map from recording node to latest sequence number.
-
-        Members with equal maps share one object.
-        """
+        """The history events that each member has, as {member id: {originating node id: latest event number}}."""
+        # When partitions merge, one node speaks for its whole partition if all nodes in it have the same events.
         self._announces_for: tuple[NodeId, ...] = ()
-        """The members on whose behalf this node must tell the new ring which history events they have.
-
-        When partitions merge, one node speaks for its whole partition if all nodes in it have the same events.
-        """
+        """The members for which this node announces the latest known history events to a new ring."""
         self._common: LatestNumbers = {}
         """The history that all members of this node's previous ring share, as the latest event number per node."""
         self._sending = False
@@ -146,7 +142,9 @@ class Exchange:
             self._sending = False
         fields = unpacked(message[SERVICE_HEADER_SIZE:])
         if type(fields) is not list or len(fields) < 4:
-            raise BadPacket("bad message about the history", "the message is not a list of at least 4 fields")
+            raise BadPacket(
+                "bad message about the history", "a history replication message is not a list of at least 4 fields"
+            )
         # Ignore messages from an earlier ring. They are sent again if needed.
         if RingId(*map(_number, fields[:2])) == self._ring and sender in self._members:
             if function == Function.STATE:
@@ -199,10 +197,8 @@ class Exchange:
         return list({id(lasts): lasts for lasts in self._positions.values()}.values())
 
     def _share_equal_positions(self) -> None:
-        """Make members that have the same history events share one table of latest event numbers.
-
-        The tables can then be compared by identity; comparing them by value is slow with many nodes.
-        """
+        """Deduplicate the members' tables of latest history event numbers, so that equal tables are one object."""
+        # The tables can then be compared by identity; comparing them by value is slow with many nodes.
         distinct: list[LatestNumbers] = []
         for member, lasts in self._positions.items():
             same = next((other for other in distinct if other is lasts or other == lasts), None)
@@ -238,16 +234,14 @@ class Exchange:
         return member in self._positions or not self._takes_part(member)
 
     def _sender_of(self, node: NodeId, last: int) -> NodeId:
-        """Choose the member that sends the history events recorded by `node` to the members that lack them.
-
-        The sender must have the events up to sequence number `last`. `node` itself is preferred, then the lowest id.
-        """
+        """Choose which member sends `node`'s history events, up to number `last`, to the members that lack them."""
+        # Among the members that have these events, `node` itself is preferred, then the lowest id.
         having = [member for member, lasts in self._positions.items() if lasts.get(node, 0) == last]
         return node if node in having else min(having)
 
 
 def _first_chunk(entries: Iterable[Entry]) -> list[Entry]:
-    """Return as many leading entries as fit in one message, and at least one."""
+    """Return as many of the first history events as fit in one message, and at least one."""
     size = 0
 
     def fits(entry: Entry) -> bool:

@@ -32,8 +32,9 @@ class Entry:
 
 
 class NodeLog:
-    """The size-limited log of the history events that one node has recorded. The oldest are evicted first, so that
-    replicas of the log stay equal."""
+    """The size-limited log of the history events that one node has recorded. The oldest events are evicted first."""
+
+    # Every node evicts by the same rule, so that all replicas of the log stay equal.
 
     def __init__(self, node: NodeId) -> None:
         self.node = node

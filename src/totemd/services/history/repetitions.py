@@ -1,6 +1,7 @@
-"""Rate limiting for repeated events: the first ones are recorded at once, then only the latest, periodically.
+"""Rate limiting for repeated history events, so that a flapping link cannot fill the whole history.
 
-Otherwise one link that flaps all night would evict everything else from the history.
+The first few occurrences of an event are recorded at once. After that, only the latest occurrence in each interval is
+recorded.
 """
 
 from collections.abc import Callable
@@ -11,9 +12,9 @@ from totemd.services.base import Host
 BURST_EVENTS: Final = 20
 """Number of occurrences of a repeating event that are recorded immediately, before rate limiting starts."""
 
+# Rate limiting ends when the event has not occurred for this long.
 RATE_LIMIT_INTERVAL_S: Final = 300.0
-"""Interval at which a rate-limited event is recorded in the history. Rate limiting ends after a quiet period of the
-same length."""
+"""The minimum interval between two history entries for an event that is being rate-limited."""
 
 KNOWN_MAX: Final = 256
 
@@ -41,11 +42,11 @@ class EventRateLimiter:
         self._known: dict[object, _Repeated] = {}
 
     def record_occurrence(self, what: object, note: Note) -> None:
-        """Write an event to the history by calling `note`, subject to rate limiting.
+        """Record an event in the history, subject to rate limiting.
 
-        `what` is a key that identifies repeats of the same event. Frequent repeats are combined into one delayed call
-        of the latest `note`.
+        `what` is a key that identifies repeats of the same event. `note` is the callback that writes the history entry.
         """
+        # Frequent repeats are combined into one delayed call of the latest `note`.
         now = self._host.now
         repeated = self._known.get(what)
         if repeated is None or (repeated.latest is None and now - repeated.noted_at > RATE_LIMIT_INTERVAL_S):

@@ -1,7 +1,7 @@
 """The "history" service (35): each node records its events, keeps them across restarts, and replicates them.
 
-A new event is written to the local disk first, and then multicast to all members, where clients can query or watch it.
-In the opposite order, a restarted daemon could reuse the event's sequence number.
+Clients can query or watch the events on any member. A node writes each new event to its disk before multicasting it.
+Otherwise a crash could make the node forget an event that others have, and reuse that event's sequence number.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -34,10 +34,8 @@ def own_file(nodeid: NodeId) -> str:
 
 
 def others_file(nodeid: NodeId) -> str:
-    """Return the name of the state file that holds this node's copy of the other nodes' history events.
-
-    Writes to it are delayed, because lost events can be fetched again.
-    """
+    """Return the name of the state file that holds this node's copy of the other nodes' history events."""
+    # Writes to this file are delayed, because events lost in a crash can be fetched from the other nodes again.
     return f"history_{nodeid}_others"
 
 
@@ -53,12 +51,10 @@ class History:
         self._host = host
         self.unix_time = unix_time
         self.logs: dict[NodeId, NodeLog] = {}
+        # Their sequence numbers are provisional. A node that has lost its disk starts counting from the beginning,
+        # while other nodes still hold its older events. When those arrive, these events are renumbered to follow them.
         self._unreplicated: list[Entry] = []
-        """This node's history events that the other members have not received yet, oldest first.
-
-        They may still be renumbered: if this node has lost its disk, others may hold older events with the same
-        sequence numbers.
-        """
+        """This node's history events that the other members have not received yet, oldest first."""
         self._noted = 0
         """Number of history events that this node has recorded since startup."""
         self._stored = 0

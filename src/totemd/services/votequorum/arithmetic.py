@@ -80,9 +80,10 @@ def tally(electorate: Electorate) -> Tally:
 
 
 def calculate_quorum(electorate: Electorate, *, allow_decrease: bool, max_expected: int = 0) -> int:
-    """Return the votes needed for quorum. A positive `max_expected` replaces the members' expected votes.
+    """Return the number of votes needed for quorum.
 
-    Quorum decreases only with `allow_decrease`: a node must not become quorate by forgetting others.
+    If `max_expected` is positive, it is used as the expected votes. The result is lower than the current quorum only if
+    `allow_decrease` is set or two_node applies.
     """
     count = tally(electorate)
     expected = max_expected or count.highest_expected
@@ -90,6 +91,7 @@ def calculate_quorum(electorate: Electorate, *, allow_decrease: bool, max_expect
     if electorate.half_may_win_elsewhere:
         # The absent nodes must be fewer than half of a nodelist that differs by one node.
         quorum = max(quorum, (expected + 3) // 2)
+    # Quorum normally never decreases, so that a node cannot become quorate just by forgetting absent nodes.
     if not allow_decrease:
         quorum = max(quorum, electorate.quorum)
     if electorate.two_node and count.nodes - _without_vote(electorate) <= 2:
@@ -180,11 +182,9 @@ def _wins_tie(electorate: Electorate, count: Tally) -> bool:
 
 
 def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
-    """Return whether an already quorate partition keeps quorum while auto_tie_breaker is suspended.
-
-    The option is suspended while the nodes' configurations differ. The partition keeps quorum if it has at least half
-    of the expected votes and has lost no member.
-    """
+    """Return whether a partition that won a tie may keep its quorum while auto_tie_breaker is suspended."""
+    # The option is suspended while the nodes' configurations differ. A quorate partition keeps quorum if it has at
+    # least half of the expected votes and has lost no member.
     if not (electorate.quorate and electorate.unsure_of_ties) or 2 * count.votes < electorate.own.expected_votes:
         return False
     return {voter.nodeid for voter in electorate.present()}.issuperset(electorate.last_quorate)
@@ -196,8 +196,8 @@ def _absent(electorate: Electorate) -> set[NodeId]:
 
 
 def has_tie_breaker(electorate: Electorate) -> bool:
-    """Return whether the node that breaks ties (auto_tie_breaker) is in this partition. If a list of nodes is
-    configured, the first of them that was a member before the split breaks ties."""
+    """Return whether the node that breaks ties (auto_tie_breaker) is in this partition."""
+    # If auto_tie_breaker_node lists several nodes, the first of them that was a member before the split breaks ties.
     match electorate.tie_breaker:
         case TieBreaker.NONE:
             return False
@@ -231,8 +231,10 @@ def _has(voter: Voter, flags: int) -> bool:
 
 
 def may_expect(electorate: Electorate, expected_votes: int) -> bool:
-    """Return whether the operator may set these expected votes: no fewer than the votes present, and not so many that a
-    quorate cluster would lose quorum."""
+    """Return whether an operator may set the expected votes to the given value.
+
+    The value must be at least the number of votes present, and must not make a quorate cluster lose quorum.
+    """
     votes = tally(electorate).votes
     if expected_votes < max(votes, 1):
         return False

@@ -62,11 +62,9 @@ class QuorumDevice:
 
     @property
     def can_operate(self) -> bool:
-        """Whether the configuration allows a quorum device to register.
-
-        As in corosync, a device that is not configured may register too, with zero votes, unless an incompatible option
-        such as two_node is set.
-        """
+        """Whether the configuration allows a quorum device to register."""
+        # As in corosync, a device that is not configured may register too, with zero votes, unless an incompatible
+        # option such as two_node is set.
         settings = self._owner.electorate.settings
         if settings.device_model is not None:
             return True

@@ -31,18 +31,15 @@ class Voter:
     votes: int
     expected_votes: int
     flags: int
+    # If corosync.conf reduces them, this value drops only once all nodes in the nodelist have the new configuration.
     device_votes: int = 0
-    """The quorum device's votes according to this voter's corosync.conf.
-
-    A reduction takes effect only once all nodes in the nodelist have the new configuration.
-    """
+    """The number of quorum device votes that this voter has configured."""
 
 
 class Voters(tuple[Voter, ...]):
-    """The vote records of all known nodes, sorted by node id.
+    """The vote records of all known nodes, sorted by node id, with cached totals."""
 
-    Totals are cached, because computing them would dominate message handling in a cluster of 32 nodes.
-    """
+    # Without the cache, computing the totals would dominate message handling in a cluster of 32 nodes.
 
     @cached_property
     def by_id(self) -> dict[NodeId, Voter]:
@@ -89,21 +86,20 @@ class Electorate:
     quorum: int = 0
     """The number of votes needed for quorum. Unlike corosync 3.1.7, totemd does not truncate it to 8 bits."""
     quorate: bool = False
+    # The wait begins at startup, and again whenever quorum is lost.
     waiting_for_all: bool = False
-    """Whether wait_for_all is blocking quorum, because not all nodes have been present at once since startup or since
-    quorum was lost."""
+    """Whether wait_for_all is blocking quorum until all nodes are present at the same time."""
     expected_barrier: int = 0
     """The expected votes below which allow_downscale may not go (ev_barrier), as configured or set by an operator."""
     tracked_expected: int = 0
     """The highest expected votes ever seen, which expected_votes_tracking keeps on disk; 0 if that option is off."""
+    # The value is temporary during an operator's time-limited override, and while the members' nodelists differ.
+    # expected_votes_tracking must not store such a value on disk.
     passing: int = 0
-    """The expected votes currently in effect if that value is only temporary; otherwise 0.
-
-    A temporary value comes from an operator's time-limited override or from differing nodelists. The option
-    expected_votes_tracking must not store it on disk.
-    """
+    """The current expected votes if that value is only temporary; otherwise 0."""
+    # auto_tie_breaker compares them with the current members to find the absent nodes.
     last_quorate: tuple[NodeId, ...] = ()
-    """The ring's members when this node last had quorum. auto_tie_breaker uses them to find the absent nodes."""
+    """The ring's members when this node last had quorum."""
     lowest: NodeId = 0
     """The lowest member id when this node was last in a majority, for auto_tie_breaker; 0 if it never was."""
     highest: NodeId = 0
@@ -132,27 +128,22 @@ class Electorate:
 
     @property
     def unsure_of_ties(self) -> bool:
-        """Whether the nodes' configurations differ while auto_tie_breaker is, or recently was, enabled.
-
-        Other nodes may then break a tie differently from this one.
-        """
+        """Whether other nodes may apply auto_tie_breaker differently, because the nodes' configurations differ."""
+        # This includes the case that the option was recently turned off here: other nodes may still have it on.
         return not self.agreed and (self.settings.breaks_ties or self.broke_ties)
 
     @property
     def half_may_win_elsewhere(self) -> bool:
-        """Whether the absent nodes could have quorum through auto_tie_breaker, if they still use the previous
-        nodelist.
-        """
+        """Whether the nodes outside this partition might have won a tie (auto_tie_breaker) under an older nodelist."""
         if self.settings.wait_for_all or not self.unsure_of_ties:
             return False
         return not any(voter.flags & NODE_QUORATE for voter in self.present())
 
     @property
     def ends_waiting(self) -> bool:
-        """Whether this node is quorate while another member is still blocked by wait_for_all.
-
-        That can happen if their nodelists differ. This node must then announce its quorum to unblock the member.
-        """
+        """Whether this node is quorate while another member is still blocked by wait_for_all."""
+        # This can happen if their nodelists differ. This node must then announce its quorum, which ends the member's
+        # wait.
         return self.quorate and any(voter.flags & NODE_WAITING_FOR_ALL for voter in self.present())
 
     @property
@@ -166,10 +157,9 @@ class Electorate:
 
     @property
     def device_votes(self) -> int:
-        """The quorum device's votes as counted in the expected votes: the highest value configured on any member.
-
-        The highest is used because the device might vote only for the member with that value.
-        """
+        """The quorum device's votes: the highest value that any member has configured."""
+        # The expected votes must include the highest value, because the device might vote only for the member that has
+        # it.
         return max(self.own.device_votes, self.voters.device_votes)
 
     def with_device_votes(self, votes: int) -> "Electorate":
@@ -182,10 +172,8 @@ class Electorate:
         return self.voters.present
 
     def with_voter(self, changed: Voter) -> "Electorate":
-        """Return a copy of the quorum state in which one node's vote record, `changed`, is added or replaced.
-
-        If the table of nodes is full, a dead node is evicted. If none is dead, the state is returned unchanged.
-        """
+        """Return a copy of the quorum state in which one node's vote record, `changed`, is added or replaced."""
+        # If the table is full, a dead node's record makes room. If no node is dead, the new record is not added.
         others = [voter for voter in self.voters if voter.nodeid != changed.nodeid]
         if len(others) >= PROCESSOR_COUNT_MAX:
             dead = next((voter for voter in others if voter.state is VoterState.DEAD), None)

@@ -1,8 +1,7 @@
-"""Temporarily forced expected votes, with which an operator gives the remaining nodes quorum.
+"""An operator's temporary override of the expected votes, which gives quorum to the nodes that survive an outage.
 
-All members know of the override and pass it on to joining nodes, so that any survivor can restore the configured value.
-That happens when the time is up, or when an absent node has returned and the members have quorum without the override
-(protocol/, chapter "Services").
+The override ends when its time is up, or when enough nodes have returned to have quorum without it. Every member knows
+of the override and tells joining nodes, so any node can restore the configured value (protocol/, chapter "Services").
 """
 
 from collections.abc import Callable
@@ -24,13 +23,12 @@ FORCED_S_MAX: Final = 86_400
 configuration."""
 
 TIMER: Final = "votequorum.forced"
+# The message can be lost in a membership change.
 _RESTORE_RETRY_S: Final = 2.0
-"""Retry interval for the message that ends an override of the expected votes. A membership change may lose it."""
+"""Interval for resending the message that ends an operator's override of the expected votes."""
+# Because the timers are staggered, usually only one member multicasts the end of the override.
 _STAGGER_S: Final = 0.2
-"""The offset between successive members' expiry timers for an override of the expected votes.
-
-Staggering the timers means that usually only one member multicasts the end of the override.
-"""
+"""The delay between one member's and the next member's timer for ending an expected votes override."""
 
 
 @record
@@ -55,10 +53,8 @@ class Owner(Protocol):
         """Return the message that resets all members to the configured expected votes."""
 
     def expects_as_configured(self) -> None:
-        """Recompute quorum after the configured expected votes have made an operator's override unnecessary.
-
-        The number of votes needed may decrease.
-        """
+        """Recompute quorum from the configured expected votes, when an operator's override is no longer needed."""
+        # The number of votes needed for quorum may decrease.
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
         """Multicast the message that `build()` returns, as soon as the send queue has room.
@@ -78,17 +74,12 @@ class ForcedExpectation:
         self._lowered = True
         self._original_members: frozenset[NodeId] = frozenset()
         """The members at the time when an operator overrode the expected votes, used to detect returning nodes."""
+        # Every override is sent a second time in a format that corosync understands. totemd must ignore that copy.
         self._echoes: dict[NodeId, int] = {}
-        """The value of the expected votes override that each node has just sent, by node id.
-
-        Every override is sent a second time in a format that corosync understands. This record lets totemd ignore that
-        second message.
-        """
+        """The expected votes that each node has just forced, by node id, kept to recognize duplicate messages."""
+        # Members announce the duration during synchronization.
         self._announced_left_s: int | None = None
-        """The seconds left of an expected votes override, as announced by members during synchronization.
-
-        The lowest announced value is kept; None if there was no announcement.
-        """
+        """The shortest remaining duration of an expected votes override that any member has announced, or None."""
 
     @property
     def now(self) -> Forced | None:
@@ -121,10 +112,8 @@ class ForcedExpectation:
         )
 
     def repeats(self, sender: NodeId, votes: int) -> bool:
-        """Return whether a RECONFIGURE only duplicates the expected votes override that `sender` has just sent.
-
-        Such duplicates are meant for corosync members, which do not understand time-limited overrides.
-        """
+        """Return whether a RECONFIGURE message duplicates the expected votes override that `sender` has just sent."""
+        # Each override is sent again as a plain RECONFIGURE, because corosync members do not understand time limits.
         return self._echoes.pop(sender, None) == votes
 
     def expected_votes_set(self, votes: int) -> None:
@@ -137,11 +126,12 @@ class ForcedExpectation:
             self._host.log("warning", f"{text}; nodes outside this partition may also have quorum")
 
     def forced(self, sender: NodeId, votes: int, seconds: int) -> None:
-        """Handle a delivered override of the expected votes by starting its expiry timer.
+        """Start the expiry timer for an operator's override of the expected votes, received from node `sender`.
 
-        The caller has already applied `votes`. If that equals the configured value, the current override ends instead.
-        `votes` of 0 is special: the message then only reports the `seconds` left of an existing override.
+        The caller must already have set the expected votes to `votes`.
         """
+        # There are two special cases. A message with 0 votes only reports the time left of an existing override. A
+        # message with the configured value ends the override.
         seconds = min(seconds, FORCED_S_MAX)
         electorate = self._owner.electorate
         if votes == 0:
@@ -165,8 +155,10 @@ class ForcedExpectation:
         return encode_reconfigure(Reconfigure(0, left_s, RECONFIGURE_FORCED))
 
     def activated(self) -> None:
-        """Update the forced expected votes after synchronization: end the override if returning nodes make it
-        unnecessary, or adopt one that other members announced."""
+        """Update the operator's override of the expected votes after a new ring has synchronized.
+
+        The override ends if enough nodes have returned. If only other members know of an override, this node adopts it.
+        """
         electorate, announced_left_s, self._announced_left_s = self._owner.electorate, self._announced_left_s, None
         if self._until is not None and self._lowered and set(electorate.members) - self._original_members:
             self._end_if_quorate(electorate)

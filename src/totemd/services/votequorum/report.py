@@ -66,11 +66,9 @@ def _info_flags(electorate: Electorate, voter: Voter, *, quorate: bool) -> InfoF
 
 
 def runtime_keys(electorate: Electorate, *, reconfigured: bool = False) -> dict[str, CmapEntry]:
-    """Return the runtime.votequorum.* cmap keys for a quorum state.
-
-    As in corosync, the keys of optional features appear only when the feature is used. The key atb_type also appears
-    once the configuration has been reloaded (`reconfigured`).
-    """
+    """Return the runtime.votequorum.* cmap keys for a quorum state."""
+    # As in corosync, the keys of optional features appear only when the feature is used. The key atb_type also appears
+    # once the configuration has been reloaded (`reconfigured`).
     settings = electorate.settings
     keys = {
         "this_node_id": _u32(electorate.own_nodeid),

@@ -39,8 +39,7 @@ def enter_configuration(
 ) -> Electorate:
     """Return the quorum state for a new ring of `members`, with all other nodes marked as dead.
 
-    `stayed` lists the members that were also in this node's previous ring; None means all. Quorum is recalculated at
-    once, so that a node that has lost its majority does not announce itself as quorate to the new ring.
+    `stayed` lists the members that were also in this node's previous ring; None means all of them.
     """
     here = {electorate.own_nodeid, *members}
     if stayed is not None and electorate.settings.tie_breaker is not TieBreaker.NONE:
@@ -53,15 +52,15 @@ def enter_configuration(
     electorate = replace(electorate, voters=voters, members=members, previous=electorate.activated, synchronizing=True)
     if len(members) > 1:
         electorate = electorate.with_own_flags(clear=NODE_FIRST)
+    # Quorum is recalculated at once, so that a node that has lost its majority does not announce itself as quorate to
+    # the new ring.
     return recalculate(electorate)
 
 
 def activate_configuration(electorate: Electorate) -> Electorate:
-    """Return the quorum state at the end of synchronization, after every member's NODEINFO has been applied.
-
-    Only now may quorate members end this node's wait_for_all: their earlier messages may be left over from an aborted
-    synchronization, when they were still in a larger partition.
-    """
+    """Return the quorum state at the end of synchronization, when every member has announced its votes."""
+    # A quorate member ends this node's wait_for_all, but only at this point. Earlier, its "quorate" flag could be left
+    # over from an aborted synchronization, when that member was still in a larger partition.
     electorate = replace(electorate, activated=electorate.members, synchronizing=False)
     others = (voter for voter in electorate.present() if voter.nodeid != electorate.own_nodeid)
     if any(_needs_no_waiting(voter.flags) for voter in others):
@@ -132,11 +131,9 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
 
 
 def _adopt_expected(electorate: Electorate, expected_votes: int) -> Electorate:
-    """Return the quorum state after this inquorate node has adopted the expected votes of a quorate member.
-
-    The value is also recorded for the other inquorate members, so that the result does not depend on the order in which
-    members announce their votes.
-    """
+    """Return the quorum state after this inquorate node has adopted the expected votes of a quorate member."""
+    # The value is also recorded for the other inquorate members, so that the result does not depend on the order in
+    # which members announce their votes.
     if not electorate.settings.expected_votes_tracking:
         for voter in electorate.present():
             if not voter.flags & NODE_QUORATE and voter.expected_votes != expected_votes:
@@ -180,10 +177,8 @@ def _expect(electorate: Electorate, votes: int, *, passing: bool = False) -> Ele
 
 
 def tracks_more(electorate: Electorate, votes: int) -> bool:
-    """Return whether expected_votes_tracking has prevented lowering this node's expected votes to `votes`.
-
-    That is the case if the expected votes exceed both `votes` and the votes present.
-    """
+    """Return whether expected_votes_tracking has prevented lowering this node's expected votes to `votes`."""
+    # The expected votes never drop below the votes present, so only an excess over both values is due to tracking.
     present = sum(voter.votes for voter in electorate.present()) + electorate.device_votes
     return electorate.own.expected_votes > max(votes, present)
 
@@ -201,10 +196,11 @@ def apply_listed(
 ) -> Electorate:
     """Return the quorum state after a new version of the replicated cluster configuration is activated.
 
-    All nodes call this at the same point in the total order. The quorum options, every node's `votes` and the expected
-    votes change in one step, so that quorum does not depend on the order of announcements. With `keeps_expected`, the
-    expected votes stay unchanged, for example during an operator's override.
+    `votes` maps each node to its newly configured votes. If `keeps_expected` is true, the expected votes stay
+    unchanged, for example during an operator's override.
     """
+    # All nodes call this at the same point in the total order. The quorum options, votes and expected votes change in
+    # one step, so that quorum does not depend on the order in which nodes announce their votes.
     electorate = apply_settings(electorate, settings).with_device_votes(configured_device_votes(settings))
     for voter in electorate.voters:
         electorate = electorate.with_voter(replace(voter, votes=votes.get(voter.nodeid, 0)))
@@ -214,11 +210,9 @@ def apply_listed(
 
 
 def apply_settings(electorate: Electorate, settings: QuorumSettings) -> Electorate:
-    """Return the quorum state with the options of a reloaded configuration.
-
-    A reload may change two_node, wait_for_all, the quorum device and whether auto_tie_breaker applies. Node votes and
-    expected votes are not changed here: they are multicast, so that all members change them at the same point.
-    """
+    """Return the quorum state with the options of a reloaded configuration."""
+    # A reload may change two_node, wait_for_all, the quorum device and whether auto_tie_breaker applies. Node votes and
+    # expected votes are not changed here: they are multicast, so that all members change them at the same point.
     old = electorate.settings
     merged = replace(
         old,

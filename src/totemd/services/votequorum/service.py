@@ -103,9 +103,10 @@ def _cannot_expect(votes: int, present: int) -> ServiceError:
 class VoteQuorum:
     """The votequorum service (id 5), which counts the members' votes and decides whether this node has quorum.
 
-    Call `start` once the ring accepts messages. `quorum_changed` is the quorum service's callback. The node may call
-    `retry_pending` when the send queue has room again, so that nothing waits for the retry timer.
+    Call `start` once the ring accepts messages. Results are reported through the callback `quorum_changed`.
     """
+
+    # Unsent messages are retried by a timer. The node may call `retry_pending` to send them sooner.
 
     service_id: ClassVar[int] = ServiceId.VOTEQUORUM
     name: ClassVar[str] = "votequorum"
@@ -123,9 +124,9 @@ class VoteQuorum:
     ) -> None:
         """Create the votequorum service.
 
-        `keys_changed` is called when the runtime.votequorum cmap keys may have changed. `listed` maps every node to its
-        votes if the configuration is replicated; votes that nodes announce are then ignored. `unlisted_votes(members)`
-        returns the votes of nodes that are in those members' nodelists but not in this node's.
+        - `keys_changed`: called when the runtime.votequorum cmap keys may have changed.
+        - `listed`: each node's votes, if the configuration is replicated. These override the announced votes.
+        - `unlisted_votes`: returns the total votes of the nodes that only other members have in their nodelists.
         """
         self._host = host
         self._keys_changed = keys_changed
@@ -151,30 +152,25 @@ class VoteQuorum:
         self._nodelist_pushed = False
         self._announced_expected = 0
         """The expected votes that this node announced in this ring."""
+        # Inquorate members adopt the expected votes of a node that does so.
         self._announced_quorate = False
-        """Whether this node told the current ring during synchronization that it was quorate.
-
-        If so, inquorate members adopt its expected votes.
-        """
+        """Whether this node announced itself as quorate when the current ring synchronized."""
         self._highest_announced = 0
         """The highest expected votes that any member has announced in this ring."""
         self._window_is_over = False
         self._lease_lapsed = False
-        """Whether this node has suspended its quorum because too few members have recently confirmed their votes."""
+        """Whether this node has suspended its quorum, because too few members have renewed their votes in time."""
         self._granted: Collection[NodeId] | None = None
+        # Each of these members has promised its vote to that node for a limited time (a lease).
         self._withheld: Collection[NodeId] = ()
-        """The members whose votes do not count yet, because they are still promised to a node that has left the
-        ring.
-        """
+        """The members whose votes are temporarily not counted, because a departed node may still be counting them."""
         self._formed: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
         """The latest ring and its members. It may still be synchronizing."""
         self._published = QuorumView(False, *self._formed)
         """The ring, members and quorum state last reported to clients."""
+        # A message is built only when it is sent, so that it carries current values.
         self._unsent: dict[str, Callable[[], bytes]] = {}
-        """The votequorum messages that wait for room in the send queue, at most one per kind.
-
-        Each is stored as a function, so that the message is built from current values when it is sent.
-        """
+        """Functions that build the votequorum messages waiting for room in the send queue, one per kind of message."""
         self.device = QuorumDevice(host, self)
         self.forced = ForcedExpectation(host, self)
         if settings.expected_votes_tracking and self._electorate.tracked_expected != tracked_expected:
@@ -182,10 +178,8 @@ class VoteQuorum:
 
     @property
     def quorate(self) -> bool:
-        """Whether this node has quorum.
-
-        A member's vote counts only while its time-limited promise of that vote (lease) is valid.
-        """
+        """Whether this node has quorum."""
+        # A member's vote counts only while the member's time-limited promise of that vote (its lease) is valid.
         return self._electorate.quorate and not self._lease_lapsed
 
     @property
@@ -202,11 +196,12 @@ class VoteQuorum:
         return alone.quorate and tally(alone).votes - electorate.own.votes >= alone.quorum
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Set which members' votes count towards this node's quorum: those in `granted`, or all if it is None.
+        """Count only the votes of the members in `granted` towards this node's quorum; None counts all members.
 
-        A member grants its vote by promising, for a limited time, not to vote in a ring without this node. `withheld`
-        lists the members that are still bound by such a promise to a node outside the ring.
+        `withheld` lists the members whose votes are unavailable because a departed node may still be counting them.
         """
+        # A member grants its vote by promising, for a limited time, not to vote in a ring without this node. The
+        # members in `withheld` are still bound by such a promise to a node outside the ring.
         self._granted, self._withheld = granted, tuple(withheld)
         if self._update_lease_state():
             if not self._host.sync_in_progress:
@@ -337,12 +332,14 @@ class VoteQuorum:
         self._request(Reconfigure(self._host.nodeid, 0, RECONFIGURE_CANCEL_WAIT_FOR_ALL))
 
     def track_start(self, listener: Listener, *, current: bool, changes: bool) -> None:
-        """Subscribe a listener to votequorum events: send it the current state if `current` is set, and later changes
-        if `changes` is set.
+        """Subscribe a listener to votequorum events.
 
-        ServiceError: EXIST if the listener is already registered, whatever the flags (the current state is still
-        pushed).
+        `current` requests the current state at once, and `changes` requests later changes.
+
+        ServiceError: EXIST (already subscribed).
         """
+        # A subscribed listener gets EXIST whatever it requests, but is still sent the current state if it asks for
+        # that.
         if current:
             listener.push(self._nodelist_event())
             listener.push(self._quorum_event())
@@ -361,10 +358,10 @@ class VoteQuorum:
     def reconfigure(self, settings: QuorumSettings, listed: Mapping[NodeId, int] | None = None) -> None:
         """Apply the quorum settings of a reloaded configuration.
 
-        Changed votes are normally multicast and take effect on delivery. With a replicated configuration, pass every
-        node's votes as `listed`. They then take effect at once, because all nodes make this call at the same point in
-        the total order.
+        If the cluster replicates its configuration, `listed` must map every node to its votes.
         """
+        # Changed votes are normally multicast and take effect on delivery. The votes in `listed` take effect at once,
+        # because all nodes make this call at the same point in the total order.
         before, expected = self._electorate.settings, self._expected
         self._reconfigured = True
         if listed is not None:
@@ -404,10 +401,8 @@ class VoteQuorum:
 
     @property
     def keeps_device_votes(self) -> bool:
-        """Whether a reload has reduced the quorum device's votes, but the reduction is not in effect yet.
-
-        It is delayed while other nodes may rely on the old votes.
-        """
+        """Whether a reload has reduced the quorum device's votes, but the reduction is not in effect yet."""
+        # The reduction is delayed while other nodes may still count the old number of votes.
         return self._electorate.own.device_votes > configured_device_votes(self._electorate.settings)
 
     def _expects(self, electorate: Electorate) -> int:
@@ -418,16 +413,15 @@ class VoteQuorum:
     def _expect_as_configured(self) -> None:
         """Multicast a message that resets the expected votes on all members to the configured value.
 
-        While an operator forces the expected votes, this is left until the override expires.
+        During an operator's temporary override of the expected votes, the reset is postponed until the override ends.
         """
         if self.forced.now is None:
             self.send(_EXPECTED, self.configured_expected_message)
 
     def nodelists_changed(self) -> None:
-        """Recompute the expected votes after a change in the members' nodelists, which may list nodes unknown here.
-
-        The expected votes are lowered only if no node still relies on the higher value.
-        """
+        """Recompute the expected votes after a member's nodelist has changed."""
+        # Nodes that only other members list are expected too. The expected votes are lowered only if no node still
+        # relies on the higher value.
         before = self._unlisted
         self._unlisted = self._unlisted_votes(self._electorate.members)
         # The node whose file raised the expected votes may have left before lowering them again.
@@ -531,7 +525,8 @@ class VoteQuorum:
                 raise BadPacket("votequorum function unknown", f"node {sender} sent unknown message type {function}")
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Remember the new ring, which is needed only to report a loss of quorum before synchronization ends."""
+        """Record the new ring's id and members."""
+        # They are needed only if a loss of quorum must be reported before synchronization ends.
         if change.kind is MembershipKind.REGULAR:
             self._formed = change.ring, change.members
 
@@ -581,10 +576,10 @@ class VoteQuorum:
             self.announce()
 
     def _expects_too_many(self) -> bool:
-        """Return whether an outdated temporary value has left the expected votes too high after synchronization.
-
-        The configured value must then be restored.
+        """Return whether the expected votes are too high after synchronization and need a reset to the configured
+        value.
         """
+        # The cause is a temporary value that no longer applies.
         electorate = self._electorate
         if electorate.settings.expected_votes_tracking and electorate.own.expected_votes < self._announced_expected:
             return True
@@ -594,11 +589,10 @@ class VoteQuorum:
         return apply_reconfigure(electorate, stated).quorum < electorate.quorum
 
     def _members_may_disagree(self) -> bool:
-        """Return whether the members of a new ring may disagree on the expected votes.
-
-        This happens if an operator changed the value in this node's partition, which stayed inquorate, and other nodes
-        then joined. Nodes adopt expected votes only from quorate members, so the configured value must be restored.
-        """
+        """Return whether the members of a new ring may disagree on the expected votes."""
+        # They may if an operator changed the value in this node's partition, which stayed inquorate, and other nodes
+        # then joined. Nodes adopt expected votes only from quorate members, so the newcomers keep their own value. The
+        # caller resolves this by restoring the configured value.
         electorate = self._electorate
         if self._announced_quorate or self.forced.now is not None or electorate.passing:
             return False
@@ -608,11 +602,9 @@ class VoteQuorum:
         return set_by_operator and not set(electorate.members) <= set(electorate.previous)
 
     def _last_man_standing_is_stale(self) -> bool:
-        """Return whether expected votes that last_man_standing lowered must be reset to the configured value.
-
-        This is needed if only inquorate partitions have merged, and this node needs fewer votes for quorum than another
-        member.
-        """
+        """Return whether to restore the configured expected votes after last_man_standing has lowered them."""
+        # This is needed if only inquorate partitions have merged, and this node needs fewer votes for quorum than
+        # another member.
         electorate = self._electorate
         if not electorate.last_man_standing or self._announced_quorate or self.forced.now is not None:
             return False
@@ -638,8 +630,8 @@ class VoteQuorum:
         return True
 
     def _lost_device_vote(self) -> None:
-        """Recompute quorum as soon as the quorum device stops voting for this node. This cannot wait for the ring to
-        deliver the news, because the device may now vote for another partition."""
+        """Recompute quorum as soon as the quorum device stops voting for this node."""
+        # Do not wait for the ring to deliver this node's NODEINFO: the device may already vote for another partition.
         if not self._host.sync_in_progress:
             self._adopt(recalculate(self._electorate))
         elif not recalculate(self._electorate).quorate or (self._update_lease_state() and self._lease_lapsed):
@@ -653,10 +645,8 @@ class VoteQuorum:
         self.send("nodeinfo", lambda: self._own_nodeinfo(self._ring))
 
     def expects_as_configured(self) -> None:
-        """Recompute quorum after the configured expected votes have made an operator's override unnecessary.
-
-        Also reset the lower bound of the expected votes (ev_barrier) to the configured value.
-        """
+        """Recompute quorum from the configured expected votes, when an operator's override is no longer needed."""
+        # The lower bound of the expected votes (ev_barrier) returns to the configured value too.
         barrier = self._electorate.settings.expected_votes
         self._adopt(recalculate(replace(self._electorate, expected_barrier=barrier), allow_decrease=True))
 
@@ -761,10 +751,8 @@ class VoteQuorum:
             self._end_window()
 
     def _end_window(self) -> None:
-        """Lower the expected votes when last_man_standing_window expires, and tell the other members.
-
-        They must be told, because a member that saw no node leave has not started this timer.
-        """
+        """Lower the expected votes when last_man_standing_window expires, and tell the other members."""
+        # A member that saw no node leave has no such timer running, so it depends on this node's message.
         expected = self._electorate.own.expected_votes
         self._adopt(window_expired(self._electorate))
         if self._electorate.own.expected_votes < expected and len(self._electorate.members) > 1:
