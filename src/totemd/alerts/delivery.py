@@ -1,8 +1,10 @@
 """Delivery of alerts to the handlers, either through a separate socket-activated service or in this process.
 
-The process that watches the cluster is unprivileged, but handlers may need to gain privileges, as most mail programs
-do. Hence there are two services (packaging/systemd/totemd-alerts*). Each connection carries one request, {"alert": ...,
-"only": a handler's name or null}, and one reply, {"outcomes": [...]} or {"error": ...}.
+The service that watches the cluster is not allowed to gain privileges. Some handlers need to, such as most mail
+programs, so handlers run in a second service (packaging/systemd/totemd-alerts*).
+
+Each connection to that service carries one request, {"alert": ..., "only": a handler's name or null}, and one reply,
+{"outcomes": [...]} or {"error": ...}.
 """
 
 import json
@@ -39,8 +41,7 @@ async def run(order: bytes, directory: Path) -> bytes:
 async def run_here(alert: Mapping[str, Any], only: str | None, directory: Path) -> tuple[Outcome, ...]:
     """Run the alert handlers in `directory` from this process, and return their results.
 
-    If `only` is given, run just the handler of that name. Raise OperatorError if it cannot run, or if the directory is
-    unusable.
+    `only` optionally names a single handler to run. Raise OperatorError if that handler or the directory is unusable.
     """
     found = programs(directory)
     if only is not None:

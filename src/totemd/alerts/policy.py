@@ -1,10 +1,12 @@
-"""The rules for which problems cause an alert, when, and which node sends it. No I/O; the caller passes in the time.
+"""The rules for which problems cause an alert, when the alert is due, and which node sends it.
 
 The alert monitors on all nodes of a partition derive the same alerts, and the one with the lowest node id sends them.
 If that node disappears, another resends the last minute's alerts, since a duplicate is better than a lost alert.
 
-The node that sent an alert also reports the problem's end, unless that node has left. So each side of a partition
-resolves its own alerts.
+The node that sent an alert also sends the matching "resolved" notice, unless it has left. After a network split, the
+alerts from both sides therefore get resolved.
+
+This module does no I/O; callers supply the current time.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -17,11 +19,9 @@ from totemd.diagnosis.incidents import rescues, returns, transient_incidents
 from totemd.ids import NodeId
 from totemd.record import record
 
+# Problems that appear within this time share one alert. A problem that ends sooner counts as a transient incident.
 SETTLE_S: Final = 5.0
-"""How long a problem must last before an alert is sent for it.
-
-Problems that appear within this time share one alert. A problem that ends sooner counts as a transient incident.
-"""
+"""How long a problem must last before an alert fires for it."""
 
 LEFT_S: Final = 600.0
 """How long a node that left cleanly must be absent before an alert is sent. Most such nodes are just restarting."""
@@ -29,19 +29,16 @@ LEFT_S: Final = 600.0
 START_S: Final = 60.0
 """How long new alerts are suppressed after the local daemon starts, because other nodes may still be starting."""
 
+# Other nodes have already sent alerts for the problems that the monitor finds at first, and it must not repeat them.
 JOIN_S: Final = 15.0
-"""How long a newly started monitor watches the cluster before it may send alerts.
-
-The delay keeps it from repeating alerts that other nodes have already sent.
-"""
+"""How long a newly started alert monitor watches the cluster before it may send alerts."""
 
 HOLD_DOWN_S: Final = 30.0
 """How long a problem that occurred for the first time must be gone before its alert is resolved."""
+# The wait doubles each time the problem recurs. The alert for a flapping problem thus stays open instead of firing
+# again and again.
 HOLD_DOWN_MAX_S: Final = 3600.0
-"""The upper limit on how long a problem must be gone before its alert is resolved.
-
-The wait doubles each time the problem recurs, so that a flapping problem causes a single alert.
-"""
+"""The upper limit on how long a problem must be gone before its alert is resolved."""
 
 REMEMBERED_S: Final = 3600.0
 """How long a problem is remembered after it has ended, so that its return counts as flapping."""
@@ -61,11 +58,9 @@ IDENT_NODES_MAX: Final = 10
 LATEST_MAX: Final = 100
 """The maximum number of recent alerts kept, so that this node can resend them if the sending node fails."""
 
+# A missing node has the kind "absent" whatever the cause, so that a revised diagnosis does not count as a new problem.
 Key: TypeAlias = tuple[str, NodeId]
-"""The identity of a problem: its kind and the id of the affected node (0 for the whole cluster).
-
-A missing node always has the kind "absent", so that a revised diagnosis of the cause does not count as a new problem.
-"""
+"""The identity of a problem: its kind and the id of the affected node (0 for the whole cluster)."""
 
 ABSENT: Final = "absent"
 QUORUM: Final = ("quorum", 0)
@@ -104,14 +99,13 @@ class EndedProblem:
     """The record of a reported problem that has ended, kept to avoid repeated alerts if the problem recurs."""
 
     over_at: float
+    # The next alert is resolved only after the problem has been gone for this long. A momentary problem, such as a
+    # stall, is not reported again within this time.
     steady_s: float
-    """The quiet time in seconds that limits repeated alerts if this problem recurs.
-
-    The next alert is resolved only after the problem has been gone for this long. A momentary problem, such as a stall,
-    is not reported again within this time.
-    """
+    """The hold-down time in seconds that suppresses repeated alerts if this problem recurs."""
+    # Occurrences up to this time are not reported again.
     event_at: float = 0.0
-    """The time of the last reported occurrence of a momentary problem, such as a stall. Only later ones are new."""
+    """The time of the last reported occurrence of a momentary problem, such as a daemon stall."""
 
 
 _AlertAndSender: TypeAlias = tuple[Alert, NodeId | None]
@@ -194,11 +188,7 @@ class AlertPolicy:
         return found
 
     def _incidents(self, events: Sequence[HistoryEvent], now: float) -> list[_Problem]:
-        """Return the short-lived problems, such as a stall or a brief absence, that have not been reported yet.
-
-        Problems on a node that was already reported as absent are skipped. Failed writes to the replicated file system
-        are reported even then.
-        """
+        """Return the short-lived problems, such as a stall or a brief absence, that have not been reported yet."""
         found = []
         absent = {
             nodeid for trouble in self._open.values() for problem_kind, nodeid in trouble.keys if problem_kind == ABSENT
@@ -210,6 +200,7 @@ class AlertPolicy:
                 absence is not None and what.evidence[0].time < absence.over_at + CLOCK_SKEW_S
             )
             is_new = before is None or (now >= before.over_at + before.steady_s and _time(what) > before.event_at)
+            # The alert for a node's absence covers its other problems, except failed writes to the shared files.
             if is_new and (not is_part or what.cause == "file_rescued"):
                 found.append(_Problem(what, frozenset({(what.cause, nodeid)})))
         return found
@@ -227,11 +218,9 @@ class AlertPolicy:
         return {key for trouble in self._open.values() for key in trouble.keys}
 
     def _new(self, found: Iterable[_Problem], now: float) -> list[_Problem]:
-        """Return the unreported problems to combine into one alert, or an empty list if none has lasted long enough.
-
-        Problems that would be reported within the next few seconds are included, so that related problems share an
-        alert.
-        """
+        """Return the unreported problems to combine into one alert, or an empty list if none has lasted long enough."""
+        # Once one problem is due, those due within the next few seconds are included, so that related problems share an
+        # alert.
         alerted = self._alerted_keys()
         new = [_Problem(each.what, each.keys - alerted) for each in found if not each.keys <= alerted]
         if not any(self._due[key] <= now for each in new for key in each.keys):
@@ -304,8 +293,8 @@ class AlertPolicy:
     def set_monitors(self, nodes: Iterable[NodeId], now: float) -> tuple[Alert, ...]:
         """Record which nodes in this partition run an alert monitor, and return the alerts that this node must resend.
 
-        These are the recent alerts whose sender has disappeared. `nodes` lists the monitors, including this node's; an
-        empty list means that they are not known yet.
+        A recent alert is resent if its sender has disappeared. `nodes` includes this node, or is empty while the
+        monitors are unknown.
         """
         joins, self._monitors = not self._monitors, tuple(sorted(set(nodes)))
         if not self._monitors:
@@ -329,9 +318,10 @@ class AlertPolicy:
         return tuple(to_resend)
 
     def _assign_sender(self, alert: Alert, teller: NodeId | None, now: float) -> bool:
-        """Choose and record the node that sends `alert`, and return whether that is this node.
+        """Choose and record the node that sends `alert`, and return whether this node was chosen.
 
-        `teller` is the preferred node. If it runs no alert monitor, the lowest node id that does is chosen.
+        The node `teller` is chosen if it runs an alert monitor. Otherwise the monitor with the lowest node id is
+        chosen.
         """
         if teller not in self._monitors:
             teller = self._monitors[0] if self._monitors else None
@@ -342,10 +332,8 @@ class AlertPolicy:
         return teller == self._me
 
     def _forget(self, now: float) -> None:
-        """Forget alerts older than a minute, which need not be resent if the node that sent them fails.
-
-        Alerts without a known sender are kept, because they may never have been sent.
-        """
+        """Drop alerts older than a minute from the list of alerts kept for resending."""
+        # Alerts without a known sender are kept, because they may never have been sent.
         kept = [each for each in self._latest if each[2] is None or each[0] > now - TAKEOVER_S]
         self._latest = kept[-LATEST_MAX:]
 

@@ -8,22 +8,18 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+# The token never waits: it is handled at once, together with the messages that arrived before it.
 BATCH_S: Final = 0.05
-"""The longest time that received ring messages may wait in the socket while the daemon reads them in batches.
-
-The token never waits: it is handled at once, together with the messages that arrived before it.
-"""
+"""The longest time that received ring messages may wait in the socket while the daemon reads them in batches."""
 
 SAMPLE_INTERVAL_S: Final = 0.01
 """The shortest period over which the daemon's CPU wait time is measured."""
 CONTENTION_THRESHOLD: Final = 0.25
 """The fraction of time spent waiting for a CPU above which the daemon starts reading ring messages in batches."""
 
+# Batching reduces the daemon's waits for a CPU. Whether the shortage persists can be measured only with batching off.
 BATCHING_DURATION_S: Final = 2.0
-"""How long messages are read in batches after CPU contention was detected.
-
-Batching hides the contention, so it must end before contention can be measured again.
-"""
+"""How long the daemon reads ring messages in batches after it has detected a shortage of CPU time."""
 
 
 class Batching:
@@ -44,10 +40,7 @@ class Batching:
         """The time at which the next batch of messages must be read from the socket; inf while batching is off."""
 
     def look(self, now: float, *, busy: bool) -> None:
-        """Turn batched reading of ring messages on if the ring is busy and the CPU is contended, and off otherwise.
-
-        `busy` is true while several members are sending.
-        """
+        """Enable batched reading of ring messages while several members send (`busy`) and CPU time is short."""
         if busy and now >= self._sampled_at + SAMPLE_INTERVAL_S:
             waited_s = self._waited_s()
             if waited_s - self._waited_before_s > CONTENTION_THRESHOLD * (now - self._sampled_at):

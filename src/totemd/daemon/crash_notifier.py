@@ -1,13 +1,15 @@
 """The crash notifier: a separate process that tells the other nodes when the daemon dies.
 
-It sends a packet that the daemon has prepared (protocol/, chapter "Membership", section "The last will").
-
     python -I -S crash_notifier.py CHANNEL [DAEMON]
 
-The process idles for the daemon's whole lifetime, so it imports as little as possible: contextlib and typing alone
-would account for two thirds of its memory. It detects the daemon's exit, whatever the cause, by EOF on the CHANNEL
-socket. If DAEMON is given, the notifier is PID 1 of a container and the daemon is its child: all other processes die
-with PID 1, so the notifier must be the one that survives.
+CHANNEL is a socket to the daemon. EOF on it shows that the daemon has exited, whatever the cause. The notifier then
+sends a packet that the daemon prepared earlier (protocol/, chapter "Membership", section "The last will").
+
+In a container, all processes die when PID 1 exits. To outlive the daemon, the notifier then runs as PID 1 with the
+daemon as its child. DAEMON is that child's pid.
+
+The notifier idles for the daemon's whole lifetime, so it saves memory by importing very little. Importing contextlib
+and typing would triple its memory use.
 """
 
 # ruff: noqa: SIM105
@@ -29,9 +31,9 @@ REPEATED_S = (0.0, 0.01, 0.05)
 """The times at which the last will (the crash notice to the other nodes) is sent, in seconds after the daemon's
 exit."""
 
+# If the port stays in use, a new daemon has started and no crash notice is needed.
 PORT_S = 0.1
-"""How long to wait for the ring's UDP port to become free after the daemon's exit. If the port stays in use, a new
-daemon has started and no crash notice is needed."""
+"""How long the crash notifier process waits for the ring's UDP port to become free after the daemon's exit."""
 
 
 def wait(channel: socket) -> bytes:
@@ -82,9 +84,9 @@ def _bind(sender: socket, source: tuple[object, ...]) -> int | None:
 
 
 def act_as_init(daemon: int) -> list[int]:
-    """Act as init: forward signals to the daemon and reap orphans.
+    """Act as a container's init process: forward signals to the daemon and reap orphans.
 
-    The daemon's exit status is appended to the returned list when it exits.
+    Returns an initially empty list, which receives the daemon's exit status when the daemon exits.
     """
     import signal
 

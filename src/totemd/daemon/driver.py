@@ -29,14 +29,12 @@ CLIENTS_TURN_S: Final = 0.0003
 """Time budget for serving clients before returning to ring traffic. At least one client is always served."""
 
 
+# During a burst the socket is read until it is empty. Otherwise it is read only once, which saves a system call.
 DRAIN_GAP_S: Final = 0.0002
-"""The gap between two received datagrams below which they count as a burst.
-
-During a burst the socket is read until it is empty. Otherwise it is read only once, which saves a system call.
-"""
+"""The maximum time between two received datagrams for the daemon to treat them as a burst."""
 
 FAST_PATH_STREAK_MIN: Final = 2
-"""How many similar messages must arrive in a row from one sender before the faster C extension takes over receiving."""
+"""How many consecutive messages with matching headers must arrive before the C extension takes over receiving."""
 
 
 class Driver:
@@ -78,23 +76,19 @@ class Driver:
         self.deadline_stale = True
         """Whether the node's next timer deadline must be recomputed. Any code that may have changed the deadline sets
         this."""
+        # Not updated for each token. A token only postpones timers, so at worst the loop wakes early and recomputes the
+        # deadline.
         self._deadline = 0.0
-        """The cached time at which the node's next timer expires.
-
-        It is not updated for each token: a token only postpones timers, so at worst the loop wakes early and recomputes
-        it.
-        """
+        """The cached time at which the node's next timer expires."""
         self._served_last = -1
         """The file descriptor of the client that was served last, from which round-robin serving resumes."""
         self._read_at = 0.0
         """The time at which ring messages were last read from the socket."""
+        # At FAST_PATH_STREAK_MIN, the C extension takes over receiving.
         self._streak = 0
-        """The number of similar ring messages received in a row from one node.
-
-        After a few, the C extension takes over.
-        """
+        """The number of consecutive ring messages received with the same sender and matching headers."""
         self._streak_sender: Sender = ""
-        """The node that sent the latest series of similar ring messages, which the C extension can deliver faster."""
+        """The sender of the latest series of consecutive ring messages with matching headers."""
         take = library()
         self._fast_path: CFastPath | None = None
         if take is not None and isinstance(transport, Transport) and not busy_poll_s:
@@ -212,7 +206,7 @@ class Driver:
     def _wait(self, timeout: float) -> Ready:
         """Wait up to `timeout` seconds for IO, and return the epoll events.
 
-        If no output is pending, the C extension does the waiting and delivers routine ring messages by itself.
+        The C extension may deliver incoming ring messages to clients during the wait.
         """
         qb, fast_path, ready = self._qb, self._fast_path, None
         if fast_path is not None and not (self._output or qb.unannounced or qb.has_work or self._transport.unsent):
@@ -283,10 +277,8 @@ class Driver:
             self._streak = 0
 
     def _extend_streak(self, source: Sender) -> None:
-        """Count one more similar message from `source`, to decide when the C extension should take over receiving.
-
-        The count of consecutive messages restarts when the sender changes.
-        """
+        """Increment the count of consecutive ring messages from `source`, or restart it if the sender has changed."""
+        # The count decides when the C extension takes over receiving.
         self._streak = self._streak + 1 if source == self._streak_sender else 1
         self._streak_sender = source
 

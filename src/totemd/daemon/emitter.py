@@ -1,4 +1,4 @@
-"""Execution of the IO that the protocol state machine requests. Tokens and messages are sent without queueing."""
+"""Execution of the IO that the protocol state machine requests, such as sending tokens and messages directly."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING

@@ -1,10 +1,11 @@
-"""The interface to an optional C extension (lone.c) that delivers routine ring messages without running Python.
+"""The interface to an optional C extension (lone.c) that delivers ring messages without running Python.
 
-Under steady traffic, most messages have the same headers as the previous one, apart from sequence numbers. Their main
-cost is reloading Python into the CPU caches after each wake-up. So the C code waits for such messages and writes them
-to the clients itself. It also forwards tokens that need no other processing, because senders wait for the token.
+Under steady traffic, most messages have the same headers as the previous one, apart from sequence numbers. Handling
+them in Python is slow, mainly because the CPU caches are cold after each wake-up. The C code therefore receives such
+messages and writes them to the clients itself. It also forwards tokens that need no other processing, so that nodes
+waiting to send get the token sooner.
 
-When the C code returns, the node's state is updated for all these packets before any other event is handled.
+When the C code returns, Python first updates the node's state for the packets that the C code handled.
 """
 
 import os
@@ -29,16 +30,13 @@ from totemd.totem.ordering.fast_messages import fast_path_capacity
 from totemd.totem.ordering.fast_token import next_token
 from totemd.wire.packets import MCAST_NUMBERS_BEGIN
 
+# A larger batch is cheaper per datagram. But the state update then takes longer, and the next event has to wait for it.
 TAKEN_MAX: Final = 40
-"""Maximum datagrams that the C extension handles before it returns to Python to update the node's state.
-
-Larger batches are cheaper per datagram, but their update delays the next event for longer.
-"""
+"""Maximum datagrams that the C extension handles before it returns to Python to update the node's state."""
+# The batch size varies with the node id. With equal sizes, all nodes would pause at the same message to update their
+# state in Python.
 SPREAD: Final = 16
-"""The range over which the C extension's batch size varies with the node id.
-
-With equal batch sizes, all nodes would pause at the same message to update their state in Python.
-"""
+"""The number of different batch sizes for the C extension, of which each node picks one by its node id."""
 CLIENTS_MAX: Final = 16
 """Maximum number of local recipients of a message that the C extension can serve; with more, Python delivers it."""
 
@@ -70,11 +68,9 @@ def library() -> _Take | None:
 
 
 def _to_clock_time(monotonic_s: float, clock: Callable[[], float]) -> float:
-    """Convert a CLOCK_MONOTONIC timestamp to the corresponding time on `clock`.
-
-    The offset between the clocks is measured again if the process stalled during the measurement. Accuracy matters
-    because the result determines how long this node may claim quorum.
-    """
+    """Convert a CLOCK_MONOTONIC timestamp to the corresponding time on `clock`."""
+    # A stall between reading the two clocks would distort their offset, so they are then read again. Accuracy matters:
+    # the result is the time of a token, from which this node's quorum lease is counted.
     for _ in range(READINGS_MAX):
         before, system = clock(), time.monotonic()
         if clock() - before < READING_S:
@@ -86,9 +82,9 @@ class CFastPath:
     """The Python side of the C fast path: it prepares each call to the C code and applies the results to the node."""
 
     def __init__(self, take: _Take, node: Node, transport: Transport, epoll: select.epoll, together_s: float) -> None:
-        """Prepare to call the C function `take`, which waits on the event loop's `epoll`.
+        """Set up the wrapper around `take`, the C function that waits on `epoll` and delivers ring messages.
 
-        If a datagram follows another within `together_s` seconds, the socket is read until it is empty.
+        Datagrams less than `together_s` seconds apart count as a burst, during which the socket is read until empty.
         """
         self._take = take
         self._node = node
@@ -104,8 +100,8 @@ class CFastPath:
     def wait(self, timeout: float, clock: Callable[[], float]) -> Ready | None:
         """Let the C extension receive and deliver ring messages for up to `timeout` seconds.
 
-        Returns the epoll events that it left for Python, or None if the extension cannot be used now. The caller must
-        then send any client notifications that are still pending.
+        Returns the epoll events that Python must handle, or None if the extension cannot be used now. After every call,
+        the caller must flush pending output to the clients.
         """
         self.taken = 0
         known = self._node.alike.next_template()
@@ -164,10 +160,9 @@ class CFastPath:
         return ready
 
     def _token(self) -> _Token | None:
-        """Return the data that the C code needs to recognize and forward the next token: sockets, expected bytes and
-        addresses.
+        """Return the sockets, addresses and expected bytes that the C extension needs to forward the next token.
 
-        Returns None if the next token needs more processing than forwarding.
+        Returns None if Python must handle that token.
         """
         token = next_token(self._node.ring.core)
         route = None if token is None else self._transport.token_route(token.sender, token.target)

@@ -31,11 +31,9 @@ _SOCKET_OPTIONS: Final = {
         (socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP),
     ),
 }
+# The order matters because setting IP_TOS overwrites SO_PRIORITY.
 _SOCKET_OPTIONS_LAST: Final = ((socket.SOL_SOCKET, socket.SO_BROADCAST), (socket.SOL_SOCKET, socket.SO_PRIORITY))
-"""The socket options that must be set last when the crash notifier process recreates a ring socket.
-
-The order matters because setting IP_TOS overwrites SO_PRIORITY.
-"""
+"""The socket options that must be set last when the crash notifier process recreates a ring socket."""
 
 
 @record
@@ -53,15 +51,15 @@ class CrashNotice:
 class CrashNotifier:
     """The daemon's handle on the helper process that tells the other nodes if the daemon crashes.
 
-    That process has no access to anything the daemon loads after spawning it, such as keys.
+    Create it before loading the encryption keys, so that the helper never has them in its memory.
     """
 
     def __init__(self) -> None:
         """Start the helper process that tells the other nodes if the daemon crashes.
 
-        In a container, no process outlives PID 1. A daemon that is PID 1 therefore forks: the parent becomes the
-        helper, and the daemon continues in the child.
+        If the calling process is PID 1, it forks, and this call returns in the child.
         """
+        # In a container, no process outlives PID 1. The helper must outlive the daemon, so it takes over as PID 1.
         self.hindrance: str | None = None
         """The reason why the notifier could not be started, if any."""
         self._pid = 0

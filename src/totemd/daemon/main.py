@@ -81,11 +81,9 @@ After a crash, a helper process of the previous daemon uses the port briefly to 
 NOTIFIER_RESTART_S = 10.0
 """Delay before restarting the helper process that announces daemon crashes, if that process has exited."""
 
+# Each check also tries again to open links whose UDP port was in use.
 INTERFACE_CHECK_S = 60.0
-"""Interval for rechecking the network interfaces when the kernel reports no change.
-
-The check also retries links whose UDP port was in use.
-"""
+"""Interval for polling the state of the network interfaces, in addition to the kernel's change notifications."""
 
 LOG_REPEAT_S = 600.0
 """Interval for repeating the log line about a persistent problem, such as an unreachable address."""
@@ -94,8 +92,7 @@ DISK_CHECK_S = 30.0
 """Interval for checking free disk space. A full disk would otherwise go unnoticed until the next write."""
 
 FILES_MAX_S = 1.0
-"""How long shutdown waits for pending writes of small state files. In normal operation nothing waits for these
-writes."""
+"""How long the daemon waits at shutdown for background writes of state files to finish."""
 
 
 class Daemon:
@@ -254,11 +251,9 @@ class Daemon:
         return seal_maker(settings, keys)
 
     def _renew_session(self) -> None:
-        """Switch to a new encryption session id, so that packet counters are not reused after a VM snapshot restore or
-        a clone.
-
-        This runs at an administrator's request.
-        """
+        """Switch to a new encryption session id at an administrator's request."""
+        # A VM that was cloned or restored from a snapshot repeats its packet counters, which is unsafe within one
+        # session.
         from totemd.daemon.net.encryption import new_session
 
         assert self._node.sealing is not None
@@ -270,10 +265,8 @@ class Daemon:
         self._node.sealing.renew(new_session())
 
     def _make_node(self) -> None:
-        """Create the protocol state machine (`Node`), the servers for local clients and the event loop.
-
-        The node may request IO, such as logging, even before its constructor returns.
-        """
+        """Create the protocol state machine (`Node`), the servers for local clients and the event loop."""
+        # The node may request IO, such as logging, even before its constructor returns.
         self._node = Node(
             self._configuration,
             stored_ring_seq=self._stored_ring_seq,
@@ -532,10 +525,8 @@ class Daemon:
             self._logger.log(level, subsystem, text)
 
     async def _watch_interface(self) -> None:
-        """Watch the network interfaces, and tell the node when its IP address goes down or comes back.
-
-        Sockets are never rebound to a different address.
-        """
+        """Watch the network interfaces, and tell the node when its IP address goes down or comes back."""
+        # Sockets are never rebound to a different address.
         with ExitStack() as opened:
             changes = None
             with suppress(OSError):

@@ -20,11 +20,9 @@ class Stalls:
         self.on_stall: Callable[[float, str], None] = _ignore
         """A callback for each logged stall. It receives the length in seconds and a description such as "was not
         scheduled"."""
+        # Called only when the event loop is awake anyway, so sampling never wakes an idle daemon.
         self.on_sample: Callable[[], None] = _do_nothing
-        """A callback that samples how long the daemon has waited for CPU, memory and disk.
-
-        It runs periodically, but only when the event loop is awake anyway.
-        """
+        """A periodic callback that samples how long the daemon has waited for CPU, memory and disk."""
         self.sample_at = 0.0
         self.bound_s = 1.0
         self.count = 0
@@ -44,9 +42,9 @@ class Stalls:
             self._unlogged += 1
             return
         self._quiet_until = now + QUIET_S
-        more = f"; {self._unlogged} more since the last such line" if self._unlogged else ""
+        more = f"; {self._unlogged} more stalls since the last report" if self._unlogged else ""
         self._unlogged = 0
-        self._log(f"this process {what} for {length_s * 1000:.0f} ms: the ring had to wait{more}")
+        self._log(f"event loop stall: this process {what} for {length_s * 1000:.0f} ms: the ring had to wait{more}")
         self.on_stall(length_s, what)
 
     def look(self, now: float) -> None:

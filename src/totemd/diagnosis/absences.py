@@ -100,7 +100,7 @@ The recorded values are defined in protocol/, chapter "History".
 """
 
 _OWN_EVENT_KINDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
-"""A map from the suspected cause of a node's absence to the kind of event in that node's own log that confirms it."""
+"""For each suspected cause of a node's absence, the kind of event that the node itself would have recorded."""
 
 _OTHER_KEY: Final = "neighbour"
 _BROKEN_LINK_KINDS: Final = ("deaf", "unheard")
@@ -156,10 +156,8 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
 
 
 def _broken_link_text(warning: ClusterWarning, status: Status) -> str:
-    """Return a sentence that says which node is excluded by a broken link, and whether one or both directions fail.
-
-    The first node in `warning` is the excluded one.
-    """
+    """Return a sentence that names the node excluded by a broken link, and says whether the failure is one-way."""
+    # The first node in `warning` is the excluded one.
     excluded = warning.nodes[0]
     kinds = {other.kind for other in status.warnings if other.kind in _BROKEN_LINK_KINDS and other.nodes[0] == excluded}
     direction = "in both directions" if len(kinds) == 2 else "in one direction"
@@ -224,10 +222,8 @@ def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[History
 
 
 def overloaded_resource(stall: HistoryEvent) -> str:
-    """Return the name of the resource (CPU, memory or disk I/O) whose overload caused a daemon to stall.
-
-    Return "" if the `stall` event shows no overload, as when the daemon was stopped or its host was frozen.
-    """
+    """Return the overloaded resource (CPU, memory or disk I/O) that caused a daemon's stall, or "" if none did."""
+    # A stall shows no overload if, for example, the daemon was stopped or its host was frozen.
     pressure = stall.details.get("pressure")
     overloaded = {
         name: share

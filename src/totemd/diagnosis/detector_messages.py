@@ -1,6 +1,6 @@
-"""Status messages about nodes excluded for bad links, and about quorum that is suspended until members confirm it.
+"""Status messages shared by the totemctl commands `status`, `top`, `doctor` and `why`.
 
-The totemctl commands `status`, `top`, `doctor` and `why` share them.
+They report nodes that are excluded for bad links, and quorum that is lost because members have not responded recently.
 """
 
 from collections.abc import Iterator
@@ -34,10 +34,8 @@ def exclusion_text(status: Status) -> str:
 
 
 def lease_text(status: Status) -> str:
-    """Return a message if this node lacks quorum although enough votes are present, and "" otherwise.
-
-    That state arises when too few members have recently confirmed their votes to this node (the quorum lease).
-    """
+    """Return a message if this node lacks quorum only because too few members have responded recently, else ""."""
+    # Enough votes are present then, but the quorum lease has expired: members must keep confirming their votes.
     return "" if status.lease is None else status.lease.blocks_quorum
 
 

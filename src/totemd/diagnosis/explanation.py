@@ -19,12 +19,10 @@ from totemd.services.history.event_texts import listed
 RECENT_S: Final = 600.0
 """How long after a daemon stall or a token loss the diagnosis still reports it."""
 
+# Lowering the expected votes is suggested only for these causes. Otherwise the node may still be running in a quorate
+# partition, and both sides would end up with quorum.
 _MAY_BE_LOST: Final = ("left", "crash", "silence", "unseen")
-"""The causes of a node's absence, such as a crash, after which it might never return.
-
-Only for these does the remedy suggest lowering the expected votes. With other causes, the node may be running in a
-quorate partition.
-"""
+"""The causes of a node's absence, such as a crash, after which the node might never return."""
 
 STALL_S: Final = 1.0
 """The minimum length of a daemon stall that is reported even if no token was lost."""
@@ -34,11 +32,9 @@ SHORT_STALL_S: Final = 0.5
 LOST_TOKEN_S: Final = 5.0
 """The maximum time between a daemon's stall and a token loss for the stall to be considered the cause."""
 
+# A token loss counts only if the ring re-formed with the same members.
 LOST_RINGS: Final = 3
-"""The number of recent token losses at which packet loss is reported as a problem.
-
-Only losses that re-formed the ring with no node joining or leaving are counted.
-"""
+"""How many recent token losses it takes for `totemctl why` to report packet loss as a problem."""
 
 PAUSE_GRACE_S: Final = 10.0
 """How long a node may overrun a pause announced with `totemctl pause` before it is reported as a problem."""
@@ -177,10 +173,8 @@ def _grouped(absences: Sequence[Absence]) -> Iterator[Explanation]:
 
 
 def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
-    """Explain the loss of contact with all other nodes as a fault of this node's own network or key.
-
-    This is the likely cause, because several hosts rarely fail, or change keys, at the same time.
-    """
+    """Build the diagnosis for a node that has lost contact with all others: its own network or key is at fault."""
+    # This is the likely cause, because several hosts rarely fail, or change keys, at the same time.
     others = listed(tuple(absence.nodeid for absence in absences))
     evidence = tuple(
         {(each.node, each.number): each for each in (absence.event for absence in absences) if each}.values()
@@ -241,19 +235,15 @@ def _refused_files(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
 def _latest_of_each(
     events: Sequence[HistoryEvent], kinds: Collection[str], wanted: Collection[str]
 ) -> Iterator[HistoryEvent]:
-    """Yield the history events that report a condition that still holds, such as a disk failure without a recovery.
-
-    For each node, the newest event of one of the `kinds` is examined. It is yielded if its kind is also in `wanted`.
-    """
+    """Find each node's newest history event among `kinds`, and yield that event if its kind is in `wanted`."""
+    # This finds conditions that still hold, such as a disk failure with no later recovery.
     latest = {event.node: event for event in events if event.kind in kinds}
     yield from (event for event in latest.values() if event.kind in wanted)
 
 
 def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
-    """Yield an explanation for each redundant link that is down between nodes that still have another working link.
-
-    This node's link failures come from the daemon's warnings, and those of other nodes from the event history.
-    """
+    """Yield an explanation for each link that is down between nodes that still have another working link."""
+    # This node's link failures come from the daemon's warnings, and those of other nodes from the event history.
     remedy = ABSENT["cut"].remedy
     for warning in status.warnings:
         if warning.kind == _LINK:
@@ -344,10 +334,8 @@ def paused(events: Sequence[HistoryEvent], time: float) -> set[NodeId]:
 
 
 def stalled(event: HistoryEvent) -> Explanation:
-    """Build the explanation for a daemon stall.
-
-    The cause is given as host overload if the event shows long resource waits, and as a frozen host otherwise.
-    """
+    """Build the explanation for a daemon stall, blaming either an overloaded host or a frozen one."""
+    # The host counts as overloaded if the event shows long waits for CPU, memory or disk.
     resource = overloaded_resource(event)
     if resource:
         sentence = f"the host of node {event.node} was overloaded, processes waited for {resource}: {event.text}"

@@ -1,6 +1,6 @@
 """Detection of short-lived problems that are already over, such as a node that crashed and rejoined.
 
-Alerts report them even if `totemctl why` has moved on to a newer event.
+Alerts must report each of these, whereas `totemctl why` shows only the most recent change.
 """
 
 from collections.abc import Iterator, Sequence
@@ -22,10 +22,9 @@ def transient_incidents(events: Sequence[HistoryEvent], now: float) -> tuple[Exp
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Report recent failed writes to the replicated file system, whose data was saved to a local file instead.
-
-    Only each node's latest case is reported, and only if the other nodes learned of it within the last ten minutes.
-    """
+    """Report recent failed writes to the replicated file system, whose data was saved to a local file instead."""
+    # Only each node's latest failure is reported, and only if the other nodes learned of it within the last ten
+    # minutes.
     latest = {event.node: event for event in events if event.kind == "file_rescued"}
     remedy = "compare the saved content with the shared file, and copy it back if it is still wanted"
     return tuple(
@@ -36,10 +35,9 @@ def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ..
 
 
 def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
-    """Return the earliest time at which a history event recorded by one node could have reached the other nodes.
-
-    This is the event's own time or, if its node was cut off then, the time at which that node rejoined.
-    """
+    """Return the earliest time at which a history event recorded by one node could have reached the other nodes."""
+    # Normally this is the event's own time. If the recording node was cut off, it is the time at which that node
+    # rejoined.
     for change in events:
         if change.kind != "membership" or change.node == event.node or change.time <= event.time:
             continue

@@ -10,15 +10,14 @@ from totemd.errors import AddressAway
 from totemd.host.addresses import AddressMonitor, machine_addresses, may_bind
 from totemd.host.service_manager import notify_service_manager, one_line
 
+# The wait also ends if the administrator corrects a wrong address in the configuration. The kernel sends no
+# notification for that, so polling is needed.
 POLL_INTERVAL_S: Final = 1.0
-"""Interval for rechecking at startup whether the host has the node's configured IP address.
+"""Interval for rechecking at startup whether the host has the node's configured IP address."""
 
-Kernel notifications are not enough, because the administrator may correct the address in the configuration instead.
-"""
-
+# The limit lets the host finish booting. The daemon keeps waiting for the address afterwards.
 BOOT_S: Final = 15.0
-"""How long the daemon waits for its address before it reports readiness to systemd anyway, so that the host finishes
-booting. It then continues to wait for the address."""
+"""How long the daemon delays its readiness notification to systemd while its IP address is missing."""
 
 Found = TypeVar("Found")
 
@@ -26,8 +25,8 @@ Found = TypeVar("Found")
 def wait_for_own_address(find: Callable[[], tuple[str, Found]], tell: Callable[[str], None]) -> Found:
     """Block, without a timeout, until the node's IP address is configured on this host.
 
-    The `find` callback is called repeatedly and returns (address, result). Once that address exists, its result is
-    returned. The `tell` callback logs progress messages.
+    The `find` callback is polled. It returns a pair: the address to wait for, and the value that this function returns
+    once the address exists. The `tell` callback logs progress messages.
     """
     awaited = ""
     ready_at = time.monotonic() + BOOT_S

@@ -22,18 +22,17 @@ RTM_GETADDR: Final = 22
 NLM_F_REQUEST: Final = 1
 NLM_F_DUMP: Final = 0x300
 IFA_ADDRESS: Final = 1
+# IFA_ADDRESS is not enough: on point-to-point links it holds the peer's address.
 IFA_LOCAL: Final = 2
-"""The netlink attribute for an interface's local address.
-
-On point-to-point links, IFA_ADDRESS holds the peer's address instead.
-"""
+"""The netlink attribute for an interface's local address."""
 
 _HEADER: Final = struct.Struct("=IHHII")
 _MESSAGE: Final = struct.Struct("=BBBBI")
 _ATTRIBUTE: Final = struct.Struct("=HH")
 _ERROR: Final = struct.Struct("=i")
+# At least twice the size of the largest datagram that the kernel sends.
 _ANSWER_SIZE_MAX: Final = 1 << 16
-"""Receive buffer for one netlink datagram. The kernel fills at most half of it."""
+"""The size in bytes of the receive buffer for one netlink datagram."""
 
 _TIMEOUT_S: Final = 1.0
 """Timeout for the kernel's reply to a netlink address query, which is normally immediate."""
@@ -116,10 +115,9 @@ def machine_subnets() -> list[tuple[str, int]]:
 
 
 def may_bind(address: str) -> bool:
-    """Return whether this host has the numeric `address`, by trying to bind to it.
-
-    Only EADDRNOTAVAIL gives False; other errors are left for the real bind to report.
-    """
+    """Return whether this host has the IP address `address`, by trying to bind a test socket to it."""
+    # Only EADDRNOTAVAIL means that the address is missing. Other errors are reported later, when the caller binds its
+    # own socket.
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.bind(socket_address(address, 0))
@@ -134,19 +132,16 @@ def socket_address(address: str, port: int) -> SocketAddress:
 
 
 def scope_of(address: str) -> int:
-    """Return the IPv6 scope id for binding to a local address: an interface index if it is link-local, otherwise 0.
-
-    The interface is the one in the address's "%zone" suffix, if it exists, or else the first that has the address. If
-    no interface has it, the loopback index is returned, so that binding fails as for any missing address.
-    """
+    """Return the IPv6 scope id for binding to a local address: an interface index if it is link-local, otherwise 0."""
+    # Use the interface in the "%zone" suffix if it exists, or else the first one that has the address. If none has the
+    # address, use loopback, so that binding fails as for any missing address.
     if not needs_zone(address):
         return 0
     return _zone_index(address) or next(iter(interfaces_with(address)), LOOPBACK_INDEX)
 
 
 def _zone_index(address: str) -> int:
-    """Return the index of the interface given by an IPv6 address's zone (the name or number after "%"), or 0 if there
-    is no such interface."""
+    """Return the index of the interface that an IPv6 zone (such as "eth0") names, or 0 if there is none."""
     zone = address.partition("%")[2]
     interfaces = socket.if_nameindex() if zone else ()
     return next((index for index, name in interfaces if zone in (name, str(index))), 0)
@@ -195,10 +190,8 @@ def interface_of(address: str) -> Interface | None:
 
 
 def address_is_up(settings: TransportSettings) -> bool:
-    """Return whether the host has the node's address on an interface that is up.
-
-    An IPv4 address stays on an interface that is down, so both are checked. If the query fails, return True.
-    """
+    """Return whether the host has the node's address on an interface that is up, or True if that is unknown."""
+    # Finding the address is not enough: an interface keeps its IPv4 addresses while it is down.
     try:
         interface = interface_of(settings.local_address)
     except OSError:

@@ -37,8 +37,8 @@ def keep_memory(kept_bytes: int = KEPT_BYTES) -> None:
 def reserve_huge_pages(size: int) -> None:
     """Grow the heap by `size` bytes, using huge pages so that large buffers cause fewer page faults.
 
-    `size` must be below the allocator's trim threshold, which `keep_memory` sets. No memory is committed until it is
-    used.
+    Call `keep_memory` with a larger size first, or the allocator returns the space to the kernel at once. The space
+    takes no physical memory until it is used.
     """
     with suppress(AttributeError):
         library = ctypes.CDLL(None)

@@ -1,8 +1,9 @@
 """Detection of a virtual machine that was cloned or restored from a memory snapshot.
 
-After such an event, an encrypted ring's packet counters would repeat. Linux exposes it to user space in only one way: a
-page written by the hypervisor (vmclock, from Linux 6.13, if the VM has the device). The kernel uses the VM generation
-id (vmgenid) only for its own random number generator.
+Such a VM would reuse packet counters, which is unsafe on an encrypted ring.
+
+Detection uses vmclock, a memory page that the hypervisor updates. It needs Linux 6.13 or later and a VM with that
+device. There is no alternative: Linux does not expose the VM generation id (vmgenid) to user space.
 """
 
 import mmap
@@ -24,9 +25,9 @@ _WORD: Final = 8
 
 
 class Generation:
-    """The virtual machine's generation counter, which changes when the VM is cloned or restored from a snapshot.
+    """A detector of whether this virtual machine has been cloned or restored from a snapshot.
 
-    If the hypervisor has no such counter, a substitute is used that also changes on live migration.
+    On hypervisors without a VM generation counter, a live migration also triggers the detector.
     """
 
     def __init__(self, device: Path) -> None:

@@ -21,19 +21,17 @@ BACKLOG: Final = 128
 LOCK_SUFFIX: Final = ".lock"
 """The suffix appended to the socket's path to name its lock file."""
 
+# Applies if another process has locked the socket's directory. If that process does not listen in time, it is not a
+# daemon and its lock is ignored.
 STARTING_S: Final = 1.0
-"""How long to wait for another process that holds the socket directory's lock to start listening.
-
-If it listens in time, it is another daemon; otherwise its lock is ignored.
-"""
+"""How long to wait at startup to see whether another daemon is about to listen on the client socket."""
 
 
 class Listener:
-    """A listening Unix socket, with a lock file that keeps a second daemon from taking over its path.
+    """A listening Unix socket, with a lock file that keeps a second daemon from taking over its path."""
 
-    Unlike a check of whether the path exists, the lock is free of races, and it is released even after a crash. Other
-    users cannot open the lock file.
-    """
+    # Checking whether the path exists would be racy. The lock is not, and the kernel releases it even after a crash.
+    # Other users cannot open the lock file.
 
     def __init__(self, path: Path, mode: int = 0o666) -> None:
         """Take the lock file and listen on the Unix socket `path`, or raise MachineError.
@@ -93,11 +91,9 @@ def _lock_file(path: Path, opened: ExitStack) -> bool:
 
 
 def _lock_directory(path: Path, opened: ExitStack) -> bool:
-    """Lock the socket's directory. Return False if an older totemd is serving `path`.
-
-    Older versions lock only the directory, and detect this daemon by that lock. But anyone who can read a directory can
-    lock it, so the holder counts as a daemon only if it also listens.
-    """
+    """Lock the directory of the socket `path`. Return False if an older totemd version is listening there."""
+    # Older versions have no lock file: they lock the directory, and detect this daemon only by that lock. Anyone who
+    # can read a directory can lock it, so the holder counts as a daemon only if it also listens.
     end = time.monotonic() + STARTING_S
     while (descriptor := _lock(path.parent, os.O_RDONLY | os.O_DIRECTORY)) is None:
         if _is_served(path):

@@ -68,7 +68,10 @@ class Logger:
         self._put(time.time(), "notice", "MAIN", "log files were reopened")
 
     def log(self, level: str, subsystem: str, text: str) -> None:
-        """Queue one log line for writing. A line that repeats more than ten times in ten seconds is counted instead."""
+        """Queue one log line for writing, suppressing more than ten repeats of the same line in ten seconds.
+
+        The number of suppressed repeats is logged later.
+        """
         priority = LEVELS.get(level, syslog.LOG_INFO)
         if priority > max(self._by_subsystem.get(subsystem, self._thresholds)):
             return
@@ -202,10 +205,8 @@ def leads_to_journal(descriptor: int | None) -> bool:
 
 
 def _descriptor(stream: TextIO | None) -> int | None:
-    """Return the file descriptor of a stream such as stderr, or None if the stream is closed.
-
-    A closed stream's usual descriptor number may belong to another file by now.
-    """
+    """Return the file descriptor of a stream such as stderr, or None if the stream is closed."""
+    # Do not assume the usual number, such as 2: once the stream is closed, another file may reuse it.
     try:
         return None if stream is None else stream.fileno()
     except (OSError, ValueError):

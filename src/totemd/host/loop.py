@@ -15,10 +15,7 @@ import trio
 from totemd.host.portability import Wakeup
 
 FALLBACK_POLL_S: Final = 0.005
-"""The interval at which the daemon's epoll loop returns to trio so that trio can check for IO.
-
-It applies only if trio's epoll descriptor could not be found, and so cannot be watched directly.
-"""
+"""The interval for polling trio for IO if the daemon's event loop cannot watch trio's epoll descriptor."""
 
 
 class EventDriver(Protocol):
@@ -39,8 +36,7 @@ class Loop(trio.abc.Instrument):
     """
 
     def __init__(self, driver: EventDriver, epoll: select.epoll) -> None:
-        """Create an instrument that lets `driver` wait for events while trio is idle. `epoll` is the epoll that it
-        waits on."""
+        """Create the trio instrument that runs the event loop `driver`, which waits on `epoll`, while trio is idle."""
         self._driver = driver
         self._epoll = epoll
         self._wakeup: Wakeup

@@ -8,11 +8,11 @@ SERVICE_USER: Final = "totemd"
 
 
 def own_uid() -> int:
-    """Return the uid whose clients the daemon trusts like root, normally the uid that it runs as.
+    """Return the uid of the daemon's service account, whose clients get the same access as root.
 
-    A daemon that runs as root returns the uid of the "totemd" account, if it exists. That account owns the key file and
-    runs the replicated file system.
+    This is the process's own uid. If the process runs as root and a "totemd" account exists, it is that account's uid.
     """
+    # The "totemd" account is trusted because it owns the key file and runs the replicated file system.
     uid = os.geteuid()
     if uid == 0:
         try:

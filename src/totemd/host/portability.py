@@ -85,10 +85,8 @@ class Wakeup:
 
     @property
     def is_eventfd(self) -> bool:
-        """Whether the wake-up descriptor is an eventfd rather than a pipe.
-
-        Only an eventfd can be signalled by the kernel.
-        """
+        """Whether the wake-up descriptor is an eventfd rather than a pipe."""
+        # This matters to callers that ask the kernel to signal the descriptor, which works only with an eventfd.
         return self.descriptor == self._writing
 
     def set(self) -> None:

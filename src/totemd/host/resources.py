@@ -48,11 +48,11 @@ class Pressure:
                 os.close(descriptor)
 
     def look(self) -> float:
-        """Return the daemon's mean scheduling latency since the last call, in seconds.
+        """Return the daemon's mean scheduling latency since the last call, in seconds, and start a new measurement.
 
-        This also resets the baseline for measuring CPU, memory and disk waits. Call it regularly, so that old waits are
-        not attributed to a later stall.
+        Call this regularly, so that the reported CPU, memory and disk waits cover only the recent past.
         """
+        # Without a fresh baseline, `during` would attribute old waits to a later stall.
         waits = self._cpu_waits()
         self._before = self._waited_s(waits)
         (waited_before_ns, slices_before), self._last_cpu_waits = self._last_cpu_waits, waits or (0, 0)
@@ -95,8 +95,8 @@ class Pressure:
 
 
 def _open_first(*files: Path) -> int | None:
-    """Open the first readable one of `files` and return its descriptor, or None. The caller keeps it open, because it
-    is read every few seconds."""
+    """Open the first readable file in `files` and return its descriptor, or None if none is readable."""
+    # The caller keeps the file open, because it reads the file every few seconds.
     for file in files:
         with suppress(OSError):
             descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
@@ -114,10 +114,8 @@ def _read(descriptor: int | None) -> bytes:
 
 
 def _own_cgroup() -> Path:
-    """Return the directory of this process's cgroup.
-
-    Pressure statistics (PSI) are read from there, because the systemd sandbox hides /proc/pressure.
-    """
+    """Return the directory of this process's cgroup."""
+    # Pressure statistics (PSI) are read from there, because the systemd sandbox hides /proc/pressure.
     with suppress(OSError):
         return _CGROUP_ROOT / _CGROUP.read_text().partition("0::/")[2].strip()
     return _CGROUP_ROOT

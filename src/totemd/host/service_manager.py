@@ -23,9 +23,9 @@ import trio
 NOTIFY_TIMEOUT_S: Final = 0.5
 """The timeout for sending the startup or shutdown notification to systemd, in case its socket is full."""
 
+# The host must finish booting even without a ring.
 FIRST_RING_S: Final = 10.0
-"""How long to wait for the first ring to form before sending READY=1 to systemd anyway, because the host must boot even
-without a ring."""
+"""How long to wait for the first ring to form before sending READY=1 to systemd anyway."""
 
 POLL_INTERVAL_S: Final = 0.01
 
@@ -53,11 +53,9 @@ def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) 
 
 
 async def notify_when_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> None:
-    """Send READY=1 to systemd once the daemon can serve clients.
-
-    corosync clients that systemd starts next do not retry their connection, so an earlier notification would make them
-    fail. It is sent anyway after a timeout, or if the daemon stops first.
-    """
+    """Send READY=1 to systemd as soon as the daemon can serve clients, a timeout expires, or the daemon stops."""
+    # On READY=1, systemd starts corosync's clients. They do not retry their connection, so an earlier notification
+    # would make them fail.
     if not os.environ.get("NOTIFY_SOCKET"):
         return
     with trio.move_on_after(FIRST_RING_S):

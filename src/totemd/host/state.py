@@ -35,7 +35,7 @@ class StateDirectory:
     def load_ring_seq(self) -> int:
         """Return the ring sequence number that the daemon stored in its previous run, or 0 if there is none.
 
-        The file is updated immediately, so that an unwritable disk is detected at startup.
+        This also writes the ringid file, in order to detect an unwritable disk at startup.
         """
         data = read_file(self._ring_file, STATE_FILE_BYTES_MAX)
         if data is None:
@@ -67,12 +67,9 @@ class StateDirectory:
             ) from error
 
     def _overwrite_ring_seq(self, data: bytes) -> bool:
-        """Write the ring sequence number into the existing ringid file, for a disk that is too full for a temporary
-        file.
-
-        Returns whether that worked. Overwriting in place is safe because the 8 bytes lie in one sector, which a disk
-        writes atomically.
-        """
+        """Overwrite the ring sequence number in the existing ringid file, and return whether that worked."""
+        # The fallback for a disk that is too full for a temporary file. It is safe because the 8 bytes lie in one
+        # sector, which a disk writes atomically.
         try:
             descriptor = os.open(self._ring_file, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
             try:

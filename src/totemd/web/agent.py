@@ -26,11 +26,9 @@ OUTPUT_MAX: Final = 64 * 1024
 COMMAND_S: Final = 90.0
 """The time after which a totemctl command started from the web UI is killed."""
 
+# That process never replies while it is suspended with Ctrl-Z.
 ANSWER_S: Final = COMMAND_S + 10.0
-"""How long the web server waits for `totemctl web login --act` to report a command's result.
-
-The limit is needed because that process never replies while it is suspended with Ctrl-Z.
-"""
+"""How long the web server waits for `totemctl web login --act` to report a command's result."""
 
 
 class Lines:

@@ -13,10 +13,8 @@ ENTRIES_SHOWN: Final = 1000
 
 
 async def files(query: Query) -> ViewResult:
-    """Build the page that shows a directory or file in the replicated file system.
-
-    An error from totemd-files is shown as a message on that page, since the daemon itself may be fine.
-    """
+    """Build the page that shows a directory or file in the replicated file system, or the error from reading it."""
+    # An error from totemd-files is not reported as a daemon failure, since the daemon itself may be fine.
     path = query.get("path") or "/"
     try:
         async with open_files_async(None, name="totemctl web") as store:
@@ -52,10 +50,8 @@ async def _path_view(store: AsyncFiles, path: str) -> ViewResult:
 
 
 async def _is_world_readable(store: AsyncFiles, path: str) -> bool:
-    """Return whether all users may read the shared file `path` and traverse the directories above it.
-
-    The web UI checks this itself, because totemd-files would allow everything if the web UI ran as root.
-    """
+    """Return whether all users may read the shared file `path` and traverse the directories above it."""
+    # The web UI checks this itself, because totemd-files would allow everything if the web UI ran as root.
     names = [name for name in path.split("/") if name]
     for count in range(1, len(names) + 1):
         entry = await store.stat(f"/{'/'.join(names[:count])}")

@@ -63,10 +63,8 @@ class Guard:
         return None
 
     def _is_ours(self, host: str) -> bool:
-        """Return whether an HTTP Host header is one of this server's names or any IP address.
-
-        IP addresses are safe to accept because DNS rebinding needs a name.
-        """
+        """Return whether an HTTP Host header is one of this server's names or any IP address."""
+        # The check guards against DNS rebinding. That attack needs a host name, so IP addresses are safe to accept.
         try:
             name = urlsplit(f"//{host}").hostname or ""
             if name in self._names:

@@ -1,7 +1,10 @@
 """Single-use login links and browser sessions for the web UI.
 
-Each is identified by a random secret, which is handed out once and stored only as a hash. The caller passes in the
-time. Failed attempts are not limited: 256 random bits cannot be guessed, and a limit would let anyone lock others out.
+Each link or session is identified by a random secret, which is handed out once and stored only as a hash. This module
+reads no clock: callers supply the current time.
+
+Failed logins are not limited. A secret of 256 random bits cannot be guessed, and a limit would let anyone lock others
+out.
 """
 
 import secrets

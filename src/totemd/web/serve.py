@@ -22,16 +22,15 @@ from totemd.record import record
 FILES_MAX: Final = 256
 """The web server's limit on open file descriptors, including connections. At the limit, new requests have to wait."""
 
+# Above the limit, old connections are dropped within a second to make room for new ones.
 CONNECTIONS_MAX: Final = 128
-"""The limit on browser connections. Excess ones are dropped within a second to make room for new ones."""
+"""The maximum number of browser connections that the web server keeps open."""
 
 IDLE_S: Final = 5
 
+# The timeout keeps running while a response is being prepared, so it must exceed the duration of the slowest request.
 READ_TIMEOUT_S: Final = 120
-"""The HTTP server's timeout for reading from a browser.
-
-It keeps counting while a response is being prepared, so it must exceed the duration of the slowest request.
-"""
+"""The HTTP server's timeout for reading from a browser."""
 
 TOKEN_FILE: Final = "metrics_token.sha256"
 TOKEN_LENGTH_MIN: Final = 32

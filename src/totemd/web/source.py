@@ -113,10 +113,8 @@ class Source:
             self._events = {(event.node, event.number): event for event in self._latest()}
 
     def _latest(self) -> tuple[HistoryEvent, ...]:
-        """Return the latest EVENTS_MAX history events, oldest first.
-
-        They need sorting because a node that rejoins delivers older events late.
-        """
+        """Return the latest EVENTS_MAX events of the cluster's history, oldest first."""
+        # Events can arrive out of order: a node that rejoins delivers those that it recorded while it was absent.
         return tuple(
             sorted(self._events.values(), key=lambda event: (event.time, event.node, event.number))[-EVENTS_MAX:]
         )

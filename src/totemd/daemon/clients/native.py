@@ -24,11 +24,9 @@ from totemd.node import Node
 READ_SIZE: Final = 64 * 1024
 """Maximum bytes read from one client before the event loop returns to ring traffic."""
 
+# Large files are sent in chunks, and one read of this size can take a whole chunk.
 FILES_READ_SIZE: Final = 128 * 1024
-"""The read size in bytes for the daemon's connection from totemd-files, the replicated file system's process.
-
-Large files are sent in chunks, and one read can take a whole chunk.
-"""
+"""Maximum bytes that the daemon reads at once from totemd-files, the replicated file system's process."""
 
 DRAIN_TIMEOUT_S: Final = 2.0
 """How long a client that is being disconnected may take to read its remaining output."""
@@ -287,7 +285,7 @@ def connections_max(wanted: int, *, each: int = 1, others: int = 0) -> int:
     """Return how many of the `wanted` client connections fit within the process's file descriptor limit.
 
     The limit is raised first if necessary. `each` is the number of descriptors per connection. `others` is the number
-    to reserve for other uses; this reserve is capped at half of the limit.
+    of descriptors to reserve for other uses.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     needed = each * wanted + others + DESCRIPTORS_RESERVED
@@ -299,6 +297,7 @@ def connections_max(wanted: int, *, each: int = 1, others: int = 0) -> int:
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return wanted
+    # The reserve for other uses takes at most half of the limit.
     return max(1, min(wanted, (soft - min(others, soft // 2) - DESCRIPTORS_RESERVED) // each))
 
 

@@ -9,8 +9,9 @@ from typing import Final
 
 from totemd.wire.groups import Buffer
 
+# Larger than the usual socket buffer.
 WRITE_SIZE: Final = 256 * 1024
-"""Maximum bytes written to one client before the event loop moves on. This exceeds the usual socket buffer."""
+"""Maximum bytes written to one client before the event loop turns to other work."""
 
 
 class Output:
@@ -65,10 +66,9 @@ class Output:
         return written
 
     def _next(self) -> Buffer:
-        """Return the bytes to write to the client's socket next.
-
-        Normally several queued chunks are joined. After a partial write, only the rest of the oldest chunk is returned.
-        """
+        """Return the next block of queued bytes to write to the client's socket."""
+        # Normally several queued chunks are joined. After a partial write, only the rest of the oldest chunk is
+        # returned.
         if self._full or self._begun_bytes:
             return memoryview(self._chunks[0])[self._begun_bytes :]
         batch, size = [], 0

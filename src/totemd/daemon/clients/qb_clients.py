@@ -1,7 +1,6 @@
-"""The libqb server for corosync's client libraries: it accepts connections and retries blocked output.
+"""The libqb server, which accepts connections from corosync's client libraries and retries blocked writes to them.
 
-Traffic on established connections goes through the libqb dispatcher, which the daemon's loop calls
-directly, without trio's scheduler.
+Requests on established connections are handled by `qb_dispatcher`, outside trio's scheduler.
 """
 
 import errno
@@ -58,10 +57,11 @@ class QbClients:
     """The server for all clients of corosync's libraries (libqb)."""
 
     def __init__(self, node: Node, sockets: QbSockets | None, pump: Callable[[], None], epoll: select.epoll) -> None:
-        """Create the server for libqb clients. It is disabled if `sockets` is None.
+        """Create the server for libqb clients, or a disabled server if `sockets` is None.
 
-        Client sockets are added to `epoll`, and the event loop must pass their events to `dispatcher.ready`. The `pump`
-        callback runs after each client input to send the resulting output; it must call `dispatcher.flush`.
+        Client sockets are added to `epoll`. The event loop must pass their events to `dispatcher.ready`.
+
+        `pump` is the callback that sends pending output after a client's request. It must call `dispatcher.flush`.
         """
         self._node = node
         self._sockets = sockets
@@ -76,11 +76,10 @@ class QbClients:
         """Whether a task is already retrying writes to clients whose buffers were full."""
         self._handshakes = 0
         self._unauthorized_handshakes = 0
+        # Creating a client's shared-memory files is slow. Taking clients one by one lets the daemon handle ring traffic
+        # in between.
         self._admission_lock = trio.Lock()
-        """A lock that serializes the setup of new libqb clients.
-
-        Creating a client's shared-memory files is slow, so ring traffic must be handled between one setup and the next.
-        """
+        """A lock that lets only one new libqb client be set up at a time."""
         self._connections_max = connections_max(QB_CLIENTS_MAX, each=DESCRIPTORS_EACH, others=DESCRIPTORS_OTHERS)
 
     # Tasks
@@ -157,7 +156,7 @@ class QbClients:
         try:
             connection, reply = self._open(service, stream, message_max, credentials)
         except MachineError as error:
-            self._node.log("err", "IPC", f"a client of {service.name} was refused: {error}")
+            self._node.log("err", "IPC", f"a client of the {service.name} service was refused: {error}")
             stream.send(handshake.refuse(errno.ENOMEM))
             return False
         self._by_session[connection.session] = connection

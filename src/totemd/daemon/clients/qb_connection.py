@@ -16,33 +16,26 @@ from totemd.ipc.libqb.session import QbSession
 
 WAKEUPS_READ_MAX: Final = 1024
 """Maximum wake-up bytes read from a client's stream socket at once. The client sends one such byte per request."""
+# A large request counts as several: see LARGE_BYTES.
 REQUESTS_PER_TURN: Final = 128
-"""Maximum requests handled for one client before the daemon turns to other clients and ring traffic.
-
-A large request counts as several.
-"""
+"""Maximum requests handled for one client before the daemon turns to other clients and ring traffic."""
 LARGE_BYTES: Final = 4096
-"""The amount of request data that counts as one extra request when the daemon limits its work for one client."""
+"""The number of request bytes that count as one extra request towards a client's limit per event loop iteration."""
+# A client's request buffer cannot hold more, so a higher count must be false.
 UNSERVED_MAX: Final = 1_000_000
-"""Maximum number of pending requests that a libqb client may claim to have queued.
-
-A client that claims more is disconnected, because its request buffer cannot hold that many.
-"""
+"""Maximum number of pending requests that a libqb client may announce before the daemon disconnects it."""
 WAKEUPS_WRITTEN_MAX: Final = 4096
 """Maximum wake-up bytes written to a client's stream socket at once. The client gets one such byte per event."""
 
 BURST_GAP_S: Final = 0.0005
 """The longest gap between a client's requests for which they count as one burst."""
+# The daemon may delay reading from a client so that its requests accumulate. A larger read is a batch already, and is
+# ignored in that decision.
 BURST_REQUESTS_MAX: Final = 4
-"""The number of requests per read above which a client's requests count as already batched.
-
-Such reads are ignored when the daemon decides whether to delay reading from the client to form batches.
-"""
+"""The number of requests in one read from a client above which the daemon sees no need for more batching."""
+# A request counts only if the client has unread events, which shows that the client does not wait for results.
 BURST_COUNT_MIN: Final = 4
-"""How many times in a row a client must send in quick succession before the daemon batches its requests.
-
-Only requests sent while the client has unread events count, since they show that it does not wait for results.
-"""
+"""How many times in a row a client must send in quick succession before the daemon batches its requests."""
 
 _WAKEUP_BYTE: Final = bytes(1)
 
@@ -72,13 +65,12 @@ class QbConnection(ABC):
     def __init__(self, stream: socket.socket, session: QbSession) -> None:
         self.stream = stream
         self.session = session
+        # The client is not trusted: its buffer may really hold fewer.
         self.announced = 0
-        """The number of unread requests that the client claims to have queued. Its buffer may really hold fewer."""
+        """The number of requests that the client has signalled and the daemon has not read yet."""
+        # Such requests are read in batches. Otherwise the daemon would wake up for each one and preempt the client.
         self.is_bursting = False
-        """Whether the client sends requests in quick succession without waiting for the results.
-
-        Such requests are read in batches, so that the daemon does not preempt the client for each one.
-        """
+        """Whether the client sends requests in quick succession without waiting for the results."""
 
     @property
     def descriptors(self) -> tuple[int, ...]:
@@ -91,10 +83,8 @@ class QbConnection(ABC):
         themselves are handled later, by `serve`."""
 
     def listen(self, *, at_once: bool) -> None:
-        """Set whether a new request from this client wakes the daemon at once, or waits to be read in a batch.
-
-        This also clears the flag that marks the client as sending a burst.
-        """
+        """Set whether a new request from this client wakes the daemon at once, or waits to be read in a batch."""
+        # Either way, burst detection starts over.
         self.is_bursting = False
 
     @abstractmethod
@@ -258,8 +248,8 @@ class MemoryChannel:
     def went_on(self, at: int, undone: int, behind: int) -> None:
         """Record that the C extension has written events to this client's shared-memory buffer, up to offset `at`.
 
-        Notifications that it could not send are scheduled: `undone` says which step is missing, and `behind` for how
-        many events.
+        If the extension failed to notify the client, the notification is scheduled here. `undone` is the extension's
+        result code, and `behind` is the number of events affected.
         """
         self._events.went_on(at, behind if undone == UNDONE_ANNOUNCEMENT else 0)
         if undone == UNDONE_ANNOUNCEMENT:

@@ -1,7 +1,10 @@
-"""The datagram channel for libqb clients, used if `system.qb_ipc_type` is socket.
+"""The datagram channel for libqb clients, which replaces shared memory if `system.qb_ipc_type` is "socket".
 
-Each message is one datagram, so its size is limited by net.core.wmem_max. libqb's clients accept whichever channel the
-daemon chooses. Anyone can send to an abstract socket name, so datagrams from other users are dropped.
+Clients need no setting, because libqb uses whichever channel the daemon chooses. Each message is one datagram, so its
+size is limited by net.core.wmem_max.
+
+The sockets have abstract names, to which any local user can send. The daemon therefore drops datagrams that do not come
+from the client's user.
 """
 
 import errno
@@ -21,15 +24,13 @@ from totemd.ipc.native.ports import Credentials
 
 CONTROL_SIZE: Final = 24
 
+# Any local user can send to the socket. Without a limit, a flood would block the daemon.
 FOREIGN_PER_TURN: Final = 16
-"""Maximum datagrams from other users that are discarded in one read of a client's request socket.
-
-The limit keeps a flood from blocking the daemon.
-"""
+"""Maximum unauthorized datagrams discarded from a client's request socket before the daemon turns to other work."""
 
 
 class Datagrams:
-    """The two datagram sockets and the flow-control file of one libqb client. Implements `Channel`."""
+    """The datagram channel to one libqb client: two sockets and a flow-control file."""
 
     def __init__(self, service: str, credentials: Credentials, descriptor: int, message_max: int) -> None:
         """Create a libqb client's datagram sockets and flow-control file.

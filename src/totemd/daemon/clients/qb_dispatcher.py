@@ -13,12 +13,10 @@ from totemd.errors import BadRing
 from totemd.ipc.libqb.session import QbSession
 from totemd.node import Node
 
+# The daemon has a higher priority than its clients. Without the pause, on a shared CPU it would preempt the client
+# after every request and send each request in its own packet.
 BATCH_DELAY_S: Final = 0.001
-"""How long requests are left to accumulate if a client sends them in quick succession without awaiting the results.
-
-The daemon has a higher priority than its clients. On a shared CPU it would otherwise wake for every request and send
-each in its own packet.
-"""
+"""How long the daemon pauses reading from a rapidly sending client, so that its requests form a batch."""
 
 
 class QbDispatcher:
@@ -71,10 +69,8 @@ class QbDispatcher:
 
     @property
     def has_work(self) -> bool:
-        """Whether any libqb client has queued output, blocked requests, or request buffer space that must be freed.
-
-        Pending event notifications and changes in the ring's state are not considered.
-        """
+        """Whether any libqb client has queued output, blocked requests, or request buffer space that must be freed."""
+        # Pending event notifications (`unannounced`) and changes in the ring's state are not considered.
         return len(self._with_work) > 0 or len(self._waiting) > 0 or self._served is not None
 
     def ready(self, descriptor: int, events: int) -> None:
@@ -150,10 +146,8 @@ class QbDispatcher:
         self.unannounced.clear()
 
     def _release_buffer(self, connection: QbConnection) -> None:
-        """Free the buffer space of a client's handled requests.
-
-        The results are sent first, to keep the client's latency low.
-        """
+        """Free the space that already handled requests occupy in a client's request buffer."""
+        # This happens only after the results were sent, to keep the client's latency low.
         self._served = None
         session = connection.session
         if session.closing is None:

@@ -39,33 +39,27 @@ DIRECTIONS: Final = ("request", "response", "event")
 PAGE_SIZE = max(mmap.PAGESIZE, 16384) if platform.machine().startswith("ppc") else mmap.PAGESIZE
 """The page size in bytes to which libqb aligns its ring buffers. On PowerPC it is at least 16 KiB."""
 
+# The bytes before the flag hold a counter that totemd does not need.
 CONTROL_FLOW: Final = 4
-"""The byte offset of the flow-control flag in the control file shared with a libqb client that uses datagrams.
-
-The bytes before the flag hold a counter that totemd does not need.
-"""
+"""The byte offset of the flow-control flag in the control file shared with a libqb client that uses datagrams."""
 
 _WORD: Final = Struct("=I")
+# The daemon expects a semaphore's count in its first word. That holds on 64-bit little-endian architectures, so only
+# those are listed.
 _FUTEX_NUMBERS: Final = {"x86_64": 202, "aarch64": 98, "riscv64": 98, "loongarch64": 98, "ppc64le": 221}
-"""The system call number of futex(2) for each supported CPU architecture.
-
-Only 64-bit little-endian architectures are supported, because there a semaphore's count is its first word.
-"""
+"""The system call number of futex(2) for each supported CPU architecture."""
 _WAKE_OP: Final = 5
 _ADD: Final = 1 << 28
 """The FUTEX_OP_ADD operation from linux/futex.h, shifted into position for a FUTEX_WAKE_OP call."""
+# FUTEX_WAKE_OP does a second wake-up if its comparison holds. A semaphore's count is never less than 0, so this
+# comparison disables that wake-up.
 _LESS_THAN: Final = 2 << 24
-"""The FUTEX_OP_CMP_LT comparison from linux/futex.h, used to disable the second wake-up of FUTEX_WAKE_OP.
-
-That wake-up then requires a negative semaphore count, which never occurs.
-"""
+"""The FUTEX_OP_CMP_LT ("less than") comparison from linux/futex.h, encoded for a FUTEX_WAKE_OP call."""
 _STEP_MAX: Final = 2047
 """The largest amount by which one futex(2) call can change a semaphore's count."""
+# Building the call's ctypes arguments costs as much as delivering several messages.
 _CACHED_STEP_MAX: Final = 16
-"""The largest change of a semaphore's count for which the ctypes arguments of the futex(2) call are cached.
-
-Building the arguments costs as much as delivering several messages.
-"""
+"""The largest semaphore increment or decrement for which a prepared futex(2) call is cached."""
 _READ_WRITE: Final = 3
 _SHARED: Final = 1
 
@@ -262,17 +256,16 @@ class ClientDirectory:
         return descriptor
 
     def grant_access(self) -> None:
-        """Give the client access to the directory, once all files exist. Raises OSError.
+        """Give a libqb client access to its directory in /dev/shm, or raise OSError.
 
-        No one else gets access, not even the client's group, whose members could replace the files.
+        Call this after all files in the directory have been created.
         """
+        # No one else gets access, not even the client's group, whose members could replace the files.
         self._grant_access(self.path, READ | WRITE | ENTER)
 
     def _grant_access(self, what: Path | int, permissions: int) -> None:
-        """Give the client's user access to a file or directory, with chown.
-
-        If chown is not permitted, an ACL grants `permissions` instead. A root client needs no ACL.
-        """
+        """Give the client's user access to a file or directory, with chown or, if that is not permitted, an ACL."""
+        # `permissions` applies only to the ACL, which a root client does not need.
         owner = self._owner
         if (owner.uid, owner.gid) != (os.geteuid(), os.getegid()):
             try:
@@ -285,10 +278,8 @@ class ClientDirectory:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Close and remove a client's shared-memory files and their directory.
-
-        Nothing is removed if the client, which owns the directory, has replaced it.
-        """
+        """Close and remove a client's shared-memory files and their directory."""
+        # The client owns the directory and could have put another one at its path. In that case nothing is removed.
         for descriptor in self._descriptors:
             os.close(descriptor)
         self._descriptors.clear()
@@ -354,9 +345,9 @@ def _identity(status: os.stat_result) -> tuple[int, int]:
 
 
 def sweep(services: frozenset[str]) -> int:
-    """Remove the directories in /dev/shm that dead daemons left behind for clients of `services`. Return their number.
+    """Remove the libqb client directories that dead daemons left in /dev/shm, and return how many were removed.
 
-    Clients that still have the files open are notified.
+    Only directories for the given `services` are removed. Clients that still use them are told of the disconnect.
     """
     ours = {
         f"{BASE_NAME}-{direction}-{service}-{part}"
@@ -381,10 +372,9 @@ def sweep(services: frozenset[str]) -> int:
 
 
 def _abandon(path: str, owner: int) -> None:
-    """Mark a dead daemon's shared-memory file as abandoned, so that its client notices before the next send.
-
-    The client may have replaced the file, so only a regular file of the user `owner` is changed. Raises OSError.
-    """
+    """Mark a shared-memory file left by a dead daemon as disconnected, or raise OSError."""
+    # The client sees the mark before its next send. The client could have replaced the file with something else, so
+    # only a regular file of the user `owner` is changed.
     name = os.path.basename(path)
     if name.startswith(f"{BASE_NAME}-request-") and name.endswith("-header"):
         changes = ring.ABANDONED

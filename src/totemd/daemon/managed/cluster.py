@@ -52,7 +52,7 @@ KILL_TIMEOUT_S: Final = 15.0
 """How long a forced removal waits for the killed node to drop out of the ring and the nodelist."""
 
 LEAVE_PAUSE_S: Final = 0.2
-"""Delay between committing this node's departure and stopping, so that the requester gets its reply first."""
+"""How long the daemon delays its exit after `totemctl cluster leave`, so that the command gets its reply."""
 
 SYNC_TIMEOUT_S: Final = 5.0
 """How long a cluster administration request waits for a new ring to finish forming before quorum is checked."""
@@ -62,11 +62,9 @@ NO_QUORUM: Final = Code.NO_RESOURCES
 
 
 class ClusterFront:
-    """The handler for cluster administration requests on a managed node: invite, remove, leave, and add or remove a
-    link.
+    """The handler for cluster administration requests: inviting and removing nodes, and adding and removing links.
 
-    Implements `ipc.native.cluster_requests.ClusterPort` for clients and `managed.join.joiner.ClusterView` for joining
-    nodes.
+    It serves both local clients (as their `ClusterPort`) and joining nodes (as their `ClusterView`).
     """
 
     def __init__(
@@ -104,7 +102,7 @@ class ClusterFront:
         node.quorum.track_start(self, MODEL_MEMBERSHIP, current=False, changes=True)
 
     async def run(self, nursery: trio.Nursery) -> None:
-        """Accept joining nodes, take part in link tests, and complete pending joins and removals, until cancelled.
+        """Run the background tasks for adding and removing nodes and for testing new links, until cancelled.
 
         Administration requests from clients run as tasks in `nursery`.
         """
@@ -244,7 +242,7 @@ class ClusterFront:
         return [self._name_of(nodeid) for nodeid in self._listed_members() if not reaches(nodeid, numbers)]
 
     async def _leave_ring(self) -> None:
-        """Leave the ring. The other members remove this node from the configuration once it is gone."""
+        """Take this node out of the ring, so that the other members can remove it from the configuration."""
         await trio.sleep(LEAVE_PAUSE_S)
         self._node.leave(trio.current_time(), "this node has left the cluster")
         self._pump()
@@ -271,10 +269,9 @@ class ClusterFront:
         return self._removal_reply(plan, outcome)
 
     async def _lower_votes(self, kind: Kind, plan: Removal, who: str) -> None:
-        """Before a node is removed, reduce its votes until it has only one.
-
-        Each configuration change takes away a single vote, so that the majorities before and after it always overlap.
-        """
+        """Reduce a node's quorum votes to one, in preparation for removing the node."""
+        # Each configuration change takes away a single vote, so that a majority before the change always overlaps a
+        # majority after it.
         while (node := self.configuration.node(plan.nodeid)) is not None and node.quorum_votes > 1:
             votes = node.quorum_votes - 1
             what = f"node {plan.nodeid} ({plan.name}) has {votes} vote{'' if votes == 1 else 's'} left"
@@ -335,10 +332,9 @@ class ClusterFront:
         return self._may_change
 
     def record(self) -> bytes:
-        """Return the current configuration version as an encoded record, for a joining node to store.
-
-        The encrypted per-node copies of the cluster key are left out, because none of them is for the joining node.
-        """
+        """Return the current configuration version as an encoded record, for a joining node to store."""
+        # A version may carry the cluster key, encrypted separately for each member. These copies are left out, because
+        # none is for the joining node.
         return replace(self._changes.current(), boxes={}).encode()
 
     def key_ring(self) -> bytes:
@@ -350,8 +346,8 @@ class ClusterFront:
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
         """Prepare the connectivity test that a joining node at `address` must run against the online members.
 
-        Returns the test's parameters and the expected proofs for link 0. A proof is a secret value in a member's reply;
-        the joining node presents it to show that it reached that member.
+        Returns the test's parameters and the secrets that the members will put in their replies on link 0. The joining
+        node passes the test by presenting those secrets.
         """
         further = tuple(self._order_for(link.number, link.port) for link in self.configuration.transport.links[1:])
         order = self._order_for(0, self.configuration.transport.port, further)
@@ -380,12 +376,11 @@ class ClusterFront:
         )
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Return the secret values that a joining node must present to prove that the members answered its test
-        packets.
+        """Return the secrets that a joining node must collect from the members to pass its connectivity test.
 
-        `order` describes the connectivity test, and `address` is the joining node's address on the tested link. Members
-        whose totemd is too old to send such a value are skipped.
+        `order` describes the test. `address` is the joining node's address on the tested link.
         """
+        # Members whose totemd is too old to send such a secret are skipped.
         of_order = (
             secret for secret in self._secrets() if probe_key(secret, self._cluster_id, order.probe_id) == order.key
         )
@@ -396,9 +391,7 @@ class ClusterFront:
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
 
     def _proves(self, nodeid: NodeId) -> bool:
-        """Return whether a member's totemd is new enough to give a joining node proof that its test packets were
-        answered.
-        """
+        """Return whether a member's totemd version can give a joining node proof of a passed connectivity test."""
         assert self._node.sealing is not None, "else nobody is probed"
         shown = self._node.sealing.seal.shown_by(nodeid)
         return nodeid == self._node.nodeid or (shown is not None and bool(shown.features & PROVES_ANSWERS))
@@ -411,8 +404,7 @@ class ClusterFront:
     async def _propose_join_change(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
         """Propose the configuration change that adds a joining node or aborts its join.
 
-        The outcome is passed to `sponsor`, the state machine that handles the joining node. Returns the actions that it
-        requests next.
+        Passes the outcome to the join's state machine (`sponsor`), and returns that state machine's next actions.
         """
         who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"
         change_kind: Kind = "join" if kind == "join" else "abort-join"
@@ -488,10 +480,7 @@ class ClusterFront:
         return self._node.envelope.keys.secrets()
 
     def _stranger(self, data: bytes, source: str) -> bool:
-        """Answer a datagram if it is a joining node's connectivity probe, and return whether it was one.
-
-        An invalid probe gets no answer, but still returns True.
-        """
+        """Return whether a datagram is a joining node's connectivity probe, and answer the probe if it is valid."""
         if not data.startswith(MAGIC):
             return False
         answer = self._responder.answer(data, trio.current_time())

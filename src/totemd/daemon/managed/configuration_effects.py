@@ -88,7 +88,9 @@ class ConfigurationWriter:
                 self._send.send_nowait(effect)
                 self._pending += 1
         except trio.WouldBlock:
-            self._log("err", "the disk is not responding; a configuration change was lost on this node (queue full)")
+            self._log(
+                "err", "the disk is not responding; this node dropped a configuration change because its queue is full"
+            )
             if isinstance(effect, StoreChange):
                 # Report the failure from another task, because the node must not be re-entered while it emits.
                 trio.lowlevel.spawn_system_task(self._refuse, effect)
@@ -133,11 +135,9 @@ class ConfigurationWriter:
             return str(error)
 
     async def _store(self, effect: StoreChange) -> None:
-        """Write one of the replicated configuration's state files, and report success or failure to the node.
-
-        If an earlier write of corosync.conf or the key file has failed, it must succeed first. Otherwise a newer
-        version could replace the stored one before that version's keys have reached the key file.
-        """
+        """Write one of the replicated configuration's state files, and report success or failure to the node."""
+        # A failed write of corosync.conf or the key file must be repeated successfully first. The stored version may
+        # hold keys that are not in the key file yet, and replacing it with a newer version would lose them.
         error = "" if self._failed_write is None else await self._write(None)
         try:
             if not error:
@@ -152,9 +152,9 @@ class ConfigurationWriter:
         self._pump()
 
     async def _write(self, effect: WriteConfiguration | None) -> str:
-        """Write corosync.conf and the key file. If `effect` is None, retry the last failed write.
+        """Write corosync.conf and the key file, and return an error message, or "" on success.
 
-        Returns an empty string on success. On failure, schedules a retry and returns the error message.
+        `effect` is the write request, or None to repeat the last failed one. A failure schedules a retry.
         """
         failed = self._failed_write
         wanted = effect or failed

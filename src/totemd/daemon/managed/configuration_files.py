@@ -52,9 +52,9 @@ WRITTEN: Final = "configuration_written"
 """The name of the file that holds the SHA-256 of the text last written to corosync.conf. If corosync.conf no longer
 matches it, the file was edited by hand."""
 
+# The history is the largest of these files, because it includes configuration texts.
 RECORD_SIZE_MAX: Final = 16 * 1024 * 1024
-"""Maximum size in bytes of one file in STATE_DIR/changes. The history, which includes configuration texts, is the
-largest."""
+"""Maximum size in bytes of one of the replicated configuration's state files."""
 
 FILE_SIZE_MAX: Final = 1024 * 1024
 """Maximum size of corosync.conf in bytes."""
@@ -99,9 +99,9 @@ def committed_change(state_dir: Path) -> Change | None:
 
 
 def adopted(text: str, version: int, cluster_id: bytes) -> Change:
-    """Return the change that makes an existing corosync.conf `text` the first version of the replicated configuration.
+    """Build the first version of the replicated configuration from the `text` of an existing corosync.conf.
 
-    The result is identical on all nodes that have the same file. Raises OperatorError.
+    Nodes with the same text get the same result. Raises OperatorError if the text cannot be replicated.
     """
     seed = b"totemd adopted" + cluster_id + version.to_bytes(8, "big") + digest(text)
     change = Change(sha256(seed).digest()[:16], "create", version, version, text, what=ADOPTED)
@@ -265,7 +265,7 @@ class ConfigurationFiles:
         return FileState(path, edited=True, problem=problem)
 
     def _restore_version(self, data: bytes, version: int) -> str:
-        """Undo a manual edit of config_version in a corosync.conf that otherwise matches the committed configuration.
+        """Reset config_version in corosync.conf to the cluster's value, if no other setting was edited by hand.
 
         Comments in the file are kept. Returns a message for the log, or "" if there is nothing to report.
         """

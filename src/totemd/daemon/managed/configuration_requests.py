@@ -23,16 +23,14 @@ NOBODY: Final[NodeId] = 0
 """A placeholder node id that means "exclude no node" when a new cluster key is distributed."""
 
 ACTIVATED_OUTCOMES: Final = ("committed", "superseded", "reverted", "rolled-back")
-"""The statuses of configuration history entries whose version took effect, even if it was later replaced or undone."""
+"""The statuses in the configuration history that mark a version as active now or at some earlier time."""
 
 DRY_RUNS_MAX: Final = 20
 DRY_RUN_PAUSE_S: Final = 0.5
 
+# Parsing can block for minutes on DNS, and must not use up the threads that disk IO needs.
 PARSERS_MAX: Final = 8
-"""Maximum number of configuration texts from clients that are parsed at once, each in a thread.
-
-Parsing can block for minutes on DNS, and must not use up the threads that disk IO needs.
-"""
+"""Maximum number of threads that parse configurations submitted by clients."""
 
 
 class _StaleBase(OperatorError):
@@ -225,11 +223,9 @@ class ConfigurationFront:
         return [change.key for change in compare(self._node.configuration, parsed).kept]
 
     async def _check(self, text: str, remedy: str = "Keep the entries of the removed section") -> None:
-        """Raise ServiceError if a proposed configuration is malformed or bypasses the procedure for removing nodes.
-
-        A node may be dropped from the nodelist only by `totemctl cluster remove`, and the entries that keep removed
-        nodes from rejoining must stay.
-        """
+        """Raise ServiceError if a proposed configuration is malformed, drops a node, or lets a removed node rejoin."""
+        # Only `totemctl cluster remove` may drop a node from the nodelist. It adds an entry to the "removed" section,
+        # which keeps the node out and must stay.
         # Parse in a thread, so that a slow text does not hold up the ring.
         await trio.to_thread.run_sync(
             _check, self._changes.current().text, text, remedy, abandon_on_cancel=True, limiter=self._parsers

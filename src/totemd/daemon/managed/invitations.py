@@ -27,8 +27,9 @@ BACKLOG: Final = 16
 LISTEN_AGAIN_S: Final = 5.0
 """Delay before trying again to listen for joining nodes, after the address or TCP port was unavailable."""
 
+# Tickets expire by the wall clock, which may be stepped, so a timer set in advance could be wrong.
 EXPIRY_CHECK_S: Final = 60
-"""Interval for checking ticket expiry. Polling is needed because the wall clock may be stepped."""
+"""Interval for checking whether join tickets (one-time credentials for new nodes) have expired."""
 
 
 class Invitations:
@@ -45,11 +46,12 @@ class Invitations:
         log: Callable[[str, str], None],
         unix_now: Callable[[], int] = lambda: int(time.time()),
     ) -> None:
-        """Load this node's join tickets (one-time credentials for new nodes) from the state directory. If they cannot
-        be read, log that and treat them all as invalid.
+        """Load this node's join tickets (one-time credentials for new nodes) from the state directory.
 
-        `where` returns the address and TCP port to listen on. `new_sponsor` creates the state machine that handles one
-        joining node, given the tickets and the TLS certificate's fingerprint.
+        An unreadable ticket file is logged and treated as empty.
+
+        The `where` callback returns the address and TCP port to listen on. The `new_sponsor` callback creates the
+        handler for one joining node from the tickets and the TLS certificate's fingerprint.
         """
         self._state_dir = state_dir
         self._listen_address = where

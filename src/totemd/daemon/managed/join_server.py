@@ -31,18 +31,14 @@ ACCEPT_PAUSE_S: Final = 0.02
 GREETING_TIMEOUT_S: Final = 10.0
 """Timeout for the TLS handshake and the first message."""
 
+# Long enough for the joining node to test connectivity or write to disk.
 ANSWER_TIMEOUT_S: Final = 60.0
-"""How long to wait for a joining node's next message once the join has begun.
-
-It allows time for that node to test connectivity or write to disk.
-"""
+"""How long to wait for a joining node's next message once the join has begun."""
 
 Log = Callable[[str, str], None]
+# Takes the join's state machine and the kind of change, and returns the state machine's next actions.
 ProposeJoinChange = Callable[[Sponsor, str], Awaitable[list[SponsorAction]]]
-"""The type of the callback that proposes adding a joining node to the configuration, or aborting its join.
-
-It takes the join's state machine and the kind of change, and returns the actions that the state machine requests next.
-"""
+"""The type of the callback that proposes adding a joining node to the configuration, or aborting its join."""
 
 
 class _Connection:
@@ -177,7 +173,9 @@ class _Reader:
         await self._fill(LENGTH_SIZE)
         size = int.from_bytes(self._buffer[:LENGTH_SIZE], "big")
         if size > size_max:
-            raise BadPacket("bad join message", f"{size} bytes, more than the limit of {size_max}")
+            raise BadPacket(
+                "bad join message", f"a joining node announced a message of {size} bytes; the limit is {size_max}"
+            )
         await self._fill(LENGTH_SIZE + size)
         body = bytes(self._buffer[LENGTH_SIZE : LENGTH_SIZE + size])
         del self._buffer[: LENGTH_SIZE + size]

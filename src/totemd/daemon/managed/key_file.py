@@ -1,8 +1,8 @@
 """The node's key file, which the daemon rewrites when the cluster rotates its encryption key.
 
-The path comes from the replicated configuration (unless totemd --keyfile overrides it), so it could name any file on
-this host. An existing file is therefore overwritten only if this node has used or written it, or if it already contains
-one of the cluster's keys.
+The file's path comes from the replicated configuration, unless totemd --keyfile overrides it. Another node could
+therefore point it at any file on this host. To protect unrelated files, the daemon overwrites only a file that it has
+used or written before, or that contains one of the cluster's keys.
 
 A changed path takes effect at the daemon's next start. Until then, both the old and the new file are kept up to date.
 """
@@ -61,8 +61,9 @@ class KeyFile:
         self.write(key_ring if found is None else _rotated(found, key_ring))
 
     def use(self) -> None:
-        """Remember the key file's digest, so that a key rotation recognizes the file as safe to overwrite. Raises
-        MachineError.
+        """Store the digest of the key file in use, which permits later key rotations to overwrite that file.
+
+        Raises MachineError.
         """
         found = self._read(self.path)
         if found is None:
@@ -86,8 +87,9 @@ class KeyFile:
         self._write_next(key_ring)
 
     def follow(self, text: str) -> None:
-        """If the configuration `text` changes totem.keyfile, copy the keys to the new path, which the daemon uses
-        after its next start. Raises MachineError.
+        """Copy the cluster's keys to the new path if the configuration `text` changes totem.keyfile.
+
+        The daemon uses the new path after its next start. Raises MachineError.
         """
         self._next_path = self.path if self._path_overridden else _configured_path(text)
         key_ring = self._read(self.path)
@@ -147,11 +149,8 @@ class KeyFile:
 
 
 def _rotated(found: bytes, key_ring: bytes) -> bytes:
-    """Return the key file's content after a key rotation.
-
-    `found` is the current content, and `key_ring` supplies the new active key. No other key is taken from `key_ring`,
-    because a node keeps only the old keys that it has used itself.
-    """
+    """Return the key file's current content (`found`), updated with the new active key from `key_ring`."""
+    # The older keys in `key_ring` are ignored, because a node keeps only the old keys that it has used itself.
     with suppress(OperatorError):
         return KeyRing.parse(found).sending_with(KeyRing.parse(key_ring).sending).to_bytes()
     return key_ring

@@ -43,18 +43,16 @@ class PathAllowlist:
     def __init__(self, state_dir: Path) -> None:
         self._file = state_dir / ALLOWLIST_FILE
         stored = read_file(self._file, _SIZE_MAX)
+        # None until `open` records the list, at the node's first start in the cluster.
         self._allowed: list[str] | None = None if stored is None else stored.decode("utf-8", "replace").split("\n")
-        """The log file paths outside /var/log that the cluster's configuration may use on this host.
-
-        It is None until the list is recorded, at the node's first start in the cluster.
-        """
+        """The log file paths outside /var/log that the cluster's configuration may use on this host."""
         self._state_dir: str | None = None
 
     def open(self, configuration: Configuration) -> None:
-        """Initialize the path allowlist at startup.
+        """Record at startup which paths the cluster's configuration may make this host write to.
 
-        The state directory is fixed at its configured path. On the node's first start, its configured log files are
-        added to the allowlist.
+        The current state directory becomes the only one allowed. On the node's first start, its configured log files
+        are allowed too.
         """
         self._state_dir = configuration.system.state_dir
         if self._allowed is None:

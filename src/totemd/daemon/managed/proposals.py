@@ -21,9 +21,9 @@ from totemd.services.changes.proposals import CLIENT_DISCONNECTED
 from totemd.services.changes.service import ReplicatedConfiguration
 
 ATTEMPTS_MAX: Final = 8
+# Multiplied by the number of attempts so far.
 PAUSE_S: Final = 0.25
-"""The pause before retrying a proposal that lost to a concurrent change. It is multiplied by the number of attempts so
-far."""
+"""The base delay before retrying a configuration change that conflicted with a concurrent one."""
 
 Compose = Callable[[Change], str]
 """The type of a callback that takes the committed configuration version and returns the new text to propose.

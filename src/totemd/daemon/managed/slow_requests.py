@@ -34,10 +34,8 @@ CLIENT: Final[ContextVar[Client | None]] = ContextVar("client", default=None)
 
 
 async def answer(node: Node, pump: Callable[[], None], work: Work, done: Done) -> None:
-    """Run a long-running client request (`work`), and pass its result or error to the reply callback `done`.
-
-    A failed request thus does not stop the daemon.
-    """
+    """Run a long-running client request (`work`), and pass its result or error to the reply callback `done`."""
+    # An error that escaped from this task would stop the daemon.
     client = Client()
     CLIENT.set(client)
     if isinstance(done, Answer):

@@ -28,9 +28,7 @@ from totemd.node.catching_up import CatchingUp
 from totemd.services.changes.ledger import HISTORY_FILE, STATE_FILE, decode_entries, encode_entries, load
 
 DAMAGED_SUFFIX: Final = ".damaged~"
-"""The suffix with which a corrupt configuration history file is renamed, to keep it for inspection. Such files are
-never loaded.
-"""
+"""The suffix added to the name of a corrupt configuration history file, which is kept only for inspection."""
 
 
 class Managed:
@@ -49,9 +47,7 @@ class Managed:
         self._writer: ConfigurationWriter | None = None
         self._warnings: list[str] = []
         self._early: list[ConfigurationEffect] = []
-        """Configuration writes and validations that were requested at startup, held until the worker that runs them
-        exists.
-        """
+        """Requests to write or validate the configuration that arrived before the worker for them was created."""
 
     def open(self, configuration: Configuration) -> Mapping[str, bytes]:
         """Open the replicated configuration's files, completing any writes that a crash interrupted.
@@ -69,9 +65,9 @@ class Managed:
     def _usable(self, records: dict[str, bytes]) -> Mapping[str, bytes]:
         """Validate the replicated configuration's state files at startup, and return the usable ones.
 
-        A damaged history is renamed and left out, because it is only informational. Raises OperatorError if a file that
-        determines the configuration is damaged.
+        A damaged history file is set aside. Damage to any other file raises OperatorError.
         """
+        # The history is only informational; the other files determine the configuration.
         directory = self._state_dir / CHANGES_DIRECTORY
         try:
             load(records)
@@ -149,16 +145,16 @@ class Managed:
     def _warn_of_forbidden_log_file(self, logger: Logger) -> None:
         settings = self._configuration.logging
         if self.permitted(settings) != settings:
-            text = "the only place where the cluster's configuration may set log files"
+            file = settings.logfile
             logger.log(
-                "warning", "CONFIG", f"nothing is logged to {settings.logfile}, which is not below /var/log, {text}"
+                "warning",
+                "CONFIG",
+                f"nothing is logged to {file}: a managed cluster's log files must be below /var/log",
             )
 
     def _end_joining(self, logger: Logger) -> None:
-        """Remove the marker file of an unfinished join, once this node is a full voting member.
-
-        Without the marker, a later `totemctl cluster join` cannot overwrite this node's files.
-        """
+        """Remove the "join in progress" marker file once this node is a full voting member."""
+        # While the marker exists, another `totemctl cluster join` is allowed to overwrite this node's files.
         if joining_votes(self._configuration, self._configuration.local) is not None:
             return
         try:

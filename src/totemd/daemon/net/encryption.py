@@ -55,11 +55,9 @@ def read_keys(path: Path) -> tuple[KeyRing, str | None]:
 
 
 def seal_maker(settings: SealSettings, keys: KeyRing) -> SealMaker:
-    """Return a factory for the node's encryption layer.
-
-    The layer gets a new random session id, so that no packet counter is ever reused under one key. The id is replaced
-    whenever the hypervisor reports a snapshot restore or a clone.
-    """
+    """Return a factory for the layer that encrypts and decrypts this node's ring packets."""
+    # The layer gets a new random session id, so that no packet counter is ever reused under one key. The id is replaced
+    # whenever the hypervisor reports a snapshot restore or a clone.
     session = new_session()
     generation = open_generation()
 
@@ -97,7 +95,8 @@ def seal_maker(settings: SealSettings, keys: KeyRing) -> SealMaker:
 
 
 def new_session() -> bytes:
-    """Return a new random session id for ring encryption. Packet counters need to be unique only within one session."""
+    """Return a new random session id for ring encryption."""
+    # Each session has its own keys, so packet counters need to be unique only within a session.
     # Mix in the time: a VM restored twice from one snapshot repeats its random numbers for a while, unless its kernel
     # is notified.
     return sha256(os.urandom(32) + time.time_ns().to_bytes(8, "little")).digest()[:SESSION_SIZE]

@@ -62,10 +62,8 @@ class ExtraLinks:
                 self._ready.register(receiver.fileno(), select.EPOLLIN)
 
     def look(self, configuration: Configuration) -> None:
-        """Reopen the sockets of additional links whose local address went down or moved to another interface.
-
-        Such a change drops the sockets' multicast group memberships.
-        """
+        """Reopen the sockets of redundant links whose local address went down or moved to another interface."""
+        # Such a change drops the sockets' multicast group memberships.
         for number, sockets in list(self._sockets.items()):
             if not address_is_up(sockets.settings) or sockets.have_moved:
                 self._close(number)

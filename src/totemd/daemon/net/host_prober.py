@@ -1,7 +1,7 @@
 """The host prober, which checks whether other hosts are alive, independently of their daemons.
 
-A live kernel answers a datagram to an unused port with ICMP port unreachable. A forged reply cannot make a live node
-count as failed, because a reply only ever shows that the host is up.
+It sends a datagram to an unused port, which a live kernel answers with ICMP "port unreachable". Such a reply counts
+only as evidence that the host is up. Forging one therefore cannot get a live node declared failed.
 """
 
 import socket
@@ -20,11 +20,10 @@ from totemd.daemon.net.sockets import enable_freebind
 from totemd.host.addresses import LOOPBACK_INDEX, interface_index, socket_address
 from totemd.ids import NodeId
 
+# With the default ring port, the probed port is within 5404 to 5412, which firewalld's "high-availability" service
+# allows.
 UNUSED_PORT_OFFSET: Final = 7
-"""The offset from the ring's UDP port to a closed port, whose ICMP "port unreachable" shows that a host is up.
-
-With the default ring port, it stays within 5404 to 5412, which firewalld's "high-availability" service allows.
-"""
+"""The offset from the ring's UDP port to the unused port that is probed to check whether a host is up."""
 
 IP_RECVERR: Final = 11
 IPV6_RECVERR: Final = 25
@@ -35,10 +34,9 @@ _CONTROL_SIZE: Final = 512
 
 
 def endpoints_of(node: NodeEntry, settings: TransportSettings, local: NodeEntry | None = None) -> list[tuple[str, int]]:
-    """Return the addresses and ports of a node's daemon; on knet, one per link.
-
-    IPv6 link-local addresses are unique only per network, so they are scoped to this host's interface for the link.
-    """
+    """Return the addresses and ports of a node's daemon; on knet, one per link."""
+    # An IPv6 link-local address is unique only within its network, so it is scoped to this host's interface for the
+    # link.
     if settings.knet is None:
         places = [(node.address, settings.port, settings.local_address)]
     else:
@@ -64,8 +62,7 @@ def _zoned(address: str, own_address: str) -> str:
 
 
 class HostProber:
-    """The host prober, which checks over its own UDP socket whether other nodes' hosts are up, even if their daemons
-    are not."""
+    """A prober that checks over UDP whether other nodes' hosts are up, even if their daemons are not running."""
 
     def __init__(self, settings: TransportSettings, answered: Callable[[NodeId, bool], None]) -> None:
         """Open the UDP socket for probing whether other hosts are up, or raise OSError.

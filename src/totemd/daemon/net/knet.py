@@ -22,7 +22,7 @@ from totemd.node.links.knet_links import KnetMaker
 
 
 class RandomBytes:
-    """A buffered os.urandom. One system call for a few bytes costs as much as encrypting a short packet."""
+    """A source of random bytes that reads os.urandom in large blocks, to avoid a costly system call per packet."""
 
     DRAWN: Final = 4096
 

@@ -30,8 +30,9 @@ _MTU_DISCOVER: Final = {
     socket.AF_INET: (socket.IPPROTO_IP, 10),
     socket.AF_INET6: (socket.IPPROTO_IPV6, 23),
 }
+# knet discovers each link's MTU itself, which works only if oversized packets are not fragmented.
 _PMTUDISC_PROBE: Final = 3
-"""The IP_MTU_DISCOVER value that disables fragmentation (ip(7)). knet discovers each link's MTU itself."""
+"""The value of the IP_MTU_DISCOVER socket option that disables fragmentation (ip(7))."""
 
 
 class KnetTransport:
@@ -143,9 +144,8 @@ class KnetTransport:
                     self._links.interface_carries(number, interface.mtu_bytes, self._clock())
 
     def reopen(self) -> None:
-        """Rebind the links whose address, port or interface has changed. A temporarily missing address needs no
-        rebind.
-        """
+        """Rebind the sockets of the links whose address, port or interface has changed."""
+        # A socket stays bound while its address is temporarily missing, so that case needs no rebind.
         self.link_changed()
 
     def close(self) -> None:
@@ -231,9 +231,9 @@ class KnetTransport:
         return self._links.wrap(data, nodeid, self._clock())[0]
 
     def crash_notices(self, data: bytes) -> list[CrashNotice]:
-        """Wrap the packet `data`, which announces this daemon's crash, for sending on each link.
+        """Prepare the datagrams that a helper process will send to the other nodes if this daemon crashes.
 
-        Returns each link's socket, destinations and datagrams. A helper process sends them if the daemon dies.
+        `data` is the packet that announces the crash. Returns the socket, destinations and datagrams for each link.
         """
         if not data:
             return []

@@ -1,8 +1,9 @@
-"""Many datagrams per system call, with UDP_SEGMENT and UDP_GRO (udp(7)). The packets on the wire do not change.
+"""Sending and receiving many datagrams per system call, with UDP_SEGMENT and UDP_GRO (udp(7)).
 
-A sender passes the kernel a run of equal-sized datagrams, of which the last may be shorter. If the kernel or a device
-rejects the run, as the kernel does for datagrams that would be fragmented, they are sent one by one. A receiver gets
-consecutive datagrams in one buffer, together with the segment size.
+A sender passes the kernel a batch of equal-sized datagrams, of which the last may be shorter. The kernel or a device
+may reject the batch, for example if the datagrams would need fragmenting. They are then sent one by one.
+
+A receiver gets consecutive datagrams in one buffer, together with their size. The packets on the wire do not change.
 """
 
 import errno
@@ -23,9 +24,9 @@ SEGMENTS_MAX: Final = 64
 SEGMENTS_BYTES_MAX: Final = 65000
 """Maximum total bytes in one UDP_SEGMENT send. It stays below IPv4's UDP payload limit of 65507 bytes."""
 
+# A rejection may apply to all datagrams or only to one size.
 REFUSALS: Final = frozenset((errno.EIO, errno.EINVAL, errno.EMSGSIZE, errno.EOPNOTSUPP, errno.ENOPROTOOPT))
-"""The errno values with which a kernel or device rejects UDP segmentation offload, altogether or for one datagram
-size."""
+"""The errno values with which a kernel or network device rejects UDP segmentation offload."""
 
 _SIZE: Final = Struct("=H")
 _RECEIVED_SIZE: Final = Struct("=i")

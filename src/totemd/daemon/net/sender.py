@@ -26,8 +26,8 @@ class SendSocket:
         self.link_changed()
 
     def link_changed(self) -> None:
-        """Forget which datagram sizes the kernel rejected for segmentation offload, because the interface may have
-        changed."""
+        """Re-enable UDP segmentation offload for all datagram sizes after a network interface change."""
+        # The new interface may accept sizes that the kernel rejected before.
         self._refused_size = DATAGRAM_SIZE_MAX
 
     def send(self, data: bytes, target: Target) -> None:

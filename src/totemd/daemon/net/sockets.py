@@ -87,11 +87,8 @@ class RingSockets:
 
     @property
     def have_moved(self) -> bool:
-        """Whether the sockets must be reopened because this node's address has appeared or has moved to another
-        interface.
-
-        Multicast and link-local sockets stay tied to the interface on which they were opened.
-        """
+        """Whether the sockets must be reopened because this node's address has appeared or changed interface."""
+        # Multicast and link-local sockets stay tied to the interface on which they were opened.
         if self.away:
             return may_bind(self.settings.local_address)
         interface = _interface_at(self.settings.local_address)

@@ -81,9 +81,9 @@ class Transport:
     def use_envelope(self, envelope: OneLink, clock: Callable[[], float], networks: "Networks | None" = None) -> None:
         """Install the encryption layer (`envelope`) for all datagrams. Call this before any traffic.
 
-        Encryption is the last step before sending, so that datagrams leave in the order of their nonces. `clock`
-        returns the node's current time. `networks` selects the links to send on.
+        `clock` returns the node's current time. `networks` selects the links to send on.
         """
+        # The transport encrypts as the last step before sending, so that datagrams leave in the order of their nonces.
         self._envelope = envelope
         self._clock = clock
         self._networks = networks
@@ -131,10 +131,8 @@ class Transport:
                 self._epoll.register(descriptor, select.EPOLLIN)
 
     def wake_for_messages(self, wake: bool) -> bool:
-        """Set whether incoming multicasts wake the event loop.
-
-        Returns False, and changes nothing, if multicasts share a socket with tokens, which must always wake it.
-        """
+        """Set whether incoming multicasts wake the event loop, and return whether this transport supports that."""
+        # Tokens must always wake the loop, so nothing can change if multicasts share their socket.
         if self.token_descriptor < 0:
             return False
         self._epoll.modify(self.data_descriptor, select.EPOLLIN if wake else 0)
@@ -217,11 +215,13 @@ class Transport:
         tokens: bool = True,
         data: bool = True,
     ) -> tuple[list[Datagram], bool]:
-        """Read the waiting ring datagrams. Return them, token first, and whether the sockets are now empty.
+        """Return the waiting ring datagrams, with the token first, and whether the sockets are now empty.
 
-        `token` is a token that the caller has already read, if any. `has_all_up_to(seq)` tells whether the node has
-        every message up to `seq`; if none is missing, the token may be returned alone. Pass `tokens=False` if the token
-        socket is known to be empty, and `data=False` if the message socket is.
+        - `token` is a token that the caller has already read, if any.
+        - `has_all_up_to(seq)` returns whether the node has every message up to `seq`. If the node has all messages
+          sent before the token, reading the message socket may be skipped.
+        - `tokens` is False if the token socket is known to be empty.
+        - `data` is False if the message socket is known to be empty.
         """
         if token is None and tokens:
             # A healthy ring has only one token. If more are waiting, the next iteration reads them at once.
@@ -336,9 +336,9 @@ class Transport:
             outlet.send(data, target)
 
     def crash_notices(self, data: bytes) -> list[CrashNotice]:
-        """Wrap the packet `data`, which announces this daemon's crash, for sending on each link.
+        """Prepare the datagrams that a helper process will send to the other nodes if this daemon crashes.
 
-        Returns each link's socket, destinations and datagrams. A helper process sends them if the daemon dies.
+        `data` is the packet that announces the crash. Returns the socket, destinations and datagrams for each link.
         """
         if not data:
             return []

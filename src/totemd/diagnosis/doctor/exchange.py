@@ -18,11 +18,9 @@ from totemd.record import record
 
 MAGIC: Final = b"TOTEMDOC"
 SMALL_BYTES: Final = 512
+# With more peers, each packet reports on a different subset.
 HEARD_MAX: Final = 8
-"""The maximum number of peers whose reception statistics fit in one network test packet.
-
-With more peers, successive packets take turns covering them.
-"""
+"""The maximum number of peers whose reception statistics fit in one network test packet."""
 _LENGTH: Final = Struct(">H")
 _HEAD_BYTES: Final = len(MAGIC) + _LENGTH.size
 _TIME_MAX: Final = 1e12
@@ -110,10 +108,9 @@ class Exchange:
         )
 
     def receive(self, data: bytes, source: str, now: float) -> None:
-        """Record a probe datagram received from the address `source` at wall-clock time `now`.
+        """Update a peer's probe counts and clock offset from a datagram received from the address `source`.
 
-        Update the sender's probe counts and clock offset. Probes from nodes that are not in the nodelist are only
-        counted.
+        `now` is the wall-clock time. Probes from senders outside the nodelist are counted separately.
         """
         probe = _decode(data)
         if probe is None or probe["id"] == self.own:

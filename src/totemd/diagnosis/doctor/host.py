@@ -18,11 +18,9 @@ IFF_MULTICAST: Final = 0x1000
 
 _STA_UNSYNC: Final = 0x40
 """The "clock unsynchronized" status bit from adjtimex(2)."""
+# In struct timex, `modes` is the first field and `status` is at an offset of five longs.
 _TIMEX_BYTES: Final = 512
-"""The buffer size for adjtimex(2), which exceeds the size of struct timex on any platform.
-
-`modes` is the first field of that struct, and `status` is at an offset of five longs.
-"""
+"""The buffer size for adjtimex(2), which exceeds the size of struct timex on any platform."""
 
 
 NFT_TIMEOUT_S: Final = 5.0
@@ -76,11 +74,9 @@ def clock_is_synchronized() -> bool | None:
 
 
 def input_filters() -> list[str] | None:
-    """Return the nftables chains, such as "inet filter input", that may drop incoming packets.
-
-    Return None if that cannot be determined: nft(8) is missing or fails, or there are legacy iptables rules, which it
-    does not show.
-    """
+    """Return the nftables chains, such as "inet filter input", that may drop incoming packets, or None if unknown."""
+    # The answer is unknown if nft(8) is missing or fails. It is also unknown if there are legacy iptables rules,
+    # because nft does not list them.
     try:
         if Path("/proc/net/ip_tables_names").read_text().strip():
             return None

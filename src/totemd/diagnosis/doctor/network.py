@@ -17,19 +17,14 @@ from totemd.daemon.net.sockets import RingSockets
 from totemd.diagnosis.doctor.exchange import Exchange
 
 PERIOD_S: Final = 0.2
+# A longer test runs to the end, to show how the network behaves over time.
 BRIEF_S: Final = 60.0
-"""The duration up to which a network test counts as short.
-
-A short test ends as soon as all probes have been answered. A longer one runs to the end, to show how the network
-behaves over time.
-"""
+"""The longest requested duration for which a network test ends early once all probes have been answered."""
 LINGER_S: Final = 4 * PERIOD_S
 """How long to keep sending probes after the local results are complete, so that other nodes can complete theirs."""
+# The ring uses mcastport and mcastport - 1. Likewise, the test also uses the port just below its own.
 PORT_DISTANCE: Final = 10
-"""The offset from the ring's UDP port to the port that `totemctl cluster doctor` uses for its network test.
-
-Like the ring, the test also uses the port just below its own.
-"""
+"""The offset from the ring's UDP port to the port that `totemctl cluster doctor` uses for its network test."""
 
 
 def probe(settings: TransportSettings, port: int, exchange: Exchange, seconds: float) -> tuple[str, ...]:
