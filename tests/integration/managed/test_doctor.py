@@ -72,7 +72,7 @@ def test_a_healthy_ring_over_ipv6_has_no_problem(make_lab: LabMaker, transport: 
     for findings in examine(lab).values():
         said = [finding for check in findings.values() for finding in check]
         assert [finding for finding in said if finding["verdict"] == "PROBLEM"] == []
-        assert [finding["text"][:17] for finding in findings["mtu"][1:]] == ["full packets pass"] * 2
+        assert [finding["text"][:22] for finding in findings["mtu"][1:]] == ["full-size packets pass"] * 2
 
 
 def test_each_link_of_knet(make_lab: LabMaker) -> None:
@@ -123,4 +123,4 @@ def test_a_single_doctor_detects_a_small_path_mtu(make_lab: LabMaker, version: s
     run(lab.node(2).place, ["ip", "link", "set", "eth0", "mtu", "1400"])
     found = {finding["text"]: finding["verdict"] for finding in examine(lab, 1)[1]["mtu"]}
     assert found["full packets to n2 (2) or back are lost, small ones pass"] == "PROBLEM"
-    assert found["full packets pass to n3 (3) and back"] == "ok"
+    assert found["full-size packets pass to n3 (3) and back"] == "ok"

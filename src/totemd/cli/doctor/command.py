@@ -253,7 +253,7 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
         text = f"full packets {' and '.join(small_only)} {name} are lost, small ones pass"
         yield problem("mtu", text, "raise the MTU along the path, or lower totem.netmtu")
     else:
-        yield ok("mtu", f"full packets pass between this node and {name}")
+        yield ok("mtu", f"full-size packets pass between this node and {name}")
     yield from _check_offset(peer, name)
 
 
@@ -261,7 +261,7 @@ def _check_size(found: Echo, name: str) -> Finding:
     """Report on the path MTU to a node, based on whether it answered pings as large as the ring's largest packet."""
     # Pings are the fallback for nodes that are not running `totemctl cluster doctor` at the same time.
     if found.full:
-        return ok("mtu", f"full packets pass to {name} and back")
+        return ok("mtu", f"full-size packets pass to {name} and back")
     text = f"full packets to {name} or back are lost, small ones pass"
     return problem(
         "mtu", text, "use the same MTU on all nodes and on the switches and routers between them, or lower totem.netmtu"

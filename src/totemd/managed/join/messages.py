@@ -257,7 +257,7 @@ def _probe_order(fields: dict[str, Any]) -> ProbeOrder:
     further = fields.get("further", [])
     if type(further) is not list or len(further) >= LINKS_MAX:
         raise BadPacket(
-            "bad join message", f"the peer sent an invalid value: expected a list of up to {LINKS_MAX} links"
+            "bad join message", f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links"
         )
     return _order(fields, 0, tuple(_order(order, _number(order["link"], 1, LINKS_MAX - 1)) for order in further))
 
@@ -298,7 +298,7 @@ def _report(fields: dict[str, Any]) -> Report:
         )
     if type(links) is not list or len(links) >= LINKS_MAX:
         raise BadPacket(
-            "bad join message", f"the peer sent an invalid value: expected a list of up to {LINKS_MAX} links"
+            "bad join message", f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links"
         )
     return Report(_texts(fields["problems"]), tuple(map(_proof, proofs)), tuple(map(_link, links)))
 
