@@ -66,7 +66,6 @@ class Closing:
         self.close()
 
     def close(self) -> None:
-        """Release the resource."""
         raise NotImplementedError
 
 
@@ -79,7 +78,7 @@ class Subscription(Closing, Generic[E]):
         end: Request[None] | None = None,
         first: Callable[[object], Iterable[E]] | None = None,
     ) -> None:
-        """Create a subscription. `first` builds the initial events from the reply to the subscribe request."""
+        """Create a subscription. The function `first` turns the reply to the subscribe request into initial events."""
         self._client = client
         self._first = first
         self._end = end
@@ -162,7 +161,7 @@ class BlockingConnection(Closing):
         self._awaited: set[int] = set()
         self._queued_bytes = 0
         self._arrived = 0
-        """The number of events received so far."""
+        """The number of events that this client has received, over all its subscriptions."""
         self._ready = False
         self._refused: Refused | None = None
         """The daemon's error for a rejected fire-and-forget multicast, kept until it is raised to the application."""

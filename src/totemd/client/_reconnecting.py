@@ -56,7 +56,7 @@ class ReconnectingConnection(BlockingConnection):
         return super().call(request, subscription, timeout_s=timeout_s)
 
     def _detect_disconnect(self) -> None:
-        """Detect a connection that closed between calls, when no request was in flight."""
+        """Read from the socket without blocking, to notice if the daemon has closed it while the client was idle."""
         with suppress(ConnectionLost):
             while self._receive(0.0):
                 self._wait(lambda: True, 0.0)

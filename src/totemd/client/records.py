@@ -327,7 +327,7 @@ class Status:
     refused_by: tuple[Refusal, ...] = ()
     warnings: tuple[ClusterWarning, ...] = ()
     kept_out: KeptOut | None = None
-    """The reason why this node excludes itself from the ring, or None if it takes part."""
+    """The reason why this node deliberately does not join the other nodes' ring; normally None."""
     failure_timeout: FailureTimeout | None = None
     """How long a host may be unreachable before it is declared failed. None if the daemon is too old to report this."""
     lease: QuorumLease | None = None
@@ -341,7 +341,7 @@ class Status:
     uptime_s: float | None = None
     """Seconds since the daemon started. None if the daemon does not report it."""
     sync_phase: str = ""
-    """The current phase of service synchronization."""
+    """The step that service synchronization has reached after a membership change, such as "barrier cpg" or "idle"."""
     sync_waits_for: tuple[NodeId, ...] = ()
     """The members that service synchronization, which follows each membership change, is still waiting for."""
 
@@ -504,7 +504,7 @@ class HistoryEvent:
     nodes: tuple[NodeId, ...]
     """The affected nodes; empty if the whole ring is affected."""
     text: str
-    """The human-readable description."""
+    """A human-readable description of the cluster event."""
     details: Mapping[str, Any]
     """Structured details, whose keys depend on `kind`."""
 
@@ -663,7 +663,7 @@ def decode_reloaded(value: object) -> Reloaded:
 
 
 def nothing(value: object) -> None:
-    """Decode a reply that only signals success."""
+    """Ignore a reply's value. This is the decoder for requests that return no data."""
 
 
 def as_map(value: object) -> dict[str, Any]:

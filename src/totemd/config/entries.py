@@ -92,7 +92,7 @@ def _from_file(document: Document) -> dict[str, CmapEntry]:
 
 
 def lines_of(document: Document) -> tuple[tuple[str, int], ...]:
-    """Return the line number of each key, for error messages."""
+    """Return (dotted key name, line number) for each setting in corosync.conf, for use in error messages."""
     return tuple(
         (f"{table.path}.{key}" if table.path else key, value.line)
         for table in document.all_tables

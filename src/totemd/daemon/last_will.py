@@ -33,7 +33,7 @@ _SOCKET_OPTIONS: Final = {
 }
 # The order matters because setting IP_TOS overwrites SO_PRIORITY.
 _SOCKET_OPTIONS_LAST: Final = ((socket.SOL_SOCKET, socket.SO_BROADCAST), (socket.SOL_SOCKET, socket.SO_PRIORITY))
-"""The socket options that must be set last when the crash notifier process recreates a ring socket."""
+"""The SOL_SOCKET options that the crash notifier process copies from a ring socket, after the IP-level ones."""
 
 
 @record
@@ -61,7 +61,7 @@ class CrashNotifier:
         """
         # In a container, no process outlives PID 1. The helper must outlive the daemon, so it takes over as PID 1.
         self.hindrance: str | None = None
-        """The reason why the notifier could not be started, if any."""
+        """The reason why the helper process that reports a daemon crash could not be started, or None."""
         self._pid = 0
         self._spawn()
 

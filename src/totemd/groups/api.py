@@ -16,7 +16,7 @@ class RingPort(Protocol):
 
     @property
     def send_queue_free(self) -> int:
-        """The number of packets that still fit into the current send queue."""
+        """The number of packets that can still be queued for multicast."""
 
     def submit(self, payload: bytes, safe: bool, goes_on: bool) -> bool:
         """Add a packet to the current send queue. Return False if the queue is full or the node has left the ring.
@@ -53,7 +53,7 @@ class GroupsUpper(Protocol):
         """
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Handle a transitional or regular membership."""
+        """Handle a change of the ring's membership (a transitional or regular configuration)."""
 
     def token_sent(self) -> None:
         """Run a step of service synchronization, if one is due. Called after this node has forwarded the token."""
@@ -63,7 +63,7 @@ class GroupsUpper(Protocol):
 
 
 class QueueLevel(IntEnum):
-    """The fill level of the send queue, as defined by corosync's rate limiter."""
+    """How full the ring's send queue is, in the four levels that corosync uses to throttle clients."""
 
     LOW = 0
     GOOD = 1

@@ -36,7 +36,7 @@ SEQUENCE_MAX: Final = 65535
 """The highest knet sequence number. The number after it is 1."""
 FRAGMENTS_MAX: Final = 255
 PACKET_SIZE_MAX: Final = 65536
-"""Maximum size in bytes of one of the ring's packets."""
+"""Maximum size in bytes of a Totem packet carried over knet."""
 
 
 def encode_ping(nodeid: int, link: int, clock: bytes, last: int, *, regular: bool) -> bytes:

@@ -92,12 +92,12 @@ class Presence:
         evict()
 
     def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]:
-        """Answer a keepalive from the local file store (totemd-files), and restart its liveness timeout.
+        """Handle a keepalive from the local totemd-files, and tell it whether it may renew locks without a multicast.
 
-        Return (0, ()) if the store must not renew its clients' locks on its own now. Otherwise return (generation,
-        nodes). The generation changes whenever the cluster may have declared the store failed. The nodes are those that
-        promise not to form a quorum without this node.
+        Return (0, ()) if it may not. Otherwise return a generation number and the nodes that promise not to form a
+        quorum without this node. The number changes whenever other nodes may have declared that process failed.
         """
+        # The keepalive also restarts the process's liveness timeout.
         if pid not in self._terms:
             return 0, ()
         self._tick(pid, timeout_s, TICKS)
@@ -106,7 +106,9 @@ class Presence:
         return self._terms[pid], self._granted
 
     def _all_stores_defer(self, pid: int) -> bool:
-        """Return whether all totemd-files processes in the cluster, including `pid`, support local lock renewal."""
+        """Return whether every totemd-files process, including the local `pid`, is recent enough to respect locks
+        that a node renews without a multicast.
+        """
         # A process with that support lets no lock expire while the holder's own totemd-files is still a member. Older
         # versions ignore that rule.
         cpg = self._cpg

@@ -49,7 +49,7 @@ class Kind(IntEnum):
 
 @record
 class Header:
-    """The unencrypted header. None of it can be trusted until the datagram has been authenticated."""
+    """The plaintext header of an encrypted datagram. It cannot be trusted until the datagram is authenticated."""
 
     kind: Kind
     key_ident: bytes
@@ -64,7 +64,7 @@ def encode_prefix(kind: Kind, key_ident: bytes, sender: NodeId, session: bytes) 
 
 
 def encode_header(header: Header) -> bytes:
-    """Encode the header that precedes the ciphertext."""
+    """Encode the plaintext header of an encrypted datagram."""
     return _HEADER.pack(MAGIC, header.kind, header.key_ident, header.sender, header.session, header.counter)
 
 

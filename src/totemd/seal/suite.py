@@ -13,7 +13,7 @@ TO_ALL: Final[NodeId] = 0
 
 
 class Aead(Protocol):
-    """Authenticated encryption under one key."""
+    """The interface of an authenticated cipher, such as AES-GCM, with a fixed key."""
 
     def encrypt(self, nonce: bytes, data: bytes, associated_data: bytes, /) -> bytes:
         """Return the ciphertext, followed by the tag."""
@@ -23,7 +23,7 @@ class Aead(Protocol):
 
 
 class Suite:
-    """The derivation of session keys for one cluster and cipher."""
+    """A factory for the ciphers that encrypt one cluster's datagrams. It derives their keys from the cluster key."""
 
     def __init__(self, name: str, cluster_id: bytes) -> None:
         """Set up key derivation for a cluster and the cipher `name`, such as "aes256", which must be in SUITES."""
@@ -52,6 +52,6 @@ class Suite:
         return aead
 
     def keep(self, keys: tuple[Key, ...]) -> None:
-        """Discard cached key material for all keys except `keys`."""
+        """Discard the cached secrets that were derived from any cluster key not in `keys`."""
         secrets = {key.secret for key in keys}
         self._extracted = {secret: made for secret, made in self._extracted.items() if secret in secrets}

@@ -35,7 +35,10 @@ class Versions:
         self._unsent = change.kind is MembershipKind.REGULAR and len(change.members) > 1
 
     def retry_pending(self) -> None:
-        """Announce this node's version if the ring has not heard it yet. Call after synchronization."""
+        """Multicast this node's totemd version unless it was already sent in this ring.
+
+        Call this after service synchronization.
+        """
         if self._unsent:
             body = self._own.encode() + b"\0"
             header = encode_service_header(ServiceId.VERSIONS, ANNOUNCE_FUNCTION, SERVICE_HEADER_SIZE + len(body))

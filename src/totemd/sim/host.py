@@ -27,7 +27,7 @@ class Host:
         self.ring_seq: int | None = None
         self.files: dict[str, bytes] = {}
         self.changes: dict[str, bytes] = {}
-        """The files of the replicated configuration on this host's disk, by name."""
+        """The simulated disk files in which the daemon stores the cluster configuration, as content by file name."""
         self.disk_delay_s = 0.0
         """The extra latency of the disk."""
         self.disk_has_spikes = True
@@ -78,7 +78,7 @@ class Host:
         self._offset += seconds
 
     def stand(self, seconds: float, now: float) -> None:
-        """Stall the host and its clock for `seconds`."""
+        """Freeze the host for `seconds`, like a paused virtual machine: its daemon does not run and its clock stops."""
         self._offset -= seconds
         self._stalled_until = now + seconds
         self.busy_until = max(self.busy_until, self._stalled_until)
@@ -94,7 +94,7 @@ class Host:
         return now < max(self.choke_until, self.full_until, self.rejects_config_until)
 
     def free_at(self, now: float) -> float:
-        """Return the time at which to retry an action that is waiting for this host's busy or paused daemon."""
+        """Return the simulation time at which to check again whether this host's busy or paused daemon can run."""
         # Poll a long pause at short intervals, because it may end sooner than planned.
         return min(self.busy_until, now + LOOK_AGAIN_S)
 
@@ -109,7 +109,7 @@ class Host:
         return usual + self.disk_delay_s
 
     def calm(self, now: float) -> None:
-        """End all CPU, clock, disk and send buffer faults."""
+        """Clear all faults injected into this host's CPU, clock, disk and send buffer."""
         self.busy_until = min(self.busy_until, now)
         self._offset += max(0.0, self._stalled_until - now)
         self._stalled_until = 0.0

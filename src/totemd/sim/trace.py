@@ -49,7 +49,7 @@ class Trace:
         return self._digest.hexdigest()
 
     def line(self, time: float, node: NodeId, text: str) -> None:
-        """Add a line for `node` at `time`, in virtual seconds."""
+        """Write one trace line about `node`, stamped with the simulation time `time` in seconds."""
         line = f"{time:.6f} {f'n{node}' if node else '--'} {text}\n"
         self.lines += 1
         self._digest.update(line.encode())
@@ -61,7 +61,7 @@ class Trace:
         self.line(time, node, effect_line(effect))
 
     def event(self, event: Event) -> None:
-        """Add a line for a history event."""
+        """Write a trace line for an event that the simulator's checkers see, such as a message delivery."""
         self.line(
             event.time,
             NETWORK if isinstance(event, Calm | Stopping | LinksStay | LinksChanged | Watched) else event.node,
@@ -70,7 +70,7 @@ class Trace:
 
 
 def event_text(event: Event) -> str:
-    """Describe a history event, without its time and node."""
+    """Format a simulation event, such as a message delivery, for the trace. The caller adds the time and node id."""
     if isinstance(event, Calm):
         return f"calm, alive: {nodes_text(event.nodes)}"
     if isinstance(event, Stopping):

@@ -51,7 +51,7 @@ class Upper(Protocol):
         """Handle a membership change at this position in the total order."""
 
     def token_received(self) -> None:
-        """Flush partly packed messages into the send queue: a valid token has arrived."""
+        """Called when a valid token arrives. Queue any partly filled packet, so that it can be sent at this visit."""
 
     def token_sent(self) -> None:
         """Run the next step of service synchronization, if any. The ring calls this at the end of a token visit."""

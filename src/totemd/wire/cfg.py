@@ -63,9 +63,9 @@ class ReloadConfig:
 
 @record
 class CryptoReconfig:
-    """One phase of a key rotation: 1 activates the new key, 2 drops the old one.
+    """The cfg message for a change of the encryption key: `phase` 1 activates the new key, and 2 drops the old one.
 
-    `mark` identifies the key; corosync always sends 0.
+    `mark` is a fingerprint of the new key; corosync always sends 0.
     """
 
     phase: int
@@ -149,12 +149,14 @@ def decode_ring_reenable(data: bytes) -> RingReenable:
 
 
 def encode_crypto_reconfig(reconfig: CryptoReconfig) -> bytes:
-    """Encode one phase of a key rotation."""
+    """Encode the cfg message that announces a step in changing the encryption key."""
     return _CRYPTO.pack(_SERVICE | CfgFunction.CRYPTO_RECONFIG, _CRYPTO.size, reconfig.phase, reconfig.mark)
 
 
 def decode_crypto_reconfig(data: bytes) -> CryptoReconfig:
-    """Decode one phase of a key rotation. Raise BadPacket if it is malformed."""
+    """Decode the cfg message that announces a step in changing the encryption key. Raise BadPacket if it is
+    malformed.
+    """
     if len(data) < _CRYPTO.size:
         raise BadPacket(
             "cfg crypto reconfig truncated",

@@ -98,12 +98,11 @@ FEATURE_GAPS: Final = 128
 # Header byte 4 of a join, which corosync and older versions leave 0 and ignore.
 JOIN_LEASE: Final = 1
 """Join flag: the sender runs totemd's failure detector and uses quorum leases."""
+# The wait ends when the quorum lease that the sender granted to that node expires.
 JOIN_WAITS: Final = 2
-"""Join flag: the sender asks to delay the new ring until the quorum lease that it granted to a departed node
-expires.
-"""
+"""Join flag: do not form the new ring yet, because a departed node may still count the sender's vote for quorum."""
 JOIN_UNILATERAL: Final = 4
-"""Join flag: the sender's failed list is its own decision, which no majority of nodes supports."""
+"""Join flag: the sender has declared nodes failed on its own, without confirmation from a majority of nodes."""
 JOIN_QUORATE: Final = 8
 JOIN_FRESH: Final = 16
 """Join flag: the sender has not shared a ring with any other node since it started."""
@@ -115,7 +114,9 @@ LEASE_WITHHELD: Final = 1 << 31
 """Commit token flag: this member's vote does not count yet, because a node outside the ring may still count it."""
 
 DIRECT_LAP: Final = 0x0D12EC70
-"""A magic value for the token's target_nodeid field: the representative will hold the token after this rotation."""
+"""A magic value in the token's target_nodeid field, announcing that the token stops at the representative after this
+rotation.
+"""
 
 
 @record
@@ -170,7 +171,7 @@ class MergeDetect:
     nodelist: bytes = b""
     """The encoded nodelist that the sender advertises; empty if it is not included."""
     heard: bytes = b""
-    """The encoded list of nodes from which the sender receives packets; empty if it is not included."""
+    """The encoded list of nodes whose packets reach the sender of this merge detect; empty if it is not included."""
 
 
 @record
@@ -195,10 +196,10 @@ class Join:
     nodelist: bytes = b""
     """The sender's encoded nodelist; empty if it is not included."""
     hearing: bytes = b""
-    """The reachability table that older versions append (`wire.hearing`); it is not used."""
+    """A table of which nodes can reach each other, which older totemd versions append to a join. It is ignored."""
     # The lists are then no longer the sender's own, so the join does not count for consensus.
     clipped: bool = False
-    """Whether this node has removed nodes that are not allowed in the ring from this received join."""
+    """Whether the receiver has edited this join's node lists, to remove nodes that it does not allow in its ring."""
     flags: int = 0
     """The bit mask of totemd's join flags (the JOIN_* constants); 0 if the sender announces no totemd extensions."""
 
@@ -317,7 +318,7 @@ class Alive:
     token_age_ms: int
     """Time since the token last visited the sender."""
     asks: bool
-    """Whether the receivers should send their own Alive packets."""
+    """Whether the sender of this heartbeat asks each receiver to answer with a heartbeat."""
     seen: tuple[tuple[int, int], ...]
     """One pair for each member, in order of node id: milliseconds since any node heard from it, and its host's status.
 
@@ -330,7 +331,7 @@ NOT_HEARD: Final = 0xFFFF
 
 @record
 class Beat:
-    """A periodic packet that shows that the sender is running, and reports on its links from the other members."""
+    """A periodic keepalive packet, with statistics on how well its sender receives each other member's keepalives."""
 
     sender: NodeId
     ring: RingId
@@ -493,7 +494,6 @@ def _decode_merge_detect(data: bytes) -> MergeDetect:
 
 
 def encode_merge_detect(packet: MergeDetect) -> bytes:
-    """Encode a merge detect."""
     ring = packet.ring
     head = _MERGE.pack(MAGIC, VERSION, 2, 0, packet.sender, 0, packet.system_from, ring.rep, ring.seq)
     return head + _encode_tail(0, packet.nodelist, packet.heard)
@@ -507,7 +507,6 @@ def _decode_hold_cancel(data: bytes) -> HoldCancel:
 
 
 def encode_hold_cancel(packet: HoldCancel) -> bytes:
-    """Encode a hold cancel."""
     return _HOLD_CANCEL.pack(MAGIC, VERSION, 5, 0, packet.sender, 0, packet.ring.rep, packet.ring.seq)
 
 
@@ -571,7 +570,7 @@ def decode_announcement(data: bytes) -> int:
 
 
 def encode_announcement(features: int) -> bytes:
-    """Encode the feature announcement that a node appends to its joins."""
+    """Encode the bit mask of supported totemd extensions, which a node appends to its join messages."""
     return _FEATURES.pack(FEATURES_MAGIC, FEATURES_VERSION, features)
 
 
@@ -775,7 +774,6 @@ def _decode_heartbeat(data: bytes) -> Heartbeat:
 
 
 def encode_heartbeat(heartbeat: Heartbeat) -> bytes:
-    """Encode a heartbeat."""
     return _HEADER.pack(MAGIC, VERSION, PacketType.HEARTBEAT, heartbeat.flags, heartbeat.sender, 0) + pack_heartbeat(
         heartbeat
     )

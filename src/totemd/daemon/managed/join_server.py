@@ -29,7 +29,7 @@ ACCEPT_PAUSE_S: Final = 0.02
 """Delay between accepts, so that a flood of TLS handshakes cannot starve the ring."""
 
 GREETING_TIMEOUT_S: Final = 10.0
-"""Timeout for the TLS handshake and the first message."""
+"""The time that a joining node has to complete the TLS handshake and send its first message."""
 
 # Long enough for the joining node to test connectivity or write to disk.
 ANSWER_TIMEOUT_S: Final = 60.0

@@ -15,7 +15,7 @@ Target: TypeAlias = tuple[str, int]
 
 
 class SendSocket:
-    """The sending side of one socket."""
+    """A wrapper that sends datagrams on a UDP socket, several per system call where possible."""
 
     def __init__(self, sender: socket.socket, lost: Callable[[Target, str, int], None]) -> None:
         """Wrap the socket `sender`. `lost(target, reason, count)` is called for datagrams that the kernel refuses to

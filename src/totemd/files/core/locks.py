@@ -23,7 +23,7 @@ WAITING_MAX: Final = 20_000
 """Maximum number of waiters for all locks together."""
 
 STORED: Final = "lock/"
-"""The key prefix that marks locks in the replicated key-value state."""
+"""The prefix of the key under which a lock is stored: the lock "db" has the key "lock/db"."""
 
 LEASE_MS: Final = 500, 3_600_000
 """The shortest and the longest lease that a lock may have, in milliseconds."""
@@ -102,9 +102,7 @@ class Locks:
 
     @staticmethod
     def named(items: Iterable[str]) -> list[str]:
-        """Return the lock names in the given keys of the replicated key-value state, skipping keys that are not
-        locks.
-        """
+        """Return NAME for each key of the form "lock/NAME" in `items`."""
         return [name.removeprefix(STORED) for name in items if name.startswith(STORED)]
 
     def load(self, locks: Mapping[str, Lock]) -> None:
@@ -181,9 +179,9 @@ class Locks:
             self._set(name, _with_waiters(lock, tuple(one for one in lock.waiters if not is_gone(one[0]))))
 
     def expire(self, wanted: Expire, version: int) -> None:
-        """Expire a lock: pass it to the next waiter, or free it.
+        """Take a lock whose lease has run out from its holder, and grant it to the next waiter, if any.
 
-        Do nothing if the lock was renewed or changed hands after the expiry was submitted.
+        Do nothing if the lock was renewed or got a new holder after the request `wanted` was sent.
         """
         lock = self._locks.get(wanted.name)
         if lock is not None and (lock.token, lock.renewals) == (wanted.token, wanted.renewals):

@@ -212,7 +212,10 @@ class Interface(LockRequests, HistoryRequests):
         return {"entries": entries, "version": self._store.state.version, "more": more}
 
     def _below(self, parent: Entry, path: str, after: tuple[str, ...], *, whole: bool) -> Iterator[tuple[Entry, str]]:
-        """Yield a directory's entries with their paths, starting after the relative path `after`."""
+        """Yield (entry, path) for the contents of directory `parent`, recursively if `whole` is set.
+
+        `after` is the relative path at which the previous page of the listing ended.
+        """
         names = [*after, ""]
         levels = [(path, self._children(parent, names[0]))]
         for name, following in pairwise(names):
@@ -317,10 +320,11 @@ class Interface(LockRequests, HistoryRequests):
         return Change(steps, caller)
 
     def _private_step(self, step: Step) -> Step:
-        """Return a file operation in the root-only directory /private, adjusted for compatibility with older releases.
+        """Check a file operation under the root-only directory /private, and return the operation to replicate.
 
-        Raise FileError if the ring is not encrypted, because /private requires encryption.
+        Raise FileError if the ring is not encrypted.
         """
+        # The operation may be adjusted for compatibility with older releases.
         if not self._store.sealed:
             text = f"/{PRIVATE} exists only in encrypted rings: set totem.secauth, or crypto_cipher on knet"
             raise FileError("not_supported", text)
@@ -425,7 +429,7 @@ class Interface(LockRequests, HistoryRequests):
         return {}
 
     async def forget(self, given: Arguments, ident: int) -> Answer:
-        """Stop counting a node's replica towards the write majority."""
+        """Unregister a node's replica of the files, so that it no longer counts in the majority that writes need."""
         replicas = [copy for copy, one in self._store.state.copies.items() if one.nodeid == given["nodeid"]]
         if not replicas:
             raise FileError("not_found", f"node {given['nodeid']} has no replica of the shared files")
@@ -434,13 +438,18 @@ class Interface(LockRequests, HistoryRequests):
         return {}
 
     async def go_on(self, given: Arguments, ident: int) -> Answer:
-        """Resume writes with only the replicas that are present, because the operator has declared the others lost."""
+        """Allow writes again without a majority of replicas, because the operator has declared the offline ones
+        lost.
+        """
         if self._store.replica is not None:
             self._store.replica.go_on(trio.current_time())
         return await self.barrier(given, ident)
 
     async def verify(self, given: Arguments, ident: int) -> Answer:
-        """Make all present replicas check their data at the same point in the total order, and return the results."""
+        """Make each online replica check its copy of the files for corruption, and return their checksums and
+        errors.
+        """
+        # All replicas check their data as of the same point in the total order.
         store = self._store
         _, outcome = await self._commit(Acquire(verification.LOCK, self._session, verification.LEASE_MS), TIMEOUT_S)
         try:
@@ -487,7 +496,10 @@ class Interface(LockRequests, HistoryRequests):
         return {"directory": str(self._store.disk.path.absolute().parent / "rescued")}
 
     async def rescued(self, given: Arguments, ident: int) -> Answer:
-        """Record the FUSE mount's report that it could not commit a file, in the event history and the cluster log."""
+        """Log that the FUSE mount could not write a file to the cluster.
+
+        The mount supplies the text, which goes into both the event history and the cluster log.
+        """
         await self._store.note_in_history(EventKind.FILE_RESCUED, given["text"])
         self._store.notes.say("error", given["text"])
         return {}

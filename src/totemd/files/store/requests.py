@@ -50,7 +50,7 @@ AFTER: Final = optional("after", TEXT, "")
 
 
 class Handler:
-    """Base of the classes that answer one client's requests."""
+    """Base class for the request handlers of totemd-files. An instance serves one client connection."""
 
     def __init__(
         self, store: FileStore, caller: Caller, session: int, spawn: Later, limiter: AbstractAsyncContextManager[object]

@@ -50,7 +50,7 @@ class Reply(IntEnum):
 
 
 class Track(IntFlag):
-    """Tracking flags: the current state, the current state and changes, or changes only."""
+    """The CS_TRACK_* flags of votequorum_trackstart(3), which select the quorum notifications that a client gets."""
 
     CURRENT = 1
     CHANGES = 2
@@ -122,7 +122,7 @@ class VotequorumFront:
             self._votes.track_stop(self)
 
     def push(self, event: object) -> None:
-        """Queue a votequorum event."""
+        """Notify the libvotequorum client of a change in quorum, membership or expected votes."""
         if isinstance(event, QuorumChanged):
             body = _QUORUM.pack(event.quorate, self._context, len(event.nodes))
             body += b"".join(map(_encode_node_state, event.nodes))

@@ -44,9 +44,9 @@ PROBE_TIMEOUT_S: Final = 3.0
 MEMBERS_MAX: Final = 384
 
 ProbePath: TypeAlias = tuple[NodeId, int]
-"""One connectivity check by a joining node, as (id of the probed member, kind of probe).
+"""The key of one connectivity test by a joining node: (id of the tested member, kind of probe).
 
-The kind says whether the probe or its reply is multicast.
+The kinds are: unicast in both directions, a multicast request, and a multicast reply.
 """
 
 Proofs: TypeAlias = tuple[tuple[NodeId, int, bytes], ...]
@@ -104,7 +104,7 @@ class ProbeOrder:
     members: tuple[Target, ...]
     link: int = 0
     further: "tuple[ProbeOrder, ...]" = ()
-    """The probing instructions for each link other than link 0."""
+    """The connectivity tests for the cluster's additional network links: one for each link other than link 0."""
 
     @property
     def kinds(self) -> tuple[int, ...]:

@@ -34,7 +34,7 @@ SEALED = b"tSD\x01"
 
 # These drops are only counted. The difference between the nodelists is logged instead.
 KEPT_OUT = "node is kept out while the nodelists differ"
-"""The drop reason for packets from a sender that some nodes have in their nodelist and others do not."""
+"""The reason logged for dropping a packet because the nodes disagree on whether its sender is in the nodelist."""
 
 
 def _no_node(sender: Sender) -> NodeId | None:
@@ -51,13 +51,14 @@ class Gate:
         # Includes nodes outside the ring.
         self.known: dict[str, NodeId] = {}
         """The node id for each address in this node's nodelist or in a nodelist received from another node."""
+        # The callback may change the set of nodes whose packets are accepted.
         self.on_nodelist: Callable[[NodeId, bytes], None] = _ignore
-        """Callback for a nodelist that another node appended to a packet. The callback may change whose packets are
-        accepted.
-        """
+        """Callback that gets the sender's id and nodelist when a join or merge detect packet carries a nodelist."""
         # Called only for senders that some other known nodelist has.
         self.on_kept_out: Callable[[NodeId], None] = _ignore
-        """Callback for a packet that is dropped because the nodelist in effect for the ring omits its sender."""
+        """Callback that gets the sender's id when a packet is dropped because only some nodelists include the
+        sender.
+        """
         # The message is dropped afterwards. But this node may have leased its vote to the removed node, and the message
         # can end that lease.
         self.on_unlisted_join: Callable[[Join], None] = _ignore
@@ -71,10 +72,11 @@ class Gate:
         self._shut = False
         self._me = nodeid
         self._senders: dict[Sender, NodeId] = {}
-        """Maps the address and the id of each node in the nodelist to its node id."""
+        """A lookup table from a datagram's source (IP address or authenticated node id) to its id in the nodelist."""
         # Keyed by both address and id. Covers the nodelist, and removed nodes that are still ring members.
+        # Unlike `_senders`, this includes members that were removed from the nodelist, until the next ring forms.
         self._accepted: dict[Sender, NodeId] = {}
-        """The node id of each sender whose packets are accepted."""
+        """The node id for each source (IP address or authenticated node id) from which packets are accepted."""
         self.configure(configuration)
 
     def configure(self, configuration: Configuration, members: Collection[NodeId] = ()) -> None:
@@ -98,7 +100,9 @@ class Gate:
 
     @property
     def shut(self) -> bool:
-        """Whether all incoming packets are ignored."""
+        """Whether this node drops all incoming packets in order to stay out of the ring, as when its MTU is too
+        small.
+        """
         return self._shut
 
     @shut.setter

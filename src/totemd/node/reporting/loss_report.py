@@ -17,7 +17,7 @@ LOSS: Final = "loss"
 WARNING_LOSS: Final = 0.1
 """The fraction of lost packets at which a status warning appears."""
 EVIDENCE_LOSS: Final = 0.05
-"""The minimum packet loss, as a fraction, at which a path between two nodes helps to identify a faulty node."""
+"""Packet loss below this fraction is ignored when deciding which node a packet loss warning blames."""
 
 LOOK_AT: Final = "check the cable, switch port and interface there (ip -s link)"
 

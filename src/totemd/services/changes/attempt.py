@@ -39,7 +39,7 @@ class Attempt:
     # A later ring might contain no node that knows of the rejection. That ring could still commit the change, if one of
     # its members has kept a copy.
     forgettable: bool = False
-    """Whether the rejection of a configuration change is not final, because too few nodes could store it."""
+    """Whether the configuration change was rejected, but too few nodes could write the rejection to disk."""
     remembered: bool = False
     """Whether a member may have stored the proposed configuration change despite reporting a disk error."""
     storing_since: float = inf

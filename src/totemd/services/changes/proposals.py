@@ -48,7 +48,7 @@ class Proposals:
 
     @property
     def first(self) -> Proposal | None:
-        """The proposal at the head of the queue."""
+        """The oldest configuration change in the queue."""
         return self._queue[0] if self._queue else None
 
     def add(self, change: Change, done: OutcomeDone, now: float) -> None:
@@ -85,10 +85,10 @@ class Proposals:
         proposal.done(outcome)
 
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
-        """Report the outcome of a configuration change to the local client that requested it.
+        """Tell the local client that requested a configuration change whether the cluster accepted it.
 
-        `forgettable` means that the change was rejected, but too few nodes could store that decision. `remembered`
-        means that a member may still have the change on disk.
+        Set `forgettable` if the change was rejected but too few nodes could write the rejection to disk. Set
+        `remembered` if a member may still have the change on disk. With both, the outcome is reported as unknown.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:

@@ -32,7 +32,7 @@ class Source(Protocol):
         """Return a key's current value; None if there is no such key."""
 
     def clear(self) -> None:
-        """Reset the counters, where applicable."""
+        """Reset this component's statistics counters, if it has any that can be reset."""
 
 
 class Statistics:
@@ -60,7 +60,7 @@ class Statistics:
     # requests of clients
 
     def get(self, key: str) -> CmapEntry:
-        """Return the key's current value. ServiceError: NOT_EXIST."""
+        """Return a statistics key's current value. Raise ServiceError (NOT_EXIST) if there is no such key."""
         entry = self._find(key)
         if entry is None:
             raise ServiceError(Code.NOT_EXIST, f"there is no key {key} in the statistics map")
@@ -131,12 +131,12 @@ class Statistics:
         return handle
 
     def untrack(self, handle: int) -> None:
-        """Remove a tracker. ServiceError: NOT_EXIST."""
+        """Cancel a subscription to statistics keys. Raise ServiceError (NOT_EXIST) if the handle is unknown."""
         self._trackers.remove(handle)
         self._polled.pop(handle, None)
 
     def disconnect(self, listener: Listener) -> None:
-        """Remove all of the listener's trackers."""
+        """Cancel all of a client's subscriptions to statistics keys."""
         for handle in self._trackers.handles_of(listener):
             self.untrack(handle)
 

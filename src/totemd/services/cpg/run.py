@@ -29,11 +29,11 @@ class McastHead:
         self.encoded = b""
         """The cached encoding of this cpg message header for libcpg clients."""
         self.mapped = b""
-        """The cached encoding of this cpg message header for clients of totemd's native socket."""
+        """This cpg message header as encoded for clients that use totemd's own protocol instead of libcpg (cached)."""
 
 
 class McastHeads:
-    """A cache of decoded headers, keyed by sender and raw header."""
+    """A cache of decoded cpg message headers, keyed by the sending node and the header's bytes."""
 
     def __init__(self) -> None:
         self._heads: dict[tuple[NodeId, bytes], McastHead] = {}

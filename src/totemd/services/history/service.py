@@ -138,11 +138,11 @@ class History:
         return events[::-1]
 
     def watch(self, listener: Listener) -> None:
-        """Push every event that this node records or receives from now on to the listener."""
+        """Subscribe the client `listener` to new cluster events, whichever node records them."""
         self._listeners.append(listener)
 
     def forget(self, listener: Listener) -> None:
-        """Stop pushing events to the listener."""
+        """Unsubscribe the client `listener` from new cluster events."""
         self._listeners = [known for known in self._listeners if known is not listener]
 
     # Callbacks from the node
@@ -155,7 +155,7 @@ class History:
         self.exchange.synchronized()
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message, in total order. Raise BadPacket if it is invalid."""
+        """Handle a multicast with which a member replicates the event history. Raise BadPacket if it is invalid."""
         self.exchange.receive(function, sender, message)
 
     def retry_pending(self) -> bool:

@@ -31,7 +31,7 @@ from totemd.wire.votequorum import (
 )
 
 BY_FILES: Final = 0
-"""The placeholder node id that marks a change of expected votes as coming from corosync.conf, not from an operator."""
+"""The node id in a RECONFIGURE message whose expected votes come from corosync.conf, not from an operator."""
 
 
 def enter_configuration(
@@ -177,7 +177,9 @@ def _expect(electorate: Electorate, votes: int, *, passing: bool = False) -> Ele
 
 
 def tracks_more(electorate: Electorate, votes: int) -> bool:
-    """Return whether expected_votes_tracking has prevented lowering this node's expected votes to `votes`."""
+    """Return whether the option expected_votes_tracking keeps this node's expected votes above the requested
+    `votes`.
+    """
     # The expected votes never drop below the votes present, so only an excess over both values is due to tracking.
     present = sum(voter.votes for voter in electorate.present()) + electorate.device_votes
     return electorate.own.expected_votes > max(votes, present)

@@ -19,8 +19,9 @@ TOKENS_MS: Final = (400, 1000, 2000)
 SLACK_S: Final = 1.0
 """The extra time that the simulation allows for freeing a failed holder's lock after its lease has run out."""
 
+# The nodes try to expire the lock one after another.
 TURN_S: Final = 1.0
-"""The time allowed per node for freeing an expired lock, because the nodes attempt this one after another."""
+"""The seconds added, per surviving node, to the test's deadline for freeing a failed holder's lock."""
 
 
 class LockRun:

@@ -20,7 +20,7 @@ FULL_SIZE_MAX: Final = 9000
 """Maximum size in bytes of the packets that test a link for MTU problems."""
 U16_MAX: Final = 0xFFFF
 HEARD_MS: Final = 1000
-"""Time in ms for which a quarantined node counts as running after a peer has received a heartbeat from it."""
+"""Maximum age in ms of a heartbeat, reported second-hand by a peer, that still shows that its sender is running."""
 
 
 def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[NodeId]) -> None:
@@ -155,6 +155,6 @@ def receive_probe(core: Core, probe: Probe) -> None:
 
 
 def note_heard(core: Core, sender: NodeId) -> None:
-    """Record that a node's daemon is running."""
+    """Record that a packet from node `sender` has just arrived, which shows that its daemon is running."""
     core.detector.link(sender, core.now).heard_at = core.now
     core.detector.hosts.daemon_heard(sender)

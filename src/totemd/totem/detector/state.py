@@ -25,7 +25,7 @@ class Voting(Protocol):
         """Return whether these members of the installed ring would be quorate by themselves."""
 
     def claims_quorum(self) -> bool:
-        """Return whether this node claims quorum now."""
+        """Return whether this node currently reports itself as quorate."""
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
         """Count only the votes of the `granted` members towards quorum. None means all members.
@@ -82,8 +82,9 @@ class Detector:
         self.enabled = timeout_s > 0
         """Whether the failure detector may declare nodes failed."""
         self.guards = False
-        """Whether the ring is guarded by the failure detector: it uses the quorum lease and has more than one
-        member."""
+        """Whether the failure detector monitors this ring. It does if the ring uses quorum leases and has several
+        members.
+        """
         self.pauses: dict[NodeId, float] = {}
         """For each member that has announced a pause (`totemctl pause`), the time at which the pause ends."""
         self.pause_granted_at = inf
@@ -108,8 +109,9 @@ class Detector:
         self.stored_bound_s = 0.0
         """The limit on the duration of this node's quorum leases that is currently stored on disk, in seconds."""
         # Progress
+        # Visits do not count while rotations are persistently slow; see `note_progress`.
         self.progress_at = 0.0
-        """The time of the last token visit at which the ring was making progress."""
+        """The time of the last token visit at which the ring was not stalled: the aru had advanced or equalled seq."""
         self.visited_at = -inf
         """When the token last arrived at this node. Arrivals count only once all members have installed the ring."""
         self.token_aru = 0
@@ -120,7 +122,7 @@ class Detector:
         self.assessed_at = -inf
         """When the failure detector last looked for the nodes that are stalling the ring."""
         self.judge_evidence_at = -inf
-        """The next time at which the records of quarantined nodes are updated with current link measurements."""
+        """The earliest time at which to reassess the link quality of nodes that were excluded for network faults."""
         self.marks: dict[NodeId, list[tuple[float, bool]]] = {}
         """For each node, the ring stalls that it was blamed for, as (time, whether the node was completely
         unresponsive).
@@ -130,18 +132,18 @@ class Detector:
         # Heartbeats
         self.deadline = inf
         self.active = False
-        """Whether heartbeats are being sent."""
+        """Whether the failure detector is currently sending heartbeats, as it does when the token is overdue."""
         self.answer_until = -inf
         self.measure_until = -inf
         """The time until which heartbeats and probes continue after a stall, to collect evidence about faulty links."""
         # Peers need time to reply after this node starts sending heartbeats, or resumes from a stall of its own.
         self.judge_after = -inf
-        """The earliest time at which a peer may be declared failed."""
+        """The time until which no peer is declared failed, so that peers can answer this node's first heartbeats."""
         self.send_at = -inf
         self.sent_at = -inf
         self.number = 0
         self.sent: dict[int, float] = {}
-        """Send times of the most recent heartbeats, by number."""
+        """The time at which this node sent each of its recent heartbeats, by heartbeat sequence number."""
 
     def check(self, members: tuple[NodeId, ...], *, operational: bool) -> None:
         """Assert the failure detector's invariants, which must hold after every packet or timer."""
@@ -157,13 +159,15 @@ class Detector:
         self.voting = voting
 
     def link(self, nodeid: NodeId, now: float) -> Link:
-        """Return the measurements of the network path from node `nodeid`, creating an empty record if there is none."""
+        """Return the statistics of the link from node `nodeid` to this node, creating them on first use."""
         if nodeid not in self.links:
             self.links[nodeid] = Link(now)
         return self.links[nodeid]
 
     def recent_marks(self, nodeid: NodeId, now: float) -> list[tuple[float, bool]]:
-        """Return the recent stalls for which a node was blamed."""
+        """Return the recent ring stalls attributed to node `nodeid`, as (time, whether it was completely
+        unresponsive).
+        """
         return [mark for mark in self.marks.get(nodeid, ()) if now - mark[0] <= self.timing.memory_s]
 
     def is_majority(self, nodes: Collection[NodeId]) -> bool:
@@ -193,7 +197,7 @@ class Detector:
         self.watchdog_nodes = frozenset(nodes)
 
     def wake(self, now: float) -> None:
-        """Schedule the detector to run immediately, unless it is already active."""
+        """Make the failure detector's timer fire now, unless the detector is already sending heartbeats."""
         if not self.active:
             self.deadline = now
 

@@ -1,4 +1,4 @@
-"""The state of an idle ring's token while it is held or lent to a sender, with its invariants."""
+"""State for token lending: an idle ring's token stops rotating and is passed directly to a node that wants to send."""
 
 from collections.abc import Collection
 from math import inf
@@ -66,7 +66,9 @@ class Lending:
         self.rest_end = inf
         """The time by which the token, held while the ring is idle, must start rotating again."""
         self.lap_due = Lap.NONE
-        """Whether the token must rotate as soon as possible."""
+        """Whether the stopped token of an idle ring must rotate again now: no (NONE), once (ONE) or continuously
+        (BUSY).
+        """
         self.target = 0
         self.aru = 0
         self.aru_addr = 0
@@ -134,13 +136,11 @@ class Lending:
         self.senders.add(nodeid)
 
     def note_holder(self, nodeid: NodeId) -> None:
-        """Record the sender of the newest message as the token holder."""
+        """Assume that node `nodeid` now has the token, because it sent the newest message."""
         self.holder = nodeid
 
     def reconsider(self) -> None:
-        """If this node is holding the token, schedule a check of whether to keep it. Called after a configuration
-        reload.
-        """
+        """After a configuration reload, make this node decide again whether to keep holding an idle ring's token."""
         self.wanted = self.wanted or self.parked or self.holding
 
     def avoid(self, nodes: Collection[NodeId]) -> None:
