@@ -1,4 +1,4 @@
-"""totemd: a group membership daemon that forms a Totem ring, orders messages and answers quorum."""
+"""totemd: a corosync-compatible cluster daemon that provides membership, totally ordered messages and quorum."""
 
 from totemd import _moved
 

@@ -46,7 +46,7 @@ REMEMBERED_S: Final = 3600.0
 TAKEOVER_S: Final = 60.0
 
 CLOCK_SKEW_S: Final = 60.0
-"""The tolerated clock skew between nodes."""
+"""The margin for clock differences when timestamps of history events from different nodes are compared."""
 
 IDLE_S: Final = 30.0
 """The longest interval between two checks of the cluster's state, which applies while no events arrive."""
@@ -68,7 +68,7 @@ QUORUM: Final = ("quorum", 0)
 
 @record
 class Alert:
-    """An alert to be passed to the handlers."""
+    """A notification to the operator that cluster problems have begun or ended."""
 
     ident: str
     """The alert's id, which stays the same when the alert fires, resolves or is resent."""
@@ -102,7 +102,7 @@ class EndedProblem:
     # The next alert is resolved only after the problem has been gone for this long. A momentary problem, such as a
     # stall, is not reported again within this time.
     steady_s: float
-    """The hold-down time in seconds that suppresses repeated alerts if this problem recurs."""
+    """The hold-down time: how many seconds this problem must stay away before it no longer counts as flapping."""
     # Occurrences up to this time are not reported again.
     event_at: float = 0.0
     """The time of the last reported occurrence of a momentary problem, such as a daemon stall."""
@@ -126,7 +126,7 @@ class AlertPolicy:
         self._open: dict[str, OpenProblem] = {}
         self._past: dict[Key, EndedProblem] = {}
         self._due: dict[Key, float] = {}
-        """The time at which each new problem is due for an alert."""
+        """For each problem not reported yet, the time at which its alert fires if the problem persists."""
         self._monitors: tuple[NodeId, ...] = ()
         self._latest: list[tuple[float, Alert, NodeId | None]] = []
         """The recent alerts, each with its time and sending node, kept for resending if that node disappears."""
@@ -361,7 +361,7 @@ class AlertPolicy:
 
 
 def _time(what: Explanation) -> float:
-    """Return the time of the newest history event in a diagnosed problem's evidence."""
+    """Return the timestamp of the newest history event that shows the problem `what`."""
     return what.evidence[-1].time
 
 

@@ -303,7 +303,10 @@ class Connection:
 
 
 async def open_connection(path: str, name: str, backlog: Backlog, end: ServerInfo = TOTEMD) -> Connection:
-    """Connect and exchange hellos. Raises CannotConnect, ProtocolError, or Refused ("access")."""
+    """Connect to the server's Unix socket at `path`, and perform the protocol handshake.
+
+    Raises CannotConnect, ProtocolError, or Refused (code "access") if the user lacks permission.
+    """
     try:
         with anyio.fail_after(HELLO_TIMEOUT_S):
             stream = await open_stream(path, end.buffer_bytes)

@@ -170,7 +170,10 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
 def _odd_votes(
     document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBreaker, wait_for_all: bool
 ) -> TieBreaker:
-    """Return the auto_tie_breaker rule to use: NONE if the total of votes is odd and wait_for_all is not set."""
+    """Disable auto_tie_breaker if the nodes' votes add up to an odd number and wait_for_all is off.
+
+    Return TieBreaker.NONE in that case, and otherwise `tie_breaker` unchanged.
+    """
     # Half of an odd total is rounded down, so a minority partition could mistake a split for a tie and claim quorum.
     if tie_breaker is TieBreaker.NONE or wait_for_all or sum(node.quorum_votes for node in nodes) % 2 == 0:
         return tie_breaker

@@ -251,7 +251,7 @@ class Daemon:
         return seal_maker(settings, keys)
 
     def _renew_session(self) -> None:
-        """Switch to a new encryption session id at an administrator's request."""
+        """Start encrypting this node's packets with fresh keys, for `totemctl cluster renew-session`."""
         # A VM that was cloned or restored from a snapshot repeats its packet counters, which is unsafe within one
         # session.
         from totemd.daemon.net.encryption import new_session

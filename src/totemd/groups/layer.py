@@ -55,7 +55,7 @@ _RESTART: Final = encode_group_packet(0, 0, [group_header(b"void")])
 
 _SPARE_PACKETS: Final = 2
 _FLOW_CONTROL_OVERHEAD: Final = 24
-"""Bytes subtracted from a packet's payload size when flow control estimates how many packets a message needs."""
+"""The overhead per packet, in bytes, that flow control assumes when it estimates how many packets a message needs."""
 
 
 @dataclass(slots=True)
@@ -277,8 +277,9 @@ class Groups:
         return available >= size // self._per_packet + 1
 
     def _may_send(self) -> bool:
-        """Try to send the messages held back during synchronization, and return whether a new message may follow
-        them.
+        """Return whether a new message can be sent without overtaking those postponed during service synchronization.
+
+        During synchronization, the result is always True. Afterwards, this first tries to send the postponed messages.
         """
         if self._held and self._synchronized:
             self._release()

@@ -25,7 +25,7 @@ class Peer:
         self.turn = 0
         # That ping told the peer that this node's sequence numbers have started over.
         self.knows_start = False
-        """Whether the peer has answered a ping since this node started."""
+        """Whether the peer knows that this daemon has started or restarted, as shown by its reply to a ping."""
         self._highest = SEQUENCE_MAX
         """The highest sequence number seen from the peer, as a counter that keeps growing across 16-bit wraparounds
         and peer restarts.

@@ -141,7 +141,7 @@ class HistoryEntry:
 
 
 def entry_of(change: Change, outcome: str, reasons: Mapping[NodeId, str] = _NO_REASONS) -> HistoryEntry:
-    """Return the history entry for `change`."""
+    """Build the configuration history entry that records `change` and its outcome, such as "committed"."""
     text = change.text
     return HistoryEntry(*_heading(change), outcome, reasons, text)
 

@@ -39,7 +39,7 @@ SHUNNED_S: Final = 5.0
 # After this time, this node accepts the packets of the peer that had rejected it. It cannot wait for the peer's success
 # message, which is sent only once and may be lost.
 RULING_S: Final = 0.1
-"""How long this node waits for another rejection before it assumes that its retried handshake has succeeded."""
+"""Seconds to wait after retrying a rejected handshake. If the peer does not reject it again, success is assumed."""
 
 
 class Environment(Protocol):
@@ -368,7 +368,7 @@ def _is_answered(dealings: HandshakeState, response: Response, now: float) -> bo
 
 
 def _with_configuration(credentials: Credentials, other: Credentials) -> Credentials:
-    """Return `credentials` with the configuration version and digest of `other`."""
+    """Return a copy of `credentials` whose config_version and config_digest are taken from `other`."""
     return Credentials(
         credentials.cluster_id, credentials.uuid, credentials.nodeid, credentials.name,
         other.config_version, other.config_digest, credentials.features,

@@ -37,7 +37,8 @@ class Reason(StrEnum):
 
     @property
     def may_catch_up(self) -> bool:
-        """Whether a peer rejected for this reason may still exchange configuration updates with this node."""
+        """Whether the peer was rejected for having an older or newer configuration, which an update can fix."""
+        # Such a peer may still exchange configuration updates with this node.
         return self in (Reason.STALE, Reason.NEWER)
 
 

@@ -69,7 +69,7 @@ class LinkTrials:
         self._end()
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message. Raise BadPacket if it is invalid."""
+        """Handle a message that starts, reports on or ends the test of a new link. Raise BadPacket if it is invalid."""
         try:
             fields = msgpack.unpackb(message[SERVICE_HEADER_SIZE:], strict_map_key=False)
             self._act(Function(function), sender, fields)
@@ -103,7 +103,7 @@ class LinkTrials:
             self.on_change(None)
 
     def retry_pending(self) -> bool:
-        """Send the messages that could not be queued."""
+        """Retry multicasting the unsent link test messages. Return True if none remains."""
         while self._outbox and not self._host.sync_in_progress and self._host.multicast(self._outbox[0]):
             del self._outbox[0]
         return not self._outbox

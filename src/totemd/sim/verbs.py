@@ -153,7 +153,7 @@ def _plug_in(world: Cluster, host: Host, number: int) -> None:
 
 
 def links_seen(world: Cluster, host: Host) -> None:
-    """Make a daemon on knet check its interfaces."""
+    """Make a simulated daemon recheck which of its network interfaces are up, if it uses the knet transport."""
     life = world.knet_life(host.nodeid)
     if host.busy_until > world.now:
         world.at(host.free_at(world.now), links_seen, world, host)

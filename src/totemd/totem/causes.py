@@ -102,7 +102,7 @@ class Cause:
     """Values to insert into the human-readable description of the cause, such as a timeout or an address."""
 
     def __str__(self) -> str:
-        """Describe the cause for people."""
+        """Return a human-readable reason for the membership change."""
         return _TEMPLATES[self.kind].format(*self.details, nodes=", ".join(map(str, self.nodes)))
 
 
@@ -121,11 +121,11 @@ class Departure(Enum):
     QUARANTINED = "quarantined"
     """The node is running, but its links are lossy, slow or flapping, or drop certain packets."""
     NO_DAEMON = "no_daemon"
-    """The host reports that no daemon is listening."""
+    """The departed node's host is up, but reports by ICMP that the daemon's UDP port is closed."""
     UNRESPONSIVE = "unresponsive"
     """The host responds, but the daemon does not."""
     MACHINE_SILENT = "machine_silent"
-    """Neither the daemon nor the host responds, although the host did before."""
+    """The departed node's daemon does not respond, and its host has stopped answering pings."""
     SILENT = "silent"
     """The daemon does not respond, and the state of the host is unknown."""
 

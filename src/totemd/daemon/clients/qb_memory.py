@@ -80,7 +80,7 @@ def _operation(step: int) -> int:
 
 
 class SharedFile:
-    """A file that is shared with a client."""
+    """A libqb client's shared-memory file, which the daemon accesses with pread(2) and pwrite(2)."""
 
     __slots__ = ("descriptor",)
 

@@ -61,7 +61,7 @@ class KeyFile:
         self.write(key_ring if found is None else _rotated(found, key_ring))
 
     def use(self) -> None:
-        """Store the digest of the key file in use, which permits later key rotations to overwrite that file.
+        """Mark the current key file as safe to overwrite in a key rotation, by saving its SHA-256 digest.
 
         Raises MachineError.
         """

@@ -27,7 +27,10 @@ class Marks:
             self._versions[copy] = version
 
     def merge(self, versions: Iterable[tuple[bytes, int]]) -> None:
-        """Raise the newest known on-disk version of each replica to that in the given (replica id, version) pairs."""
+        """Record which versions the replicas have had on disk, given as (replica id, version) pairs.
+
+        Only the highest version is kept for each replica.
+        """
         for copy, version in versions:
             self.raise_to(copy, version)
 

@@ -35,9 +35,9 @@ reads.
 """
 
 CONFIRMED_MIN_S: Final = 0.005
-"""The shortest time, in seconds, for which the mount assumes after a commit that the cluster is still writable."""
+"""Minimum seconds for which the mount caches the result that the cluster accepts writes."""
 CONFIRMED_MAX_S: Final = 0.05
-"""The longest time, in seconds, for which the mount assumes after a commit that the cluster is still writable."""
+"""Maximum seconds for which the mount caches the result that the cluster accepts writes."""
 
 IDLE_MAX: Final = 32
 """Maximum number of idle connections kept for reuse."""

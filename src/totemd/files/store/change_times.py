@@ -18,7 +18,7 @@ class ChangeTimes:
         self._unrecorded_ns = unrecorded_ns
 
     def of(self, entry: Entry) -> int:
-        """Return the ctime of a current entry, in nanoseconds since the epoch."""
+        """Return the ctime of an existing file or directory, in nanoseconds since the epoch."""
         return self._by_ident.get(entry.ident, self._unrecorded_ns)
 
     def advance(self, changes: Stored, time_ns: int, unwritten: dict[int, int]) -> None:

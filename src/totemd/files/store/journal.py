@@ -39,7 +39,7 @@ GROWS_BYTES: Final = 1024 * 1024
 
 # A larger record extends the file only by its own size, so that little padding is written.
 SHORT_BYTES: Final = 64 * 1024
-"""The record size, in bytes, up to which a write that extends the journal file also preallocates extra space."""
+"""Maximum size of a small journal record. When a small record makes the file grow, extra space is preallocated."""
 
 PREALLOCATE_MIN_FREE_BYTES: Final = 1 << 30
 """The minimum free disk space at which the journal files are preallocated to their full size."""

@@ -1,4 +1,4 @@
-"""The store's socket server: accepts clients, identifies them, and dispatches their requests."""
+"""The Unix socket server of totemd-files: accepts clients, identifies their users, and dispatches their requests."""
 
 import os
 import socket

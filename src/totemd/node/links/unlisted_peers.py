@@ -1,5 +1,6 @@
-"""Reports dropped datagrams by source, such as those from another cluster. The first drop is logged at once, and
-later ones hourly with a count.
+"""Logging of received datagrams that this node drops, such as those from another cluster.
+
+For each source address, the first drop is logged at once. Later drops are summarized hourly.
 """
 
 from collections.abc import Callable
@@ -81,8 +82,8 @@ class UnlistedPeers:
         return found
 
     def _is_explained(self, source: str) -> bool:
-        """Return whether to suppress the warning about undecryptable packets from this address."""
-        # No warning is needed for a ring member, or for a node that has told this node why it is rejected.
+        """Return whether the address `source` belongs to a ring member or to a node that has rejected this node."""
+        # Undecryptable packets from such a node need no warning. A rejection already states its reason.
         return any(self._context.in_ring(nodeid) or self._is_rejected_by(nodeid) for nodeid in self._listed([source]))
 
     def _listed(self, sources: list[str]) -> tuple[NodeId, ...]:

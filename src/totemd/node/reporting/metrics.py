@@ -28,7 +28,7 @@ Value: TypeAlias = int | float | str | Mapping[str, int] | None
 
 
 class MetricInputs(Protocol):
-    """The parts of a node from which metrics are read."""
+    """Read-only access to the protocol layers (ring, groups and so on) whose counters are exported as metrics."""
 
     @property
     def context(self) -> NodeContext: ...

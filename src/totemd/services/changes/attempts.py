@@ -51,7 +51,10 @@ class Attempts:
         self.current = None
 
     def synchronized(self, *, spares: bool) -> None:
-        """Record whether all members support committing a configuration change when one member's disk has failed."""
+        """Set whether this ring may commit a configuration change that one member cannot write to disk.
+
+        `spares` is True if all members support that.
+        """
         self._tolerates_disk_failure = spares
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:

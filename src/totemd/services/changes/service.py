@@ -50,8 +50,9 @@ from totemd.wire.changes import (
 )
 
 TICK_S: Final = 0.5
+# The delay gives all members time to store the rejection.
 REPORT_REJECTION_AFTER_S: Final = 3.0
-"""How long the reply to a rejected configuration change waits for all members to store the rejection."""
+"""Maximum delay before a client is told that its configuration change was rejected."""
 
 GONE: Final = "this node is no longer in the nodelist"
 _TICK: Final = "tick"
@@ -176,9 +177,11 @@ class ReplicatedConfiguration:
         return record.active.version
 
     def _is_worth_adopting(self, record: Ledger, key_ring: bytes | None) -> bool:
-        """Return whether a downloaded configuration is useful although this node already has that version number."""
-        # Adopting forms a new ring, which is disruptive. It is worthwhile only if the cluster keys are new, the version
-        # is not active on this node, or only the other node knows that the version is safe from rollback.
+        """Return whether to adopt a peer's configuration that has the same version number as this node's.
+
+        It is adopted if it brings new cluster keys, is not active here yet, or is newly known to be safe from rollback.
+        """
+        # Adopting forms a new ring, which is disruptive, so it needs a reason.
         own = self._store.ledger
         if own.active.ident != self._store.in_force or (
             key_ring is not None and not self._environment.has_keys(key_ring)
@@ -282,7 +285,7 @@ class ReplicatedConfiguration:
         """Do nothing when synchronization is aborted, because the next one starts from scratch."""
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message. Raise BadPacket if it is invalid."""
+        """Handle a configuration replication message from node `sender`. Raise BadPacket if it is invalid."""
         decoded = decode_changes(function, message)
         if sender not in self._members:
             raise BadPacket(
@@ -342,7 +345,7 @@ class ReplicatedConfiguration:
         )
 
     def _may_follow(self, change: Change) -> bool:
-        """Return whether the members can start voting on a proposed configuration change now."""
+        """Return whether `change` is a valid successor to the committed configuration, and no other vote is running."""
         # Use only replicated state here, so that all members reach the same answer.
         ledger, in_doubt = self._store.ledger, self._synchronization.in_doubt
         if self._attempts.current is not None or change.base_version != ledger.current.version:
@@ -495,9 +498,8 @@ class ReplicatedConfiguration:
         return True
 
     def _finish_decided_proposals(self) -> None:
-        """After synchronization, answer the local clients whose configuration changes turn out to be decided
-        already.
-        """
+        """Reply to each waiting client whose configuration change already has an outcome in the history."""
+        # Called after service synchronization.
         for proposal in self._proposals.all():
             entry = self._store.history.outcome(proposal.change.ident)
             if entry is not None:

@@ -290,7 +290,7 @@ class Cpg:
     # messages in the total order
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message. Raise BadPacket if it is invalid."""
+        """Handle a cpg message that the ring has delivered, such as a join. Raise BadPacket if it is invalid."""
         handler = self._handlers.get(function)
         if handler is None:
             raise BadPacket("cpg unknown function", str(function))

@@ -73,7 +73,7 @@ from totemd.wire.votequorum import (
 )
 
 EV_TRACKING_FILE: Final = "ev_tracking"
-"""The state file of expected_votes_tracking."""
+"""The name of the file that keeps the expected votes across restarts, for quorum.expected_votes_tracking."""
 
 _EV_TRACKING: Final = Struct("=I")  # corosync's file has the host's byte order
 _WINDOW_TIMER: Final = "votequorum.window"
@@ -83,7 +83,7 @@ _EXPECTED: Final = "expected"
 
 
 def encode_ev_tracking(expected_votes: int) -> bytes:
-    """Return the content of the ev_tracking file."""
+    """Encode `expected_votes` for the ev_tracking file, which keeps the value across restarts."""
     return _EV_TRACKING.pack(min(expected_votes, U32_MAX))
 
 
@@ -139,7 +139,7 @@ class VoteQuorum:
         They are added to the configured expected votes.
         """
         self._expected_in_flight: tuple[NodeId, int] | None = None
-        """The change of expected votes that this node has multicast, as (own node id, votes); None once delivered."""
+        """This node's pending multicast that resets the expected votes, as (own node id, new value), or None."""
         self._quorum_changed = quorum_changed
         stored = host.load(EV_TRACKING_FILE)
         tracked_expected = None if stored is None else decode_ev_tracking(stored)
@@ -210,9 +210,9 @@ class VoteQuorum:
                 self._publish_quorum_loss()
 
     def _update_lease_state(self) -> bool:
-        """Recheck whether enough members have currently promised (leased) their votes to this node for quorum.
+        """Suspend quorum if too few members have renewed their votes in time, and resume it once enough have.
 
-        Return True if the answer has changed.
+        Return True if quorum was suspended or resumed.
         """
         granted, lapsed = self._granted, False
         if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):
@@ -244,13 +244,13 @@ class VoteQuorum:
 
     @property
     def electorate(self) -> Electorate:
-        """The current quorum state. It is inconsistent during synchronization."""
+        """The nodes' votes, the expected votes and the resulting quorum. They may disagree during synchronization."""
         return self._electorate
 
     # --- callers
 
     def start(self) -> None:
-        """Announce this node to the ring."""
+        """Multicast this node's votes and votequorum flags for the first time."""
         self.announce()
 
     def get_info(self, nodeid: NodeId = 0) -> NodeInfoReply:
@@ -396,7 +396,7 @@ class VoteQuorum:
 
     @property
     def _expected(self) -> int:
-        """The expected votes according to the configuration files of this node and the other members."""
+        """The configured expected votes, plus any votes of nodes or a quorum device that only other members list."""
         return self._expects(self._electorate)
 
     @property
@@ -576,10 +576,8 @@ class VoteQuorum:
             self.announce()
 
     def _expects_too_many(self) -> bool:
-        """Return whether the expected votes are too high after synchronization and need a reset to the configured
-        value.
-        """
-        # The cause is a temporary value that no longer applies.
+        """Return whether an outdated temporary value keeps the expected votes above the configured number."""
+        # Checked after synchronization. If so, they need a reset to the configured value.
         electorate = self._electorate
         if electorate.settings.expected_votes_tracking and electorate.own.expected_votes < self._announced_expected:
             return True
@@ -589,9 +587,9 @@ class VoteQuorum:
         return apply_reconfigure(electorate, stated).quorum < electorate.quorum
 
     def _members_may_disagree(self) -> bool:
-        """Return whether the members of a new ring may disagree on the expected votes."""
-        # They may if an operator changed the value in this node's partition, which stayed inquorate, and other nodes
-        # then joined. Nodes adopt expected votes only from quorate members, so the newcomers keep their own value. The
+        """Return whether nodes have joined this inquorate partition after an operator changed its expected votes."""
+        # The members may then disagree on the expected votes.
+        # Nodes adopt expected votes only from quorate members, so the newcomers keep their own value. The
         # caller resolves this by restoring the configured value.
         electorate = self._electorate
         if self._announced_quorate or self.forced.now is not None or electorate.passing:
@@ -726,7 +724,7 @@ class VoteQuorum:
             self._persist()
         if before.last_man_standing and not after.last_man_standing:
             self._host.cancel_timer(_WINDOW_TIMER)
-            self._host.log("warning", "last_man_standing needs nodes of one vote each; it is now disabled")
+            self._host.log("warning", "last_man_standing is now disabled: it requires one vote per node")
         if after.own.expected_votes != before.own.expected_votes:
             self._push(ExpectedVotesChanged(after.own.expected_votes))
         if not self._host.sync_in_progress and (self._update_lease_state() or after.quorate != before.quorate):

@@ -81,7 +81,7 @@ def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span],
 
 
 def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configured | None:
-    """Return the first ring that a daemon installed that is newer than the ring in `configured`; None if unknown."""
+    """Search one daemon's log for its first installation of a ring newer than `configured.ring`; None if unknown."""
     # None is returned if there is no newer ring, or if the daemon's recording began too late to show whether the daemon
     # skipped the ring in `configured`.
     before = [span.configured for span in story.spans if span.configured is not None]

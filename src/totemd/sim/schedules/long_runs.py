@@ -26,7 +26,7 @@ SEND_EVERY_S: Final = 0.4
 
 # The scale grows with the ring's timeouts, so without a limit a simulation could last hours.
 UNIT_MAX_S: Final = 10.0
-"""The upper limit, in seconds, of the time scale by which the durations of simulated faults are multiplied."""
+"""Maximum length, in seconds, of the base period of simulated faults. Fault durations are multiples of it."""
 
 _REPAIRS: Final = {
     "split": ("heal",),

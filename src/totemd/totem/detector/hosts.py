@@ -41,8 +41,9 @@ class Hosts:
         """For each node whose daemon is silent: when its host was last pinged, and how many pings have been sent."""
 
     def begin_ring(self, stayed: Collection[NodeId], now: float, *, survey: bool) -> None:
-        """Discard the ping results of other hosts when a new ring is installed. With `survey`, also schedule routine
-        pings.
+        """Reset the ping results for a newly installed ring.
+
+        If `survey` is true, also schedule pings that find out which members' hosts normally answer ICMP.
         """
         self._answers, self._asked = {}, {}
         self._surveyed.intersection_update(stayed)

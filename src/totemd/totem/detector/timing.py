@@ -10,9 +10,10 @@ REST_MAX_S: Final = 0.25
 INTERVAL_MAX_S: Final = 0.1
 # Every heartbeat reaches all nodes, even those in other rings, so large clusters must send less often.
 NODES_PER_INTERVAL_STEP: Final = 16
-"""The heartbeat interval grows by its base value for every this many nodes in the cluster."""
+"""The cluster size at which the heartbeat interval doubles. At twice this size it triples, and so on."""
+# It is added to the lease, so that the lease survives an outage as long as the failure timeout.
 RENEWAL_S: Final = 0.06
-"""Time added to a quorum lease so that it can still be renewed after an outage as long as the failure timeout."""
+"""Time allowed for renewing a quorum lease (the time-limited right to count a peer's vote)."""
 RENEWAL_PER_MEMBER_S: Final = 0.002
 """Time added to the duration of a quorum lease for each ring member, because renewal takes longer in a larger ring."""
 SAFE_LAPS_MARGIN_S: Final = 0.75
@@ -40,11 +41,11 @@ class Timing:
         self.late_s = self.rest_s + step_s + RENEWAL_PER_MEMBER_S * members / 2
         """Time without ring progress after which the failure detector starts sending heartbeats."""
         self.silent_s = max(2.5 * self.interval_s, timeout_s / 3)
-        """Time without an expected heartbeat after which the link from a peer is classified as silent."""
+        """The heartbeat timeout: a peer that sends no requested heartbeat for this long is considered unreachable."""
         # Another ring may use a longer heartbeat interval. With a failure timeout of 0.8 s or more, this ring already
         # uses the longest interval, so the slack is 0.
         self.outsider_slack_s = 2.5 * (INTERVAL_MAX_S - step_s) * crowding
-        """Extra time allowed for a heartbeat to arrive from a node in another ring."""
+        """Time added to the heartbeat timeout for nodes outside this ring, which may send heartbeats less often."""
         self.responsive_s = (self.silent_s + self.lease_s) / 2
         """A peer counts as responsive if it has acknowledged a packet that this node sent at most this long ago."""
         self.stall_s = timeout_s - self.rest_s
@@ -52,12 +53,11 @@ class Timing:
         # With a failure timeout of one second, the three rotations of a SAFE message must fit into the timeout. With a
         # long one, the ring tolerates nearly as much delay as corosync does.
         self.slow_lap_s = max(timeout_s - SAFE_LAPS_MARGIN_S, timeout_s / 4) + SLOW_PER_MEMBER_S * members
-        """The token rotation time above which a rotation is slow. A ring with repeated slow rotations counts as
-        stalled."""
+        """The longest acceptable token rotation time. A ring that repeatedly exceeds it is treated as stalled."""
         self.slow_link_s = 0.75 * self.slow_lap_s
-        """A link with a longer round trip than this is slow."""
+        """The highest round-trip time at which the failure detector still considers a link healthy."""
         self.memory_s = 15 * timeout_s
-        """Time for which a ring stall counts towards the eviction of the node that caused it."""
+        """How long the failure detector remembers that a node stalled the ring, when it decides whom to evict."""
 
 
 def failover_s(parameters: TotemParameters, timeout_s: float, members: int) -> float:

@@ -18,7 +18,7 @@ RING_SEQ_USUAL: Final = 1 << 48
 
 # Applies above RING_SEQ_USUAL. It keeps bad packets from exhausting the numbers: that would take 2**30 jumps.
 RING_SEQ_STRIDE: Final = 1 << 32
-"""Maximum increase of the ring sequence number that is accepted from a peer once the number is unusually high."""
+"""The limit on how far one packet from a peer can raise a ring sequence number that is above RING_SEQ_USUAL."""
 
 RING_SEQ_MAX: Final = 1 << 62
 """The upper limit of ring sequence numbers. It is far above any legitimate value, and guards against overflow."""
@@ -50,7 +50,9 @@ TRANSITIONS: Final = {
 
 
 class StoredRingSeq:
-    """The ring sequence number on disk, which is kept ahead of the numbers in use."""
+    """The ring sequence number saved on disk. It is set higher than needed, so that a new ring rarely waits for a
+    write.
+    """
 
     def __init__(self, stored: int, margin: int) -> None:
         self.margin = margin
@@ -69,13 +71,15 @@ class Recovery:
     def __init__(self) -> None:
         # From the complete commit token
         self.commit_seq = 0
-        """The token_seq with which this node forwarded the commit token after all members had filled it in."""
+        """The commit token's token_seq when this node forwarded it on its second rotation, used to detect
+        duplicates.
+        """
         self.timeouts: tuple[float, ...] = ()
         """The failure timeout of each member of the new ring; empty if that ring has no quorum lease."""
         self.withheld: tuple[NodeId, ...] = ()
-        """The new ring's members whose votes do not count yet, because an outside node may still be counting them."""
+        """The new ring's members whose votes do not count yet, because they are still promised to a node outside it."""
         self.largest_part: tuple[NodeId, ...] = ()
-        """The members of the new ring that come from the largest previous ring."""
+        """The largest group of the new ring's members that were together in the same previous ring."""
         self.deliver_from: frozenset[NodeId] = frozenset()
 
         # The old ring's messages
@@ -110,7 +114,7 @@ class Membership:
         rotation.
         """
         self.barred: frozenset[NodeId] = frozenset()
-        """Current members that are barred from any future ring with this node."""
+        """The members of the current ring that this node will exclude when it forms a new ring."""
         self.over: tuple[RingId, float] = NO_RING, 0.0
         """The previous ring's id, and the time until which delayed packets from that ring are ignored."""
         self.newcomers: dict[NodeId, Cause] = {}
@@ -128,13 +132,14 @@ class Membership:
         self.crashed: set[NodeId] = set()
         """Nodes whose crash notice (last will) has arrived since the last ring was installed."""
         self.discovery_until = 0.0
-        """A newly started node forms no single-node ring before this time, to let other nodes reply."""
+        """The time until which a newly started node waits for peers before it forms a ring on its own."""
         self.waiting = False
         """Whether this node's last join asked peers to delay the new ring until a departed node's quorum lease has
         expired.
         """
+        # A peer asks for that until a departed node's quorum lease has expired.
         self.waited_at = -inf
-        """When a peer's join last asked to delay the new ring until a departed node's quorum lease has expired."""
+        """The time of the last join message in which a peer asked to delay forming the new ring."""
         self.unilateral = False
         """Whether, in the current membership change, this node has declared nodes failed without the support of a
         majority.
@@ -166,7 +171,7 @@ class Membership:
         self.nodelist = b""
         """The encoded nodelist that this node advertises to peers by appending it to its join messages."""
         self.announced = 0
-        """The feature bits that this node's join messages announce on behalf of the layers above the ring."""
+        """A bit mask of optional features above the Totem layer, which this node advertises in its join messages."""
         # If peers heard this node, they would keep trying to form a ring with it.
         self.silent = False
         """Whether this node suppresses all its multicasts, to stay out of the ring while its MTU is too small."""
@@ -236,7 +241,7 @@ class Membership:
         return max(self.ring.seq, self.refused_ring_seq)
 
     def is_credible(self, ring_seq: int) -> bool:
-        """Return whether a ring sequence number received from a peer is plausible."""
+        """Return whether a peer's ring sequence number is low enough to be genuine rather than corrupt."""
         # Without this check, one packet with a huge number could use up all remaining ring numbers.
         return ring_seq < max(self.token_ring_seq, RING_SEQ_USUAL) + RING_SEQ_STRIDE
 

@@ -44,7 +44,7 @@ class Window:
         return True
 
     def contiguous_from(self, seq: int) -> int:
-        """Return the highest number up to which all messages after `seq` are present."""
+        """Return the sequence number just before the first missing message after `seq`."""
         items = self.items
         seq += 1
         while seq in items:
