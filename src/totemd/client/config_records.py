@@ -99,7 +99,7 @@ class HistoryEntry:
     reasons: tuple[NodeReason, ...]
     has_text: bool
     why: str = ""
-    """Why the configuration change was not applied, when the cause was something other than a node's objection."""
+    """The general reason why the configuration change failed. Individual nodes' objections are in `reasons`."""
 
 
 def decode_version(value: object) -> ConfigurationVersion:

@@ -161,8 +161,10 @@ def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[Lin
 
 
 def _reloadable_prefixes(old: Configuration, new: Configuration) -> tuple[str, ...]:
-    """Return the prefixes of the keys that normally need a restart, but that this particular reload can apply."""
-    # These are the keys of links that are added or removed and, with knet, the encryption settings.
+    """Return the cmap key prefixes of links that this reload adds or removes, and of knet's encryption settings.
+
+    Such keys normally need a restart, but this reload can apply them.
+    """
     numbers = {number for number, _ in old.local.links} ^ {number for number, _ in new.local.links}
     protection = KNET_PROTECTION if old.transport.knet is not None and new.transport.knet is not None else ()
     return (*protection, *(f"totem.interface.{number}." for number in sorted(numbers)))

@@ -104,6 +104,6 @@ class LinkMonitor:
         self.next_deadline = deadline
 
     def heard(self, link: Link) -> None:
-        """Bring the monitor's next wake-up forward if a received datagram has made the timer of `link` due sooner."""
+        """Update `next_deadline` after a datagram has arrived on `link`, whose timer may now be due earlier."""
         if link.next_at < self.next_deadline:
             self.next_deadline = link.next_at

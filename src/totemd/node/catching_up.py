@@ -24,7 +24,7 @@ _TIMER: Final = "catching up"
 
 
 class ManagedNode(Protocol):
-    """The parts of a node that are needed to fetch a newer configuration from a member."""
+    """The attributes of `Node` that this module uses to download a newer configuration from another node."""
 
     @property
     def context(self) -> NodeContext: ...

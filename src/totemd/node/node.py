@@ -587,7 +587,7 @@ class Node:
         self._reloads.read(configuration)
 
     def key_found(self, settings: KnetSettings, now: float) -> None:
-        """Apply the knet encryption settings that were reread from disk because other nodes use an unknown key."""
+        """Handle knet encryption settings that were reread from disk after packets failed to decrypt."""
         self.context.now = now
         datagrams = self.envelope.key_found(settings, now)
         if datagrams:
@@ -720,8 +720,8 @@ class Node:
     def use_nodelist(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
         """Restrict ring membership to the nodes listed in `configuration`.
 
-        With `at_once`, packets from removed members are dropped immediately. Otherwise they are accepted until the next
-        ring forms.
+        Packets from a current member that is no longer listed are still accepted until the next ring forms, unless
+        `at_once` is true.
         """
         self.nodelists.apply(configuration, before, at_once=at_once)
 
@@ -898,7 +898,7 @@ class Node:
             self.reporter.link_changed(link, links)
 
     def _activate(self, configuration: Configuration) -> None:
-        """Pass a reloaded and validated configuration to all parts of the node."""
+        """Apply a validated configuration's nodelist, Totem timeouts, client access rules and quorum settings."""
         self.context.configuration = configuration
         self.nodelists.configured(configuration)
         self._use_timing(configuration.totem)

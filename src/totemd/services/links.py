@@ -74,7 +74,7 @@ class NoNetwork:
 
 
 class Ring(Protocol):
-    """The addresses and ring membership from which the link status of the udp and udpu transports is derived."""
+    """A read-only view of a node's ring (members, addresses, MTU), used to report link status for udp and udpu."""
 
     @property
     def nodeid(self) -> NodeId:

@@ -68,7 +68,7 @@ _PLAIN: Final = Plain()
 
 
 class Transport(Protocol):
-    """The simulated network, as a daemon uses it."""
+    """The interface through which a simulated daemon sends packets and probes other hosts."""
 
     def transmit(self, host: Host, target: NodeId, data: bytes, *, unicast: bool) -> None:
         """Send a packet from `host` to node `target`."""
@@ -80,12 +80,12 @@ class Transport(Protocol):
         """Probe whether the host of node `target` is up, and pass any reply to `asker`."""
 
     def drops_leave(self, host: Host, target: NodeId) -> bool:
-        """Return whether the next packet from `host` to `target` is a leave message that must be dropped."""
+        """Return whether to drop the next packet from `host` to `target`, to simulate a lost leave message."""
 
 
 @dataclass(frozen=True)
 class Environment:
-    """The parts of the simulated cluster that a daemon uses or reports to."""
+    """The dependencies of a simulated daemon, such as its network, its configuration files and its test client."""
 
     transport: Transport
     files: ConfigFiles

@@ -174,7 +174,7 @@ def constant_votes(schedule: Schedule) -> tuple[int, ...]:
 
 
 def quorum_gives_up(schedule: Schedule) -> str:
-    """Return the quorum options and vote changes in a simulation's schedule that make a split brain possible."""
+    """Return the reasons why split brain is allowed in this simulation, such as "two_node"; "" if it is not."""
     # - `two_node` makes one vote enough, so both halves of a partition are quorate.
     # - `last_man_standing` and `allow_downscale` lower the expected votes of the remaining nodes, which the departed
     #   nodes do not learn.

@@ -27,7 +27,7 @@ Random: TypeAlias = Callable[[], float]
 
 # That happens when the token of an idle ring is lent directly to a node that wants to send.
 LOAN_RETRANSMITS: Final = 10
-"""The factor by which the token retransmit timeout is divided when the token is sent out of ring order."""
+"""A token sent out of ring order is retransmitted after at most `token_retransmit` divided by this number."""
 LOAN_ANSWER_S: Final = 0.05
 """Maximum wait for evidence that a token lent to another node has arrived, before it is retransmitted."""
 

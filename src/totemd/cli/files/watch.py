@@ -23,7 +23,7 @@ DEBOUNCE_S: Final = 0.5
 DELAY_FACTOR: Final = 10
 # The actual time is DELAY_FACTOR times --debounce, if that is longer.
 DELAY_MIN_S: Final = 1.0
-"""The minimum time that `totemctl files watch` waits for a burst of changes to end before it runs --exec anyway."""
+"""The time after which `totemctl files watch` runs its --exec command even though files keep changing."""
 
 # Linux guarantees only 128 KiB for the arguments and the environment together.
 ARGUMENT_BYTES_MAX: Final = 64 * 1024

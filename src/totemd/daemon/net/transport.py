@@ -131,7 +131,7 @@ class Transport:
                 self._epoll.register(descriptor, select.EPOLLIN)
 
     def wake_for_messages(self, wake: bool) -> bool:
-        """Set whether incoming multicasts wake the event loop, and return whether this transport supports that."""
+        """Turn polling of the multicast socket on or off. Return False, changing nothing, if tokens share it."""
         # Tokens must always wake the loop, so nothing can change if multicasts share their socket.
         if self.token_descriptor < 0:
             return False

@@ -64,7 +64,10 @@ class Announce:
 
 @record
 class Store:
-    """Write `changes` to disk atomically, then call `Replica.stored` with their version."""
+    """A request to write file system `changes` to disk atomically.
+
+    Call `Replica.stored` with the resulting file system version once they are written.
+    """
 
     changes: Stored
     # The journal records the operation instead of its changes, because the operation is smaller.

@@ -73,7 +73,7 @@ class Hello:
     """Whether the operator has declared the absent replicas lost and wants to continue without them."""
     features: int = 0
     marks: tuple[tuple[bytes, int], ...] = ()
-    """High-water marks: the newest version that each replica is known to have had on disk."""
+    """Pairs of a replica's id and the newest file system version that the sender knows it has written to disk."""
 
 
 @record
@@ -161,7 +161,7 @@ class CaughtUp:
 
 @record
 class RoundRequest:
-    """A request that all replicas compare their state again, for example after a change of quorum."""
+    """A message that asks the replicas to determine again which of them is newest, as after a change of quorum."""
 
 
 SEVERITIES: Final = "error", "warning", "notice", "info"

@@ -51,7 +51,9 @@ class Peer:
         self.slow = False
         """Whether this replica has been declared slow, so that writes are acknowledged without waiting for it."""
         self.lags = False
-        """Whether this replica's disk has made no progress on pending writes between its last two acknowledgements."""
+        """Whether this replica's disk seems stuck: it has unsaved writes, and saved none between its last two
+        progress messages.
+        """
         self.applied = 0
         self.stored = 0
 
@@ -69,7 +71,7 @@ class Decision:
     """The members of the process group that take part in replication."""
     epoch: int
     source: Member
-    """The member that sends its state to replicas that need to catch up."""
+    """The up-to-date replica from which outdated replicas copy the file system."""
     synced: frozenset[Member]
     copies: frozenset[bytes]
     founded: Mapping[bytes, VotingReplica] | None = None
@@ -139,9 +141,7 @@ def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replic
 
 
 def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, VotingReplica]:
-    """Return the node id and name of each given member's replica, by replica id, up to the maximum number of
-    replicas.
-    """
+    """Return a map from replica id to node id and node name, for the first REPLICAS_MAX of `members`."""
     return {hellos[one].copy: VotingReplica(one[0], hellos[one].name) for one in islice(members, REPLICAS_MAX)}
 
 

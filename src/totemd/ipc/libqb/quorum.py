@@ -58,7 +58,7 @@ class QuorumFront:
         self._quorum.track_stop(self)
 
     def push(self, event: object) -> None:
-        """Queue a quorum or membership event."""
+        """Send a quorum change to the libquorum client. Membership changes are sent only with QUORUM_MODEL_V1."""
         if type(event) is QuorumNotification:
             self._send(notification(event) if self._model == MODEL_NOTIFICATION else quorum(event))
         elif type(event) is MembershipChanged and self._model == MODEL_MEMBERSHIP:

@@ -57,6 +57,6 @@ class KnetNetwork:
 
 
 def _scoped(address: str) -> str:
-    """Format an address as corosync's tools print it in the link status."""
+    """Append "%2" to an IPv6 address that has no scope id, to match the link status printed by corosync's tools."""
     # Those tools show IPv6 addresses with the suffix "%2", whatever the interface.
     return f"{address}%2" if ":" in address and "%" not in address else address

@@ -39,7 +39,7 @@ CHECK_INTERVAL_S: Final = 5.0
 """Interval at which a node checks for new and resolved status warnings, to record them in the cluster history."""
 # Each member then sees what the previous one recorded in the cluster history, and does not record it again.
 TURN_S: Final = 0.25
-"""The offset in seconds by which the members stagger their periodic checks for status warnings."""
+"""The delay between one member's periodic check for status warnings and the next member's, in seconds."""
 
 WARNINGS_MAX: Final = 1000
 """Maximum number of other nodes' active warnings that are remembered to avoid duplicate history events."""
@@ -291,7 +291,11 @@ class Reporter:
         self._note("stalled", EventKind.STALLED, text, (me,), details)
 
     def disk(self, how: str, problem: str | None) -> None:
-        """Record the start or end of a disk problem. `how` names the check that detected it."""
+        """Record in the cluster history when this node's disk becomes unwritable, or writable again.
+
+        `how` names one disk check, and `problem` is its error text, or None if it passed. The disk counts as writable
+        while no check fails.
+        """
         before = bool(self._disk)
         if problem is None:
             self._disk.pop(how, None)
@@ -350,9 +354,8 @@ class Reporter:
 def history_warnings(
     context: NodeContext, status_warnings: Iterable[RingWarning], envelope: Envelope, mtu_exclusion: MtuExclusion
 ) -> Iterator[RingWarning]:
-    """Yield the warnings to record in the cluster history."""
-    # These are the status warnings, and any reasons why this node is kept out of the ring. "Link down" warnings are
-    # omitted, because links have their own events.
+    """Yield this node's status warnings except "link down", followed by any reasons why it cannot join the ring."""
+    # Links have their own events in the cluster history.
     yield from (warning for warning in status_warnings if warning.kind != LINK_DOWN)
     me = context.nodeid
     for nodeid, verdict in sorted(envelope.refusals.items()):
@@ -366,6 +369,6 @@ def history_warnings(
 
 
 def _key(kind: str, nodes: tuple[NodeId, ...], text: str) -> object:
-    """Return the key that identifies a status warning, for detecting duplicates."""
+    """Return a dictionary key for a warning, so that two reports of the same problem compare equal."""
     # Each reporting node words a warning differently, so the text is used only if there are no nodes to go by.
     return (kind, tuple(sorted(nodes))) if nodes else (kind, text)

@@ -1,7 +1,6 @@
-"""Chooses a new ring's configuration version from those that its members announce (protocol/, chapter "Replicated
-configuration").
+"""Chooses the configuration version that a new ring will use (protocol/, chapter "Replicated configuration").
 
-All members reach the same conclusion, because they evaluate the same messages.
+Each member multicasts which version it has. All members evaluate the same messages, and so make the same choice.
 """
 
 from totemd.ids import NodeId
@@ -11,8 +10,7 @@ from totemd.wire.changes import FLAG_CONFIRMED, FLAG_FIRM, FLAG_REVERTED, FLAG_U
 
 @record
 class Conclusion:
-    """The result of comparing the members' states during synchronization: the configuration version that all will use,
-    and any change that remains undecided."""
+    """The configuration version chosen for a new ring, and any interrupted change that the ring must still decide."""
 
     version: int
     ident: bytes
@@ -32,13 +30,17 @@ class Conclusion:
     conflict: bool
     """Whether members have different configurations with the same version number."""
     spares: bool
-    """Whether all members support committing a change without a member that cannot write it to disk."""
+    """Whether a configuration change may be committed although a member fails to write it to disk.
+
+    This is true only if every member's software supports it.
+    """
 
 
 def conclude(states: dict[NodeId, State]) -> Conclusion:
     """Choose the configuration version for a new ring: the highest that any member has committed.
 
-    `states` holds each member's announcement. The result also names any proposed change that is still undecided.
+    `states` holds the message in which each member reported its version. The result also names any proposed change that
+    is still undecided.
     """
     latest = max(state.version for state in states.values())
     of_latest = {nodeid: state for nodeid, state in states.items() if state.version == latest}

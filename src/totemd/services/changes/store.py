@@ -56,7 +56,7 @@ class ChangeStore:
             self.history.add(entry_of(ledger.current, "committed"))
         self.in_force = ledger.active.ident
         self._on_disk = [ledger]
-        """The configuration state that is known to be on disk, followed by the newer states still being written."""
+        """The values of `ledger` that the disk may hold: the last one written, then those still being written."""
         self.gone = False
         """Whether this node has been removed from the cluster."""
         self._host = host
@@ -64,7 +64,7 @@ class ChangeStore:
         self._write_ids = count(1)
         self._storing: dict[bytes, Callable[[str | None], None]] = {}
         self._write_error = ""
-        """The last error from writing the configuration state, while that write is being retried; otherwise ""."""
+        """The latest error from saving the replicated configuration to disk; "" once a retry has succeeded."""
         self._parsed: dict[bytes, Configuration] = {ledger.active.ident: configuration}
         self._parse_callbacks: dict[bytes, list[Callable[[ParseResult], None]]] = {}
 
@@ -114,7 +114,10 @@ class ChangeStore:
     # Persistence
 
     def store(self, name: str, data: bytes, done: Callable[[str | None], None] | None = None) -> None:
-        """Write a state file and pass the result to the callback `done`. With no callback, retry until it succeeds."""
+        """Write `data` to the file `name` in the state directory, then call `done` with None or the error.
+
+        Without `done`, a failed write is retried until it succeeds.
+        """
         ticket = next(self._write_ids).to_bytes(8, "big")
         self._storing[ticket] = self._retry_on_error if done is None else done
         self._environment.store(name, data, ticket)
@@ -133,7 +136,7 @@ class ChangeStore:
         self.store_history()
 
     def store_history(self) -> None:
-        """Write the history file."""
+        """Save the list of past configuration changes and their outcomes to disk."""
         self.store(HISTORY_FILE, encode_entries(self.history.entries))
 
     def _retry_on_error(self, error: str | None) -> None:
@@ -182,7 +185,7 @@ class ChangeStore:
 
     @property
     def accepted(self) -> Accepted | None:
-        """This node's latest vote on a proposed configuration change, counting only votes already on disk."""
+        """This node's latest two-phase commit vote on a configuration change that has been saved to disk."""
         # A vote that is still being written is ignored: its write may fail, and no other node has been told of it.
         known = self._on_disk[0]
         return known.accepted if known.current.ident == self.ledger.current.ident else None
@@ -209,7 +212,10 @@ class ChangeStore:
         self._prune_parsed()
 
     def refuse(self, change: Change, why: str, reasons: Mapping[NodeId, str]) -> HistoryEntry:
-        """Record that `change` was rejected, and return its history entry."""
+        """Add a failed configuration change to the history, and return the new entry.
+
+        The outcome is "rejected" if `reasons` holds any node's objection, and "aborted" otherwise.
+        """
         kept = dict(sorted(reasons.items())[:REASONS_KEPT_MAX])
         short = {nodeid: clipped(reason, REASON_KEPT_MAX) for nodeid, reason in kept.items()}
         entry = entry_of(change, "rejected" if reasons else "aborted", short)
@@ -257,9 +263,10 @@ class ChangeStore:
         self.enforce(None)
 
     def enforce(self, key_ring: bytes | None) -> None:
-        """Apply the current configuration version and its keys to the running node, and update the node's files.
+        """Make the node run with the active configuration version, and write that version to corosync.conf.
 
-        The configuration must have been parsed first. Nothing happens if it is already applied.
+        `key_ring`, if given, holds new encryption keys to use and save. The configuration must have been parsed first.
+        Nothing happens if it is already applied and there are no new keys.
         """
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:

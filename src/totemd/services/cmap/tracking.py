@@ -60,7 +60,10 @@ class Trackers:
         return bool(self._trackers)
 
     def add(self, listener: Listener, key: str, kinds: TrackKind, prefix: bool) -> int:
-        """Add a tracker and return its handle. ServiceError: NO_RESOURCES (too many), INVALID_PARAM (unknown kind)."""
+        """Subscribe a client to cmap changes, and return the subscription's handle.
+
+        Raise ServiceError with NO_RESOURCES if there are too many subscriptions, or INVALID_PARAM for invalid `kinds`.
+        """
         if int(kinds) & ~int(ALL_KINDS):
             raise ServiceError(
                 Code.INVALID_PARAM,
@@ -75,16 +78,16 @@ class Trackers:
         return handle
 
     def remove(self, handle: int) -> None:
-        """Remove a tracker. ServiceError: NOT_EXIST."""
+        """Cancel a subscription to cmap changes. Raise ServiceError (NOT_EXIST) if the handle is unknown."""
         if self._trackers.pop(handle, None) is None:
             raise ServiceError(Code.NOT_EXIST, f"no cmap tracker has the handle {handle}")
 
     def handles_of(self, listener: Listener) -> list[int]:
-        """Return the handles of the listener's trackers."""
+        """Return the handles of one client's subscriptions to cmap changes."""
         return [handle for handle, tracker in self._trackers.items() if tracker.listener is listener]
 
     def forget(self, listener: Listener) -> None:
-        """Remove all trackers of the listener."""
+        """Cancel all of one client's subscriptions to cmap changes."""
         for handle in self.handles_of(listener):
             del self._trackers[handle]
 
@@ -93,7 +96,7 @@ class Trackers:
         return any(tracker.meets(prefix) for tracker in self._trackers.values())
 
     def tell(self, change: CmapChanged) -> None:
-        """Push the change to all matching trackers."""
+        """Send a cmap change event to every client that tracks this key and this kind of change."""
         for tracker in list(self._trackers.values()):
             if tracker.wants(change):
                 tracker.listener.push(change)

@@ -182,9 +182,10 @@ def _wins_tie(electorate: Electorate, count: Tally) -> bool:
 
 
 def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
-    """Return whether a partition that won a tie may keep its quorum while auto_tie_breaker is suspended."""
-    # The option is suspended while the nodes' configurations differ. A quorate partition keeps quorum if it has at
-    # least half of the expected votes and has lost no member.
+    """Return whether this partition stays quorate while differing node configurations disable auto_tie_breaker.
+
+    It does if it has at least half of the expected votes and has lost no member.
+    """
     if not (electorate.quorate and electorate.unsure_of_ties) or 2 * count.votes < electorate.own.expected_votes:
         return False
     return {voter.nodeid for voter in electorate.present()}.issuperset(electorate.last_quorate)

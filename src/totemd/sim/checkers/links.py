@@ -96,7 +96,10 @@ def _members_at(story: IncarnationLog, time: float) -> tuple[NodeId, ...]:
 
 
 def _share(story: IncarnationLog, begin: float, end: float) -> float:
-    """Return the fraction of the time from `begin` to `end` in which a daemon's ring delivered messages promptly."""
+    """Return the fraction of the time from `begin` to `end` in which a daemon's ring was usable.
+
+    Usable means that the ring was synchronized, and no message of this daemon had been undelivered for over SLOW_S.
+    """
     ready = [
         (event.time, end if span.transition is None else span.transition.time)
         for span in story.spans
@@ -127,7 +130,7 @@ def links_carry(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that two nodes are never split into different rings while both have a working link to every node."""
+    """Check that the nodes that can reach every running node stay in one ring, whichever other links are cut."""
     for event, before, connectivity in _rings(chronicle):
         whole = {
             nodeid
@@ -198,7 +201,7 @@ class _Connectivity:
         self._changed_at = event.time
 
     def connect(self, nodes: Collection[NodeId], time: float) -> bool:
-        """Return whether every pair of `nodes` has had a working link for so long that no ring change is justified."""
+        """Return whether every pair of `nodes` has been connected throughout the PAST_S seconds before `time`."""
         return all(time - self._since(pair, time) > PAST_S for pair in combinations(sorted(nodes), 2))
 
     def _since(self, pair: tuple[NodeId, NodeId], time: float) -> float:

@@ -41,7 +41,7 @@ class Lease:
         self.withheld: set[NodeId] = set()
         """Members whose votes do not count yet, because a node outside the ring may still be counting those votes."""
         self.forfeited = False
-        """Whether this node has given up its claim to quorum, so that no member's vote counts until the next ring."""
+        """Whether this node must stay inquorate until the next ring is installed, whichever votes it receives."""
         self._ring_seq = 0
         self._held: dict[NodeId, float] = {}
         # Quorum leases that the member granted before that ring are ignored, because it may have cancelled them while
@@ -94,7 +94,7 @@ class Lease:
         self._passed_at = now
 
     def _record_token(self) -> None:
-        """Update the quorum leases' expiry times to reflect the last token visit."""
+        """Extend the quorum leases that this node has granted and received, as each token rotation renews them."""
         # This is done on demand rather than at each visit, to keep token handling fast.
         self._record_promises()
         if self._token_ring_seq == self._ring_seq:
@@ -221,7 +221,10 @@ class Lease:
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
 
     def renounce(self, grantor: NodeId) -> None:
-        """Stop counting member `grantor`'s vote until the next ring. Call this before notifying that member."""
+        """Stop counting member `grantor`'s vote until the next ring.
+
+        Call this before telling `grantor` that it is free to use its vote in another ring.
+        """
         self._together_since.pop(grantor, None)
         self._held.pop(grantor, None)
 

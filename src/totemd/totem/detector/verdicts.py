@@ -26,7 +26,7 @@ from totemd.wire.heartbeat import Condition
 STALLS_BEFORE_EVICTION: Final = 3
 """Number of times a running node must be found to stall the ring before it is evicted."""
 MEASURE_TIMEOUTS: Final = 5
-"""Duration of the link measurements that follow a ring stall, as a multiple of the failure timeout."""
+"""How long a node keeps testing its links to the other members after a ring stall, in failure timeouts."""
 POSTPONE_LEASES: Final = 3
 """Extra time that the failure detector gets to resolve a ring stall before Totem's own timeouts take over.
 
@@ -104,7 +104,7 @@ def give_up(core: Core, cause: Cause) -> None:
 def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float:
     """Return the time at which unresponsive node `nodeid` will be declared down.
 
-    Return inf unless all peers in `witnesses` confirm that they do not hear it either.
+    All peers in `witnesses` must also report the node as unresponsive. Until they do, the result is inf.
     """
     detector, timing = core.detector, core.detector.timing
     reports = [evidence.report_of(core, witness, nodeid) for witness in witnesses if witness != nodeid]
@@ -198,9 +198,10 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
 
 
 def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
-    """Stop passing the token out of ring order to members that do not answer this node.
+    """Stop lending the token (sending it out of ring order) to unresponsive members.
 
-    If the token was already passed to such a member and is lost, start forming a new ring and return True.
+    If such a member has borrowed the token and the ring has stalled for the failure timeout, start forming a new ring
+    and return True.
     """
     answering, lending = evidence.responsive(core, peers), core.lending
     cut_off = [nodeid for nodeid in peers if nodeid not in answering]
@@ -229,8 +230,8 @@ def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
 
 
 def postpones(core: Core) -> bool:
-    """Return whether to postpone Totem's token and consensus timeouts while the failure detector handles a ring
-    stall.
+    """Return whether Totem's token and consensus timeouts must wait, because the failure detector needs more time to
+    find the node that stalls the ring.
     """
     detector = core.detector
     if not detector.enabled:

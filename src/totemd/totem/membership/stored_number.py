@@ -9,7 +9,7 @@ from totemd.totem.effects import PersistRingSeq
 
 
 def stored_at_start(stored: int, margin: int = RING_SEQ_MARGIN) -> int:
-    """Return the ring sequence number that a starting daemon writes to disk, to reserve a range above `stored`."""
+    """Return the highest ring sequence number to reserve at startup. `stored` is the number found on disk."""
     # The range is twice the usual reserve (`margin`), because peers that restart too may begin one reserve higher.
     return _ahead(stored, 2 * margin)
 
@@ -27,8 +27,10 @@ def look_ahead(core: Core) -> None:
 
 
 def claim(core: Core, seq: int) -> None:
-    """Make sure that a ring number of at least `seq` is on disk before any later packet is sent. Usually it already
-    is."""
+    """Ensure that the ring sequence number on disk is at least `seq`.
+
+    If that needs a write, which is rare, outgoing packets wait until the write is complete.
+    """
     membership, stored = core.membership, core.membership.stored
     if seq > stored.durable:
         asked = stored.requested
