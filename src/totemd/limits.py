@@ -84,8 +84,9 @@ CLIENT_BACKLOG_BYTES_MAX = 32 * 1024 * 1024
 why.
 """
 
+# Far longer than any pause of a working client.
 CLIENT_SILENCE_MAX_S = 30.0
-"""Time without reading after which a client counts as stalled: far longer than any pause of a working client."""
+"""Seconds for which a client with too much queued output may read nothing before the daemon disconnects it."""
 
 # A last resort: clients that merely send faster than they read are throttled long before.
 CLIENTS_BACKLOG_BYTES_MAX = 1024 * 1024 * 1024

@@ -259,7 +259,7 @@ def _state_dir(options: argparse.Namespace, configuration: Configuration | None)
 
 
 def _committed(state_dir: Path) -> "Change | None":
-    """Return the last committed version of a managed cluster's configuration on this host, if any."""
+    """Read the last committed version of the replicated corosync.conf from `state_dir`; None if there is none."""
     # Check for the file first, so that unmanaged nodes do not import the modules that parse it.
     if not (state_dir / "changes" / "committed").exists():
         return None

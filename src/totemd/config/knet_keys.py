@@ -4,7 +4,7 @@ from totemd.config.model import CmapEntry, CmapType, KnetSettings
 
 
 def knet_keys(knet: KnetSettings) -> dict[str, CmapEntry]:
-    """Return the runtime.config keys for knet's settings."""
+    """Return the cmap entries under runtime.config.totem that show knet's MTU, ping and compression settings."""
     first = knet.links[0]
     numbers = {
         "knet_compression_threshold": knet.compression_threshold,

@@ -6,7 +6,7 @@ from typing import Final
 import trio
 
 QUIET_S: Final = 10.0
-"""Minimum interval between log lines about stalls."""
+"""Minimum number of seconds between two log lines that report a stalled event loop."""
 
 SAMPLE_INTERVAL_S: Final = 2.0
 """Interval for sampling how long the daemon has waited for CPU, memory and disk."""

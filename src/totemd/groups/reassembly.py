@@ -73,7 +73,7 @@ class Reassembly:
 
     @property
     def transitional(self) -> bool:
-        """Whether the transitional reassembly buffers, which serve during service synchronization, are in use."""
+        """Whether incoming fragments go to the separate set of buffers that is used during service synchronization."""
         return self.current is self._transitional
 
     def switch(self, *, transitional: bool) -> None:

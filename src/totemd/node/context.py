@@ -1,4 +1,4 @@
-"""The state that all parts of a node share, such as its configuration, clock and membership."""
+"""`NodeContext`, which gives the daemon's protocol code the current configuration, time and ring membership."""
 # This module must not refer to those parts, so that each of them can import it.
 
 from collections.abc import Callable

@@ -124,7 +124,7 @@ class KeyRing:
         return _bounded(key, accepted, _without(self.retired, key))
 
     def for_newcomer(self) -> "KeyRing":
-        """Return only the sending key, so that a new member cannot decrypt traffic recorded under earlier keys."""
+        """Return the keys to give to a joining node: only the current one, so that it cannot decrypt older traffic."""
         return KeyRing(self.sending)
 
     def settled(self) -> "KeyRing":

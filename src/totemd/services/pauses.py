@@ -18,7 +18,7 @@ GRANT_POLL_S: Final = 0.02
 # Their agreement lets the node keep quorum during the pause. After the last check, the client that announced the pause
 # gets its reply even without that agreement.
 GRANT_POLLS_MAX: Final = 150
-"""How many times a node checks whether the other members have agreed to wait for its planned pause."""
+"""Maximum number of times that a node polls for the other members' agreement to its `totemctl pause`."""
 
 PAUSE_FUNCTION: Final = 2
 _SECONDS: Final = Struct("<H")
@@ -77,7 +77,7 @@ class Pauses:
         self._callers.append(done)
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """Handle a member's pause announcement."""
+        """Handle a member's warning that its host is about to stall: do not declare it failed for the time it gives."""
         if len(message) < SERVICE_HEADER_SIZE + _SECONDS.size:
             raise BadPacket("pause truncated", f"{len(message)} bytes")
         (seconds,) = _SECONDS.unpack_from(message, SERVICE_HEADER_SIZE)

@@ -35,7 +35,7 @@ from totemd.totem.core import RING_SEQ_MARGIN, State
 # Each simulation picks one. With a small value, the reserve runs out and new rings must wait for a disk write, which is
 # rare with the production value.
 MARGINS: Final = 0, 8, RING_SEQ_MARGIN
-"""The possible values for how many ring sequence numbers a simulated daemon reserves with one disk write."""
+"""A daemon reserves ring sequence numbers on disk in advance. A simulation picks how many from these values."""
 
 # Unlike faults, these actions also run during the final recovery.
 WORKLOAD: Final = frozenset(
@@ -108,7 +108,7 @@ class Cluster(Simulation):
         self.files.set_totem(nodeid, key, value)
 
     def set_nodelist(self, nodeid: NodeId, listed: tuple[NodeId, ...], version: int) -> None:
-        """Set the nodelist in the node's configuration file to `listed` plus the node itself."""
+        """Edit the corosync.conf of node `nodeid`: list that node and the nodes `listed`, and set config_version."""
         self.files.set_nodelist(nodeid, listed, version)
 
     @property

@@ -11,7 +11,7 @@ from totemd.totem.effects import Broadcast, Unicast
 
 
 class KnetIncarnation(Incarnation):
-    """One incarnation of a daemon whose ring runs on knet."""
+    """One run, from start to exit, of a simulated daemon that uses the knet transport."""
 
     def __init__(self, sim: Simulation, env: Environment, host: Host, number: int, networks: Links) -> None:
         self._networks = networks

@@ -56,7 +56,7 @@ LINGER_S: Final = 0.3
 
 # The rings are then watched for the same time again, to check that they no longer change.
 LINGER_APART_S: Final = 4.0
-"""The time that a simulated cluster with inconsistent nodelists gets to form its final rings."""
+"""Seconds that the simulator waits for membership to stop changing when the nodes have different nodelists."""
 
 HISTORY_S: Final = 10.0
 """The time that the nodes get at the end of a simulation to bring their logs of cluster events into agreement."""
@@ -125,7 +125,9 @@ class World(Cluster):
                     self._stop_together(stop, settle_s)
 
     def _check_rings_stable(self) -> None:
-        """Check that an excluded node, or one with another nodelist, does not cause repeated ring changes."""
+        """Check that new rings stop forming after the last fault, even if a node is excluded or the nodelists
+        differ.
+        """
         self.run_until(self.now + LINGER_APART_S)
         rings = {life.nodeid: (life.node.ring.ring, set(life.node.ring.members)) for life in self.living}
         self.run_until(self.now + LINGER_APART_S)
@@ -152,7 +154,7 @@ class World(Cluster):
             self.violated("same events", "HIS-4", text)
 
     def _histories(self) -> dict[NodeId, tuple[tuple[NodeId, int, bytes], ...]]:
-        """Return each node's copy of every node's event history."""
+        """Return the cluster event logs stored on each running node, as (author's node id, last event number, log)."""
         found = {}
         for life in self.living:
             assert life.node.reporter is not None
@@ -252,7 +254,7 @@ class World(Cluster):
             self.lives[host.nodeid].dies_in = phase, int(float(effects))
 
     def _note_lasting_cuts(self, seconds: float) -> None:
-        """Record in the history that the links that are now cut will stay cut for `seconds`."""
+        """Tell the simulation's checkers which network links are cut now, and that they will stay cut for `seconds`."""
         nodes = tuple(life.nodeid for life in self.living if not life.leaving)
         cuts = tuple(sorted(pair for pair in self.network.blocked if set(pair) <= set(nodes)))
         within_s = NOTICED_TOKENS * self.living[0].node.configuration.totem.token_timeout_s if nodes else 0.0
@@ -286,7 +288,7 @@ class World(Cluster):
             self.lives[life.nodeid].end(End.LEAVE, f"switched off: it {TAKEN_OUT}")
 
     def _stop_together(self, stop: Stop, settle_s: float) -> None:
-        """Stop a group of nodes in the absence of faults, and wait for the others to form a ring."""
+        """Shut down several daemons cleanly at about the same time, and wait for the others to form a ring."""
         stopping = [self.lives[nodeid] for nodeid in stop.nodes if nodeid in self.lives and self.lives[nodeid].alive]
         if not stopping or len(stopping) == len(self.living):
             return

@@ -247,7 +247,7 @@ class Ring:
             self._run_loopback()
 
     def renounce_grants(self, now: float) -> None:
-        """Stop counting the other members' votes and notify them, because this node is about to be removed."""
+        """Stop counting the other members' votes, and tell them so. Call this before this node is removed."""
         # The others can then form their ring without waiting for this node's quorum leases to expire.
         core = self._core
         core.now = now
@@ -255,9 +255,10 @@ class Ring:
             heartbeats.renounce_all(core)
 
     def note_release(self, join: Join, now: float) -> None:
-        """Cancel the quorum lease granted to a node, if its join or leave message shows that it gave the lease up.
+        """Check whether a join or leave message shows that its sender no longer counts this node's vote.
 
-        Call this instead of `receive` for senders that are not allowed in the ring.
+        If so, cancel the sender's quorum lease (its time-limited right to count that vote). Call this instead of
+        `receive` for senders that are not allowed in the ring.
         """
         core = self._core
         core.now = now
@@ -273,7 +274,7 @@ class Ring:
             last_will.renew_will(self._core)
 
     def reissue_last_will(self) -> None:
-        """Reissue the prepared leave message that is sent if this daemon crashes, so that it uses the current key."""
+        """After a key change, re-encrypt the leave message that is kept ready to be sent if this daemon crashes."""
         if self._core.membership.will is not None:
             self._core.emit(self._core.membership.will)
 
@@ -301,7 +302,7 @@ class Ring:
         return merging.merge_detect(core)
 
     def use_voting(self, voting: Voting) -> None:
-        """Set the quorum service that the ring's failure detector works with. Call this before starting the ring."""
+        """Set the quorum service from which the failure detector reads the nodes' votes. Call this before `start`."""
         self._core.detector.use_voting(voting)
 
     @property
@@ -331,15 +332,18 @@ class Ring:
         grants.assume_previous_grants(self._core, bound_s)
 
     def needed_bound_s(self, now: float) -> float:
-        """Return the limit on this node's quorum lease durations that must be stored on disk, in seconds.
+        """Return the timeout in seconds that bounds how long peers may still count this node's vote if it crashes.
 
-        After a restart, pass the stored value to `assume_previous_grants`.
+        The caller must store the value on disk, and pass it to `assume_previous_grants` after a restart.
         """
         self._core.now = now
         return grants.needed_bound_s(self._core)
 
     def bound_stored(self, seconds: float, now: float) -> None:
-        """Record that the limit on the duration of this node's quorum leases, `seconds`, has been written to disk."""
+        """Record that the timeout that bounds how long peers may count this node's vote is now stored on disk.
+
+        `seconds` is the stored value; see `needed_bound_s`.
+        """
         self._core.now = now
         grants.bound_stored(self._core, seconds)
 
@@ -349,7 +353,7 @@ class Ring:
         grants.expect_pause(self._core, nodeid, seconds)
 
     def pause_is_granted(self) -> bool:
-        """Return whether the quorum leases have been extended to cover this node's planned pause (`totemctl pause`)."""
+        """Return whether this node may keep counting its peers' votes throughout its `totemctl pause`."""
         return grants.pause_is_granted(self._core)
 
     def is_quarantined(self, nodeid: NodeId) -> bool:

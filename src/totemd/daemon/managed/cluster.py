@@ -113,7 +113,7 @@ class ClusterFront:
         await self._complete()
 
     def push(self, event: object) -> None:
-        """Handle a membership or quorum event."""
+        """Wake the tasks that wait for a change of membership or quorum. The event's content is ignored."""
         self.notice()
 
     def notice(self) -> None:
@@ -318,7 +318,7 @@ class ClusterFront:
 
     @property
     def text(self) -> str:
-        """The text of the committed configuration."""
+        """The text of the corosync.conf that the cluster last committed."""
         return self._changes.current().text
 
     @property
@@ -332,7 +332,7 @@ class ClusterFront:
         return self._may_change
 
     def record(self) -> bytes:
-        """Return the current configuration version as an encoded record, for a joining node to store."""
+        """Serialize the current corosync.conf with its version metadata, to be sent to a joining node."""
         # A version may carry the cluster key, encrypted separately for each member. These copies are left out, because
         # none is for the joining node.
         return replace(self._changes.current(), boxes={}).encode()
@@ -391,7 +391,10 @@ class ClusterFront:
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
 
     def _proves(self, nodeid: NodeId) -> bool:
-        """Return whether a member's totemd version can give a joining node proof of a passed connectivity test."""
+        """Return whether a member's totemd is new enough to put a secret in its replies to a joining node's probes.
+
+        The joining node presents the secret to prove that the replies reached it.
+        """
         assert self._node.sealing is not None, "else nobody is probed"
         shown = self._node.sealing.seal.shown_by(nodeid)
         return nodeid == self._node.nodeid or (shown is not None and bool(shown.features & PROVES_ANSWERS))
@@ -453,11 +456,11 @@ class ClusterFront:
         except OperatorError as error:
             # If the node is no longer listed, another member has already made the change.
             if self.configuration.node(due.nodeid) is not None:
-                self._log("warning", f"{due.what}, but the configuration cannot be updated: {error}")
+                self._log("warning", f"cannot update the cluster configuration ({due.what}): {error}")
             return
         if not outcome.accepted:
             self._log(
-                "warning", f"{due.what}, but the configuration change failed: {explained(outcome, self._name_of)}"
+                "warning", f"an automatic configuration change ({due.what}) failed: {explained(outcome, self._name_of)}"
             )
 
     # Helpers
@@ -489,8 +492,10 @@ class ClusterFront:
         return True
 
     async def _check_quorum(self) -> None:
-        """Raise ServiceError if this node has no quorum, after waiting up to SYNC_TIMEOUT_S for a new ring to finish
-        forming."""
+        """Raise ServiceError if this node has no quorum.
+
+        If a new ring is still synchronizing, first wait up to SYNC_TIMEOUT_S for it to finish.
+        """
         with trio.move_on_after(SYNC_TIMEOUT_S):
             while self._node.sync_in_progress:
                 await trio.sleep(0.05)

@@ -19,7 +19,7 @@ from totemd.diagnosis.doctor.exchange import Exchange
 PERIOD_S: Final = 0.2
 # A longer test runs to the end, to show how the network behaves over time.
 BRIEF_S: Final = 60.0
-"""The longest requested duration for which a network test ends early once all probes have been answered."""
+"""A network test of up to this many seconds ends early once all of its test packets have been answered."""
 LINGER_S: Final = 4 * PERIOD_S
 """How long to keep sending probes after the local results are complete, so that other nodes can complete theirs."""
 # The ring uses mcastport and mcastport - 1. Likewise, the test also uses the port just below its own.

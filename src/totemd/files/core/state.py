@@ -105,7 +105,7 @@ class Stored:
     items: Mapping[str, bytes | None]
     events: tuple[Event, ...] = ()
     replaced: tuple[tuple[str, Entry], ...] = ()
-    """The previous state of overwritten, moved and removed entries, by path."""
+    """The files, directories and links that were overwritten, moved or removed, as (path, old entry) pairs."""
     previous: tuple[tuple[int, Entry | None], ...] = ()
     """The previous state of every changed entry, by entry id; None for a new entry."""
     is_transfer: bool = False
@@ -130,7 +130,10 @@ def digest_of_items(items: Mapping[str, bytes]) -> int:
 
 
 class State:
-    """One replica's files, locks and replica set. `version` increases with every operation."""
+    """The data that every replica of the file system holds: the files, the locks and the list of voting replicas.
+
+    `version` increases with every operation.
+    """
 
     def __init__(self) -> None:
         self.version = 0
@@ -156,7 +159,7 @@ class State:
         return self._outcomes.get((life, number))
 
     def digest(self) -> bytes:
-        """Return the digest of the whole state."""
+        """Return a checksum over this replica's version, files, locks and all other replicated data."""
         return whole_digest(self.version, self._items_digest, self.tree.digest)
 
     # Operations
@@ -423,7 +426,7 @@ def _outcome_from(data: bytes) -> tuple[bytes, int, int, Outcome]:
         case [bytes(incarnation), int(number), int(count), int(version), str(code), int(token)]:
             return incarnation, number, count, Outcome(version, code, token=token)
         case _:
-            raise BadPacket("files item", "the stored result of an operation is malformed")
+            raise BadPacket("files item", "the saved result of a file or lock operation is malformed")
 
 
 def _replicas_from(data: bytes) -> tuple[int, dict[bytes, VotingReplica]]:
@@ -435,9 +438,9 @@ def _replicas_from(data: bytes) -> tuple[int, dict[bytes, VotingReplica]]:
                     case bytes(copy), [int(nodeid), str(name)] if len(copy) == REPLICA_ID_BYTES:
                         found[copy] = VotingReplica(nodeid, name)
                     case _:
-                        raise BadPacket("files item", "the stored list of replicas is malformed")
+                        raise BadPacket("files item", "the file system's list of replicas is malformed")
         case _:
-            raise BadPacket("files item", "the stored list of replicas is malformed")
+            raise BadPacket("files item", "the file system's list of replicas is malformed")
     return since, found
 
 
@@ -449,7 +452,7 @@ def _epochs_from(data: bytes) -> dict[int, int]:
         ):
             return dict(pairs[-EPOCHS_MAX:])
         case _:
-            raise BadPacket("files item", "the stored list of past epochs is malformed")
+            raise BadPacket("files item", "the file system's list of past replication epochs is malformed")
 
 
 def _limits_from(data: bytes) -> Limits:
@@ -457,4 +460,6 @@ def _limits_from(data: bytes) -> Limits:
         case [int(file_bytes), int(total_bytes), int(entries)] if min(file_bytes, total_bytes, entries) > 0:
             return Limits(file_bytes, total_bytes, entries)
         case _:
-            raise BadPacket("files item", "the stored size limits are malformed: expected three positive integers")
+            raise BadPacket(
+                "files item", "the file system's size limits are malformed: expected three positive integers"
+            )

@@ -28,14 +28,14 @@ WRITE_CONFIRMED_S: Final = 0.1
 # sendfile(2) queues the cached pages themselves on the socket. If the size shrank, the kernel would zero the pages
 # beyond the new end, and the socket would send zeros.
 IN_FLIGHT_S: Final = 60.0
-"""Seconds for which the mount keeps a file's reported size unchanged after sendfile(2) has read the file."""
+"""Seconds for which a file's size in stat(2) is frozen after sendfile(2), whose data may still be unsent."""
 
 FMODE_EXEC: Final = 0x20
 """The open flag that the kernel sets when it opens a file for execution."""
 
 
 class Backend:
-    """State and services shared by all open files."""
+    """The objects that all open files on the mount share, such as the totemd-files client and the memory limit."""
 
     def __init__(self, calls: StoreCalls, rescue: Rescue) -> None:
         self.calls = calls

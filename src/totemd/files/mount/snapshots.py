@@ -72,7 +72,7 @@ class Snapshot:
                 self._mark, self.data = fingerprint_of(data), None
 
     def release(self) -> None:
-        """Drop a reference to this file version. Dropping the last one returns its memory to the budget."""
+        """Drop a reference to this cached content. After the last, it no longer counts against the memory limit."""
         self._users -= 1
         if not self._users and self._is_counted:
             self._is_counted = False

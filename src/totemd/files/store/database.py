@@ -44,7 +44,7 @@ OLD_DISK_SHARE: Final = 0.25
 
 # The allowance is that for older file versions. A record itself takes about 100 bytes.
 HISTORY_RECORD_BYTES: Final = 512
-"""The file history may keep one record for every this many bytes of its disk space allowance."""
+"""The disk space allowed for old file versions, divided by this, is the maximum number of undo log records."""
 
 _OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old"
 

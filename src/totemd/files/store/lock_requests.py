@@ -144,7 +144,9 @@ class LockRequests(Handler):
         return token
 
     async def _confirm_grant(self, name: str, token: int) -> bool:
-        """Return whether the cluster confirms that the client holds a lock that it has just been granted."""
+        """Renew a newly granted lock to verify that a majority committed the grant. Return False if the lock is
+        lost.
+        """
         # This node sees a grant before a majority has committed it, so the grant could still be lost. A successful
         # renewal proves that it was committed.
         try:

@@ -135,7 +135,7 @@ class FileStore:
         return number
 
     def check(self, number: int, outcome: Outcome) -> None:
-        """Raise FileError unless `outcome` says that the operation with this number has succeeded."""
+        """Raise FileError if the file or lock operation `number` was rejected, or if its result is still unknown."""
         if outcome.code == "open":
             raise OutcomeUnknown(outcome.text, self.name_of(number))
         if outcome.code:
@@ -374,7 +374,7 @@ class FileStore:
                     self.replica.whispered(event.member, event.data, now)
             except BadPacket as error:
                 self.refused += 1
-                self.log("debug", f"node {event.member[0]} sent an invalid message: {error}")
+                self.log("debug", f"node {event.member[0]} sent an invalid file replication message: {error}")
         elif isinstance(event, MembersChanged):
             members = [(member.nodeid, member.pid) for member in event.members]
             if event.group == LOCKS:

@@ -73,7 +73,7 @@ class _Tracker:
 
 
 def _may_read(port: Port, key: str) -> bool:
-    """Return whether the client may read the key."""
+    """Return whether the client may read a cmap key. Read-only clients may not read keys that could hold secrets."""
     return not port.reads_only or is_public(key)
 
 
@@ -126,7 +126,7 @@ class CmapFront:
         start = _FIELDS_AT + _SET.size
         if size > len(message) - start:
             raise ServiceError(
-                Code.INVALID_PARAM, f"truncated cmap set request: the value of {size} bytes is incomplete"
+                Code.INVALID_PARAM, f"truncated cmap set request: it declares a {size}-byte value, but contains less"
             )
         key = self._writable_key(message)
         self._map.check_writable(key)  # a read-only key must be reported before an invalid value

@@ -95,7 +95,11 @@ class AccessPolicy:
             raise ServiceError(Code.ACCESS, "only root and the daemon's own user may do this")
 
     def check_group(self, peer: Credentials, group: bytes, *, reads_only: bool = False) -> None:
-        """Raise ServiceError (ACCESS) unless the peer may join the group. `reads_only` marks a read-only peer."""
+        """Raise ServiceError (ACCESS) if a client that wants to join a process group lacks permission.
+
+        Read-only clients may join no group. Only root and the daemon's own user may join the groups reserved for
+        totemd. As an exception, the user that runs the alerts may always join the alerts group.
+        """
         if group == ALERTS and peer.uid == self.settings.alerts_uid:
             return
         if reads_only:
@@ -111,7 +115,10 @@ class AccessPolicy:
             )
 
     def check_key(self, peer: Credentials, key: str) -> None:
-        """Raise ServiceError (ACCESS) unless the peer may change this cmap key."""
+        """Raise ServiceError (ACCESS) if an ordinary user changes a cmap key that affects privileges or quorum.
+
+        Only root and the daemon's own user may change such keys.
+        """
         if (is_administrative(key) or decides_quorum(key)) and not self.administers(peer):
             raise ServiceError(Code.ACCESS, f"only root and the daemon's own user may change {key}")
 

@@ -84,7 +84,7 @@ def membership_map(change: RingMembership) -> dict[str, object]:
 
 
 def entry_map(entry: CmapEntry) -> dict[str, object]:
-    """Return a cmap value with its type."""
+    """Convert a cmap entry to the dict that is sent to clients, such as {"type": "u32", "value": 1}."""
     return {"type": CMAP_TYPE_WORDS[entry.type], "value": entry.value}
 
 

@@ -21,7 +21,7 @@ none.
 
 # See protocol/, chapter "Joining".
 PROVES_ANSWERS: Final = 1
-"""Feature bit: the node authenticates its replies when a joining host tests the network."""
+"""Feature bit: the node's replies to a joining host's test packets carry a secret, as proof that they arrived."""
 
 KNOWS_LINKS: Final = 2
 """Feature bit: the node supports rings with several networks (protocol/, chapter "Joining")."""
@@ -33,7 +33,7 @@ handshake.
 
 
 class Admission:
-    """Checks other nodes' credentials against this node's configuration."""
+    """Decides which nodes may join an encrypted ring, by comparing their handshakes with the local configuration."""
 
     def __init__(self, configuration: Configuration, cluster_id: bytes) -> None:
         self.configuration = configuration
@@ -43,7 +43,7 @@ class Admission:
         """Hash of the settings that must be equal on all nodes; all zeros if unknown."""
 
     def credentials(self) -> Credentials:
-        """Return the credentials that this node presents to other nodes."""
+        """Return this node's identity, configuration version and features, to be sent in the encryption handshake."""
         configuration = self.configuration
         local = configuration.local
         return Credentials(
@@ -57,7 +57,9 @@ class Admission:
         )
 
     def judge(self, shown: Credentials) -> Verdict:
-        """Return whether a node with these credentials is admitted; a rejection includes the reason and a remedy."""
+        """Decide whether the node that sent these credentials may join the ring. A rejection says why and what to
+        do.
+        """
         mine = self.configuration
         if shown.cluster_id != self.cluster_id:
             return refused(

@@ -88,8 +88,9 @@ class StallsSource:
 
 
 def add_sources(statistics: Statistics, node: MetricInputs) -> StallsSource:
-    """Register the providers of the node's stats.* keys in the cmap. Return the provider of stats.schedmiss, to
-    which the caller reports scheduling stalls.
+    """Make the node's statistics readable as stats.* keys in the cmap.
+
+    Return the object behind stats.schedmiss, to which the caller must report the daemon's scheduling stalls.
     """
     pauses = StallsSource(statistics)
     statistics.add_source(RING_PREFIX, MetricsSource(node, RING_PREFIX), cleared_by="totem")

@@ -23,7 +23,7 @@ from totemd.wire.changes import ChangesMessage, Confirm, Revert
 CONFIRM_AFTER_MIN_S: Final = 0.1
 # The required time is one token timeout, capped at this value. A working configuration is safe from automatic rollback.
 CONFIRM_AFTER_MAX_S: Final = 5.0
-"""The longest time for which a ring must keep quorum before a new configuration counts as working."""
+"""A new corosync.conf counts as working after the ring has kept quorum with it for at most this many seconds."""
 
 ROLLBACK_AGAIN_S: Final = 10.0
 
@@ -37,7 +37,7 @@ class Confirmation:
         self._environment = environment
         self._store = store
         self._stable_since = inf
-        """The time of the last ring change or configuration change, whichever is later."""
+        """When a ring last formed or the active version of corosync.conf last changed, whichever is later."""
         self._inquorate_since: float | None = None
         self._decision_sent = False
         self._revert_deferred = False

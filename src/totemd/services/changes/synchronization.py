@@ -76,7 +76,10 @@ class Synchronization:
         """The highest configuration version number that any member has seen, whether committed or only proposed."""
         self.in_doubt: InDoubt | None = None
         self.spares = False
-        """Whether all members support committing a configuration change although one member's disk write fails."""
+        """Whether a configuration change may commit even if one member cannot write it to disk.
+
+        This is true only if every member's version of totemd supports it.
+        """
         self._host = host
         self._environment = environment
         self._store = store
@@ -91,8 +94,10 @@ class Synchronization:
         self._fetched = (ledger, entries, key_ring)
 
     def begin(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """Start synchronizing the configuration in a new ring, first adopting any newer version that was fetched from
-        another node."""
+        """Start bringing the members of a new ring to the same version of corosync.conf.
+
+        If this node has already downloaded a newer version from another node, it adopts that version first.
+        """
         self._sync = _SyncState(ring, members)
         self.in_doubt = None
         self.spares = False
@@ -124,7 +129,7 @@ class Synchronization:
         return sync.ready
 
     def state_received(self, sender: NodeId, message: State) -> None:
-        """Record a member's announcement of its configuration version and of its vote on any undecided change."""
+        """Store a member's STATE message: its version of corosync.conf, and its vote on any change still undecided."""
         if self._sync is not None:
             self._sync.states[sender] = message
 
@@ -146,7 +151,7 @@ class Synchronization:
         sync.target, sync.entries = target, entries
 
     def finish(self) -> None:
-        """Activate the configuration version that the members have agreed on during synchronization."""
+        """End synchronization by activating the version of corosync.conf that the new ring's members have agreed on."""
         sync, self._sync = self._sync, None
         if sync is None or sync.conclusion is None:
             return
@@ -185,7 +190,9 @@ class Synchronization:
         try:
             key_ring = self._environment.open_box(target.current)
         except BadPacket as error:
-            self._host.log("err", f"the keys of configuration version {target.current.version} cannot be read: {error}")
+            self._host.log(
+                "err", f"cannot read the encryption keys in configuration version {target.current.version}: {error}"
+            )
             return
         if key_ring is not None:
             # Otherwise keep the existing keys, which this node may just have received by catching up.

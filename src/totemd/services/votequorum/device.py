@@ -57,7 +57,7 @@ class QuorumDevice:
         self.ring = NO_RING
         """The ring id that the device's polls must carry."""
         self.holds_sync = False
-        """Whether synchronization is waiting for the device's vote on the new ring."""
+        """Whether service synchronization is blocked until the quorum device polls with the new ring's id."""
         self._pending: tuple[bytes, Answer] | None = None
 
     @property

@@ -135,7 +135,7 @@ def _in_last_piece(story: IncarnationLog) -> list[tuple[int, int]]:
 
 
 def bounds(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that no measured queue or buffer exceeds its bound."""
+    """Check that no daemon's queue or buffer was seen above its size limit during the simulation."""
     for event in chronicle.history:
         if isinstance(event, Measured) and event.amount > event.bound:
             text = (

@@ -92,10 +92,10 @@ class Link:
         self.operational = False
         """Whether the peer sent its newest heartbeat from an installed ring, rather than while forming one."""
         self.fresh = False
-        """Whether the peer is newly started and has not yet shared a ring with any node, according to its last join."""
+        """Whether the peer's last join message says that it has not been in a ring with others since it started."""
         # Another ring may use a longer heartbeat interval.
         self.slack_s = 0.0
-        """Extra time that the peer gets to answer a heartbeat if it is in another ring."""
+        """Seconds added to the heartbeat timeouts of a peer that is quarantined (kept out of this node's ring)."""
         self.round_trip_s = 0.0
         self.heartbeats = Arrivals(HEARTBEAT_NUMBERS)
         self.probes = Arrivals(PROBE_NUMBERS)
@@ -141,7 +141,7 @@ class Link:
         return now - max(self.heard_at, self.asked_since) > timing.silent_s + self.slack_s
 
     def report_on(self, nodeid: NodeId, now: float, timing: Timing) -> PeerReport | None:
-        """Return the peer's measurements of its link from node `nodeid`, or None if it has sent none recently."""
+        """Return how well the peer says it receives node `nodeid`; None if no recent heartbeat of the peer says so."""
         return self.reports.get(nodeid) if now - self.heartbeat_at <= timing.silent_s + self.slack_s else None
 
     @property

@@ -68,7 +68,10 @@ def run(core: Core) -> None:
 
 
 def _is_late(core: Core) -> bool:
-    """Return whether the ring has made no progress for too long. Always False for an operational single-node ring."""
+    """Return whether the token has shown no progress for `timing.late_s`, so that heartbeats should start.
+
+    Always False for an operational single-node ring.
+    """
     detector = core.detector
     if not detector.guards and core.membership.state is State.OPERATIONAL:
         return False
@@ -76,8 +79,9 @@ def _is_late(core: Core) -> bool:
 
 
 def _lease_is_old(core: Core) -> bool:
-    """Return whether a quorum lease is so close to expiry that heartbeats must renew it, without waiting for the
-    token.
+    """Return whether this node's right to count a peer's vote (its quorum lease) is about to expire.
+
+    Heartbeats must then renew the lease, without waiting for the token.
     """
     detector = core.detector
     return detector.guards and detector.lease_deadline < core.now + 2 * detector.timing.late_s
