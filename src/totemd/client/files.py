@@ -224,7 +224,7 @@ class VerifiedCopy:
 
 @record
 class LogEntry:
-    """One line of the cluster log."""
+    """One line of the cluster log, a message log that clients write to and that all nodes share."""
 
     nodeid: int
     time_ns: int
@@ -492,8 +492,8 @@ def set_limits(
 
 
 def forget(nodeid: int) -> Request[None]:
-    """Stop counting a permanently lost node among the shared files' replicas, a majority of which is needed to
-    write.
+    """Remove a permanently lost node from the set of replicas. Writes then need a majority of the remaining
+    replicas.
     """
     return Request("files_forget", {"nodeid": nodeid}, records.nothing)
 

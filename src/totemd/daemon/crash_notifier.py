@@ -37,7 +37,10 @@ PORT_S = 0.1
 
 
 def wait(channel: socket) -> bytes:
-    """Block until the daemon exits, then return the latest crash announcement that it prepared for the other nodes."""
+    """Block until the daemon exits, and return the last message received from it.
+
+    That message holds the packet that tells the other nodes about the crash, and their addresses.
+    """
     will = b""
     while message := channel.recv(MESSAGE_MAX):
         will = message

@@ -1,1 +1,1 @@
-"""Explanations of a cluster's state, derived from status and history. Shared by commands, alerts and the web UI."""
+"""Diagnoses cluster problems from the daemon's status and event history, for totemctl, alerts and the web UI."""

@@ -16,7 +16,7 @@ from typing import Final
 from totemd.errors import MachineError
 
 BACKLOG: Final = 128
-"""The listen backlog."""
+"""Maximum number of client connections that may wait to be accepted (see listen(2))."""
 
 LOCK_SUFFIX: Final = ".lock"
 """The suffix appended to the socket's path to name its lock file."""

@@ -68,8 +68,9 @@ class NodeVoting:
         self._stored_s = self._asked_s
 
     def start(self) -> None:
-        """Tell the ring at startup how long this node's vote may still be promised to its ring from before the
-        restart.
+        """At startup, make the ring protocol honour the quorum leases that this node may have granted before a restart.
+
+        A quorum lease is a time-limited promise to a member not to vote in a ring that excludes that member.
         """
         # The maximum duration of such promises (quorum leases) is also stored for the next restart.
         context = self._context

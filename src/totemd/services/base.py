@@ -103,7 +103,7 @@ class Host(Protocol):
 
 
 class BatchHost(Host, Protocol):
-    """The operations that a node offers to cpg: those for all services, plus batched multicast and unicast."""
+    """The interface through which the cpg service uses its node: `Host`, plus unicast and batched multicast."""
 
     def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
         """Queue several service messages of one type for multicast in agreed order, and return how many were queued.
@@ -125,7 +125,9 @@ class MessageHandler(Protocol):
         """Handle a message that the ring has delivered, even one from this node. Raise BadPacket if it is invalid."""
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Handle a transitional or regular configuration. Called before synchronization."""
+        """Handle a change of the ring's membership (transitional or regular). Called before the services
+        synchronize.
+        """
 
     def retry_pending(self) -> bool | None:
         """Multicast the service's messages that could not be queued earlier.
@@ -157,7 +159,7 @@ class Service(MessageHandler, Protocol):
 
 
 class ServiceMaker(Protocol):
-    """The type of a service class that can be constructed from just the node that hosts it."""
+    """A factory for a service, usually the service's class. Its only argument is the node that will run the service."""
 
     @property
     def name(self) -> str: ...

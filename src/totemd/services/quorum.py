@@ -19,9 +19,9 @@ TYPE_SET: Final = 1
 """The quorum type of a cluster in which a quorum provider (votequorum) decides on quorum."""
 
 MODEL_NOTIFICATION: Final = 0
-"""The tracking model in which a listener gets only quorum events (`QuorumNotification`)."""
+"""The `model` that a client passes to `track_start` to subscribe to quorum events only."""
 MODEL_MEMBERSHIP: Final = 1
-"""The tracking model in which a listener gets membership events (`MembershipChanged`) as well as quorum events."""
+"""The `model` that a client passes to `track_start` to subscribe to both quorum and membership events."""
 
 
 @record
@@ -124,7 +124,10 @@ class Quorum:
         self._listeners = [known for known in self._listeners if known[0] is not listener]
 
     def provider_changed(self, view: QuorumView) -> None:
-        """Publish the provider's quorum state. Called after each synchronization and on changes in between."""
+        """Store the quorum state that votequorum has calculated, and send it to the subscribed clients.
+
+        Called after each new ring has synchronized, and whenever quorum changes within a ring.
+        """
         if view.quorate != self._quorate:
             if view.quorate:
                 self._host.log("notice", "this node is within the primary component and provides service")

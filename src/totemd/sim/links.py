@@ -1,7 +1,7 @@
-"""Simulated knet links: one network per link, the nodes' interfaces on them, and the invariants of links.
+"""Simulates knet's redundant links, with a separate network for each link, and checks that knet uses them correctly.
 
-Whatever happens to the links, the ring receives only packets that a node has sent, unmodified and no more often than
-they were sent. A link that has worked for a while is used.
+Despite link faults, knet must not invent, modify or duplicate packets. It must also resume using a repaired link within
+USED_S seconds.
 """
 
 from collections import Counter
@@ -23,13 +23,14 @@ from totemd.sim.network import Network
 from totemd.sim.simulation import Daemon, Simulation, running
 from totemd.wire.packets import PacketType
 
+# The schedule action `rekey` selects one by its index.
 PROTECTIONS: Final = (
     {"secauth": "off", "crypto_cipher": "none", "crypto_hash": "none"},
     {"secauth": "off", "crypto_cipher": "aes128", "crypto_hash": "sha1", "keyfile": "/first"},
     {"secauth": "off", "crypto_cipher": "aes128", "crypto_hash": "sha1", "keyfile": "/second"},
     {"secauth": "off", "crypto_cipher": "aes128", "crypto_hash": "sha256", "keyfile": "/first"},
 )
-"""The sets of knet encryption options that the schedule action `rekey` chooses from by index."""
+"""The knet encryption settings (cipher, hash, key file) between which a simulation can switch a node."""
 
 INTERFACE_MTU: Final = 1500
 LOSS_MAX: Final = 0.02
@@ -48,7 +49,7 @@ def link_address(nodeid: NodeId, number: int) -> str:
 
 
 class Links:
-    """The knet links of one simulation: their networks and faults, and the checks of how the nodes use them."""
+    """Simulates one network per knet link, injects link faults, and checks that knet handles them correctly."""
 
     def __init__(
         self,
@@ -90,7 +91,9 @@ class Links:
         """How many times knet has delivered each packet to Totem, by (receiving daemon, sending node, packet hash)."""
 
     def maker(self, life: int, configuration: Callable[[NodeId], Configuration]) -> KnetMaker:
-        """Return a function that creates the `Knet` object for daemon incarnation `life`, as the real daemon does."""
+        """Return a factory for a simulated daemon's `Knet` object. `life` identifies the daemon's run and seeds its
+        RNG.
+        """
 
         def make(nodeid: NodeId, changed: Callable[[Link], None]) -> Knet:
             settings = configuration(nodeid).transport.knet
@@ -193,7 +196,9 @@ class Links:
     # Invariants
 
     def said(self, sender: NodeId, target: NodeId, packet: bytes) -> None:
-        """Record that a node has sent a ring packet. A `target` of 0 means all nodes."""
+        """Count a Totem packet as sent, so that duplicate deliveries can be detected. A `target` of 0 means all
+        nodes.
+        """
         self._sent[sender, target, _digest(packet)] += 1
 
     def given(self, life: Daemon, packet: bytes, sender: NodeId) -> None:
@@ -212,7 +217,10 @@ class Links:
             self._sim.violated("only what was sent", "KNET-4", text)
 
     def _are_connected(self, one: NodeId, other: NodeId) -> bool:
-        """Return whether two nodes are known to have had a working link for a while."""
+        """Return whether some link between two nodes has worked long enough that both must have marked it as up.
+
+        Always False if the simulation has faults other than link faults and crashes.
+        """
         # Only then must knet filter out duplicate packets. After an outage or a stall, knet may assume that the peer
         # has restarted, and accept old sequence numbers again.
         return self._strict and any(self._must_be_up(one, other, number) for number in range(len(self.networks)))
@@ -225,10 +233,9 @@ class Links:
         return self._sim.now - max(begins) > USED_S
 
     def check_used(self, *, lossless: bool = False) -> None:
-        """Check that nodes mark a link as up once it has worked for a while, and use the working link of highest
-        priority.
+        """Check that nodes mark a repaired link as up within USED_S seconds, and prefer the link of highest priority.
 
-        `lossless` says that the network drops no packets.
+        Pass `lossless` if the simulated network drops no packets.
         """
         # On a lossy network, a node may avoid a working link on which it has just lost a ping.
         for life in running(self._lives):

@@ -83,10 +83,10 @@ def decode_group_packet(payload: bytes) -> GroupPacket:
 
 
 def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
-    """Return the bodies of the messages packed into a packet, on the fast path.
+    """Split a packet's payload into its messages, and return them without their group headers.
 
-    Return None unless the packet is valid, holds no fragments, and all its messages start with the group header
-    `header`.
+    This is a fast path for the common case. Return None if the packet is invalid, holds a fragment, or has a message
+    whose group header is not `header`.
     """
     size = len(payload)
     if size < GROUP_PACKET_HEADER_SIZE:

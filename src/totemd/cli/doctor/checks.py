@@ -108,7 +108,9 @@ def check_names(configuration: Configuration) -> Iterator[Finding]:
 
 
 def check_address(configuration: Configuration) -> Iterator[Finding]:
-    """Check the node's own address and the interface that has it."""
+    """Check that this node's ring address is assigned to a local network interface, and that the interface is
+    usable.
+    """
     address = configuration.local.address
     try:
         interface = interface_of(address)
@@ -288,7 +290,7 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
 
 
 def check_key(configuration: Configuration) -> Iterator[Finding]:
-    """Check how packets are protected, and who can read the key file."""
+    """Check that the ring's packets are encrypted or authenticated, and that only its owner can access the key file."""
     how = protection(configuration)
     settings = configuration.seal or configuration.transport.knet
     if settings is None or how == "open":

@@ -39,7 +39,7 @@ class Source:
         self._final_message = TransferEnd(round_, state.version, state.digest(), state.items())
         self._wanted: set[int] = set()
         self._in_flight = False
-        """Whether the last state transfer message is still in flight."""
+        """Whether a state transfer message has been sent that the ring has not yet delivered back to this node."""
         state.tree.freeze()
         send(Digests(round_, b"".join(digest.to_bytes(8, "big") for digest in state.tree.digests)))
 
@@ -115,7 +115,10 @@ class Receiver:
         return self._buffered_bytes <= BUFFERED_BYTES_MAX
 
     def compare(self, digests: bytes) -> None:
-        """Request the hash buckets of the file tree whose local digests differ from the sending replica's."""
+        """Find the parts of the file tree that differ on the up-to-date replica, and ask that replica to send them.
+
+        `digests` holds that replica's checksum for each part (hash bucket).
+        """
         own = self._state.tree.digests
         self._digests = [int.from_bytes(digests[offset : offset + 8], "big") for offset in range(0, 8 * BUCKETS, 8)]
         differ = {bucket for bucket, digest in enumerate(self._digests) if own[bucket] != digest}

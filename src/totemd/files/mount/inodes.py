@@ -35,14 +35,14 @@ class Inode:
         self.frozen_until = 0.0
         """The time until which the size reported to the kernel stays fixed, even if another node changes the file."""
         self.newest = entry.version
-        """The highest version of this entry that the mount has seen."""
+        """The highest version number of this file, directory or link that the FUSE mount has seen."""
         self.has_changed = False
         """Whether the file has changed since this inode was created, so the kernel's cached attributes may be stale."""
         self.lookups = 0
-        """The kernel's reference count."""
+        """The FUSE lookup count: the number of references to this inode that the kernel holds."""
         self.looked_at = 0.0
         self.pinned: Snapshot | None = None
-        """The file version that open handles are reading, whose size and mtime stat(2) must keep reporting; or None."""
+        """The snapshot of the file that open handles are reading, or None. stat(2) reports its size and mtime."""
         self.pins = 0
         """The number of open handles that need stat(2) to keep describing the file version that they are reading."""
 

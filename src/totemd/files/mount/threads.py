@@ -94,9 +94,8 @@ class Threads:
                 self._idle += 1
 
     def _check_running(self) -> None:
-        """Raise OSError if the mount is stopping, because data written now would be neither committed nor saved
-        locally.
-        """
+        """Raise OSError (ENOTCONN) if the FUSE server is shutting down."""
+        # Data written now would be neither committed nor saved locally.
         if self._ended.is_set():
             raise OSError(errno.ENOTCONN, "the mount is stopping")
 

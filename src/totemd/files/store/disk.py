@@ -64,7 +64,7 @@ class Disk:
         self._in_flight: Unwritten | None = None
         """The batch of changes that is being written to disk; None if no write is in progress."""
         self._announced = 0
-        """The number of operations whose journal write was started early and that are not applied in memory yet."""
+        """The number of file operations that have been passed to the journal but not yet applied in memory."""
         self._next = Unwritten()
         """The changes that are queued for the next disk write."""
         self._on_written: Callable[[Unwritten], None] = lambda _: None
@@ -76,9 +76,7 @@ class Disk:
         self._database_lock = trio.Lock()
         """Serializes access to the database."""
         self.lost_up_to = 0
-        """The file system version that this replica must catch up to after losing journal records; 0 if it lost
-        none.
-        """
+        """0 unless the journal has lost records; then the file system version to recover from the other replicas."""
         self._replay_journal(self.loaded)
 
     def _replay_journal(self, loaded: Loaded) -> None:
@@ -131,9 +129,9 @@ class Disk:
         self._database.close()
 
     def announce(self, causes: Sequence[OperationRecord]) -> None:
-        """Start writing operations to the journal before they are applied in memory, if the disk is idle.
+        """Start writing file operations to the journal now, unless other disk writes are running or queued.
 
-        In either case, the caller must pass each operation's result to `put` after applying the operation.
+        Call this before applying the operations in memory. Afterwards, always pass each operation's result to `put`.
         """
         # Starting early lets the disk write overlap with applying the operations.
         if causes and self._in_flight is None and not self._next and self._append(causes):
@@ -241,7 +239,7 @@ class Disk:
         self._version = self._checkpointed
         if self.error:
             self.error = ""
-            log("notice", "the disk is writable again")
+            log("notice", "the disk is writable again: this node has resumed saving the shared files")
 
     async def _checkpoint(self) -> None:
         """Write the journaled changes to the database, or raise OSError and leave it unchanged.

@@ -30,7 +30,7 @@ class Applied:
     replaced: tuple[tuple[str, Entry], ...]
     previous: tuple[tuple[int, Entry | None], ...]
     is_late: bool
-    """Whether this replica received the change only while catching up, so that the recorded time is too late."""
+    """Whether this replica missed the change and got it later. Its timestamp is then the time of catching up."""
     cost_bytes: int
 
 
@@ -66,7 +66,9 @@ class Unwritten:
         self.dropped: tuple[int, int] | None = None
         """The (time, version) up to which file history records were discarded to save memory; None if none were."""
         self.replaced_bytes = 0
-        """The memory used by the former file versions that this batch holds for the undo log."""
+        """The bytes of memory used by overwritten or deleted file versions that wait to be saved in the file
+        history.
+        """
         self._largest_bytes = 0
         self._is_late = False
         self.causes: list[OperationRecord] | None = []

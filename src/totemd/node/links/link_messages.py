@@ -1,4 +1,4 @@
-"""Log lines, status fields and warnings for monitored links."""
+"""Builds the log lines, status fields and warnings that report whether the network links to other nodes are up."""
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, TypeAlias

@@ -1,6 +1,7 @@
-"""Pure functions that choose a nodelist when nodes announce different ones (protocol/, chapter "Nodelists").
+"""Chooses one nodelist when the nodes' corosync.conf files list different nodes (protocol/, chapter "Nodelists").
 
-Nodes that have received the same announcements choose the same list, so a differing file cannot block ring formation.
+Each node sends its nodelist to the others. Nodes that have received the same lists make the same choice, so a differing
+file cannot block ring formation.
 """
 
 from collections.abc import Mapping
@@ -30,7 +31,9 @@ def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[Stat
 
 
 def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
-    """Return the nodelist that takes precedence among those that the nodes have announced."""
+    """Choose the nodelist that all nodes should use. `stated` maps each node id to the nodelist that the node has
+    sent.
+    """
     # Prefer the list of a quorate ring, then the newest version, then the list whose announcers have the most votes,
     # then the longest.
     support: dict[tuple[NodeId, ...], int] = {}

@@ -41,7 +41,7 @@ class _SelfExclusion(Protocol):
 
 
 class WarningSources(Protocol):
-    """The parts of a node that report problems: warnings, and rejections by other nodes."""
+    """The attributes of `Node` that are read to list its warnings, and the reasons why other nodes reject it."""
 
     @property
     def nodeid(self) -> NodeId: ...
@@ -64,7 +64,7 @@ class WarningSources(Protocol):
 
 
 class StatusSources(WarningSources, Protocol):
-    """The parts of a node from which the replies to `status` and `nodes` are built."""
+    """The attributes of `Node` that are read to answer the client requests `status` and `nodes`."""
 
     @property
     def configuration(self) -> Configuration: ...
@@ -155,7 +155,7 @@ def _lease_blocks_quorum(node: StatusSources) -> str | None:
 
 
 def warnings(node: WarningSources) -> Iterator[RingWarning]:
-    """Yield all warnings about problems that do not stop the ring."""
+    """Yield this node's current warnings, such as differing nodelists or faulty links, for the `status` reply."""
     yield from node.nodelists.warnings()
     yield from node.unlisted_peers.warnings()
     yield from _link_warnings(node)
@@ -188,7 +188,7 @@ def refusals(node: WarningSources, members: tuple[int, ...]) -> list[dict[str, o
 
 
 def _configuration(configuration: Configuration) -> dict[str, object]:
-    """Return the status fields that describe the active configuration."""
+    """Return the running configuration's file name, version, transport and other details for the `status` reply."""
     # `cluster_id` is None in an unmanaged cluster. `sealed` is None if packets are neither encrypted nor authenticated.
     transport = configuration.transport
     return {

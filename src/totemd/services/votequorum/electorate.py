@@ -96,7 +96,7 @@ class Electorate:
     # The value is temporary during an operator's time-limited override, and while the members' nodelists differ.
     # expected_votes_tracking must not store such a value on disk.
     passing: int = 0
-    """The current expected votes if that value is only temporary; otherwise 0."""
+    """The expected votes that were set temporarily, for example by an operator's time-limited override; 0 if none."""
     # auto_tie_breaker compares them with the current members to find the absent nodes.
     last_quorate: tuple[NodeId, ...] = ()
     """The ring's members when this node last had quorum."""
@@ -118,7 +118,7 @@ class Electorate:
 
     @property
     def two_node(self) -> bool:
-        """Whether two_node is in effect."""
+        """Whether two_node applies: it is configured, and all nodes have the same nodelist and quorum options."""
         return self.settings.two_node and self.agreed
 
     @property
@@ -134,7 +134,9 @@ class Electorate:
 
     @property
     def half_may_win_elsewhere(self) -> bool:
-        """Whether the nodes outside this partition might have won a tie (auto_tie_breaker) under an older nodelist."""
+        """Whether the other half of a split cluster may be quorate, by applying auto_tie_breaker to an older
+        nodelist.
+        """
         if self.settings.wait_for_all or not self.unsure_of_ties:
             return False
         return not any(voter.flags & NODE_QUORATE for voter in self.present())

@@ -51,7 +51,7 @@ def _is_majority(nodes: frozenset[NodeId], limits: Limits) -> bool:
 
 
 def _keeps_quorum(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a healthy majority that was quorate together neither loses quorum nor excludes one of its nodes."""
+    """Check that once a majority of healthy nodes is quorate in one ring, none of them loses quorum or is excluded."""
     for event, majority in _with_majority(chronicle, limits):
         if isinstance(event, Health | Ended) or event.node not in majority:
             continue
@@ -94,9 +94,9 @@ def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
 
 
 def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
-    """Return the first time after `since` at which an MTU black hole stalled the ring; inf if it never did.
+    """Return the first time after `since` at which the network delayed messages by dropping oversized packets.
 
-    `late` holds the send times of the messages that were delivered late.
+    Return inf if that never happened. `late` holds the send times of the messages that were delivered late.
     """
     # Drops that delayed no message are ignored: until the ring stalls, it has no reason to evict the faulty node.
     begin = previous = -inf
@@ -143,9 +143,9 @@ def _with_majority(
 
 
 def _windows(chronicle: IndexedHistory, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float, float]]:
-    """Yield the time intervals in which a majority of healthy nodes must deliver its messages promptly.
+    """Yield the periods of a test run in which a majority of the nodes is healthy and must deliver messages on time.
 
-    Each item is (nodes, start, end, grace start). Delays are still allowed between grace start and start.
+    Each item is (nodes, time from which the delivery deadline applies, end of the period, start of the period).
     """
     current, since = frozenset[NodeId](), 0.0
     progress_from = 0.0

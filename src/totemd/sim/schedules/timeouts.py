@@ -17,7 +17,9 @@ LEASE_MARGIN_S: Final = 0.6
 CONSENSUS_TOKENS: Final = 1.2
 
 SLOW_ROTATION_MARGIN_S: Final = 0.75
-"""The amount by which a token rotation must be shorter than the failure timeout for a slow node to be tolerated."""
+"""A margin in seconds: a slow node may stay in the ring if a token rotation plus this margin fits the failure
+timeout.
+"""
 
 SAFE_ROTATIONS: Final = 3
 

@@ -39,7 +39,10 @@ def is_waiting(core: Core, case: Case) -> bool:
 
 
 def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
-    """Return whether the links of an excluded node are to be tested now."""
+    """Return whether to test a quarantined node's links now, to decide whether it may rejoin the ring.
+
+    The node must have been heard recently, and neither side may still be in its quarantine waiting period.
+    """
     if not case.is_present(core.now) or is_waiting(core, case):
         return False
     return not is_refused_by(core, nodeid, core.now, WAITING)
@@ -74,7 +77,10 @@ def bars(core: Core, nodeid: NodeId) -> bool:
 
 
 def objects(core: Core, nodeid: NodeId) -> bool:
-    """Return whether this node itself, regardless of the other members, opposes a quarantined node's return."""
+    """Return whether this node's own link tests and timers require a quarantined node to stay out of the ring.
+
+    The other members' opinions are not considered.
+    """
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted or core.now < case.passed_until:
         return False
@@ -120,7 +126,7 @@ def admit(core: Core, nodeid: NodeId) -> bool:
 
 
 def note_present(core: Core, nodeid: NodeId) -> None:
-    """Record a sign of life from an excluded node."""
+    """Update the time at which a quarantined node was last heard, directly or according to a peer's heartbeat."""
     case = core.detector.quarantine.cases.get(nodeid)
     if case is not None:
         case.heard_at = core.now
@@ -128,9 +134,9 @@ def note_present(core: Core, nodeid: NodeId) -> None:
 
 
 def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
-    """Evaluate the link tests that quarantined nodes must pass before they rejoin the ring.
+    """Decide which quarantined nodes have had working links to this node for long enough to rejoin the ring.
 
-    This node sends test packets only to the nodes in `probed`. It evaluates the others by their heartbeats alone.
+    The nodes in `probed` must also have answered this node's test packets. For the others, heartbeats suffice.
     """
     detector, now, timing = core.detector, core.now, core.detector.timing
     strict = is_strict(core)

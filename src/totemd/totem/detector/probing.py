@@ -15,7 +15,7 @@ FAN_OUT: Final = 4
 
 
 def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
-    """Return the nearest nodes in ring order on both sides of `me`, since those links carry the token."""
+    """Return the nodes that node `me` should probe: its nearest successors and predecessors on the token's path."""
     after_me = sorted(nodes, key=lambda nodeid: (nodeid < me, nodeid))
     return after_me if len(after_me) <= FAN_OUT else after_me[: FAN_OUT // 2] + after_me[-FAN_OUT // 2 :]
 

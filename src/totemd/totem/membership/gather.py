@@ -23,7 +23,7 @@ from totemd.wire.packets import (
 )
 
 NODES_PER_JOIN_TIMEOUT: Final = 8
-"""The interval between join messages grows by totem.join for every this many nodes that are forming a ring."""
+"""Slows down join messages in large rings: their interval is totem.join * (1 + number of nodes // this value)."""
 
 
 def start(core: Core) -> None:
@@ -120,7 +120,7 @@ def _flags(core: Core) -> int:
 
 
 def resume(core: Core) -> float:
-    """Continue forming the new ring if the quorum leases of departed nodes have expired by now.
+    """Continue forming the new ring once departed nodes can no longer count this node's vote (their leases expired).
 
     Return the time at which to check again, or inf if there is nothing left to wait for.
     """
@@ -135,7 +135,10 @@ def resume(core: Core) -> float:
 
 
 def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
-    """Mark the nodes in `cause` as failed and enter GATHER. `unilateral` means that no majority backs the decision."""
+    """Add `cause.nodes` to the failed set and enter GATHER, to form a ring without them.
+
+    `unilateral` means that this node declares them failed without confirmation from a majority of the nodes.
+    """
     membership = core.membership
     if not cause.nodes:
         return
@@ -187,9 +190,7 @@ def meet(core: Core, sender: NodeId, cause: Cause) -> None:
 
 
 def settle(core: Core) -> None:
-    """Record that all members have installed the ring, and start any merge with other nodes that was deferred until
-    then.
-    """
+    """Record that all members have left RECOVERY. If non-members were heard meanwhile, enter GATHER to add them."""
     membership = core.membership
     membership.settled = True
     newcomers, membership.newcomers = membership.newcomers, {}
@@ -251,7 +252,10 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """Cancel the quorum lease granted to the sender of `join`, if the sender has stopped counting this node's vote."""
+    """Free this node's vote for another ring if `join` shows that its sender has stopped counting that vote.
+
+    Only the promise (quorum lease) made to that sender is cancelled.
+    """
     # A leave shows that the sender has stopped, and so does a member's join that lists this node as failed. A
     # non-member's join does not: its sender may still hold a lease from before this node restarted.
     if join.is_leave or (core.me in join.failed_list and join.system_from in core.membership.memb):
@@ -333,9 +337,8 @@ def _cause(core: Core, join: Join) -> Cause:
 
 
 def _is_stale(core: Core, join: Join) -> bool:
-    """Return whether a join message must be ignored in this node's current membership state (protocol rules
-    MEM-JOIN).
-    """
+    """Return whether to ignore a join message, for example because it was sent before the current ring was formed."""
+    # The protocol rules MEM-JOIN list the cases for each membership state.
     membership = core.membership
     sender = join.system_from
     if membership.state is State.OPERATIONAL:
@@ -356,7 +359,7 @@ def _is_stale(core: Core, join: Join) -> bool:
 
 
 def _will_refuse(core: Core, join: Join) -> bool:
-    """Return whether the sender of `join` is certain to reject the current commit token."""
+    """Return whether `join` shows that its sender disagrees with the members in the commit token, and will drop it."""
     # The sender rejects it if the join lists a new or failed node that the proposed membership does not reflect.
     membership = core.membership
     if not set(join.proc_list) <= membership.proc.keys():
