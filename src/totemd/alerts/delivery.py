@@ -25,7 +25,10 @@ SIZE_MAX: Final = 1024 * 1024
 
 
 async def run(order: bytes, directory: Path) -> bytes:
-    """Run the alert handlers for the JSON request `order`, and return a JSON reply with their results or an error."""
+    """Run the alert handlers in `directory`, and return their results or an error as JSON.
+
+    `order` is the JSON request: {"alert": the alert, "only": the name of one handler, or null for all}.
+    """
     try:
         request = json.loads(order)
         alert, only = request["alert"], request["only"]

@@ -90,13 +90,15 @@ def counted(number: int, noun: str, many: str = "") -> str:
 
 
 def forced_text(forced: ForcedVotes) -> str:
-    """Describe an override of the expected votes, and when it expires."""
+    """Return the status text for an operator's override of expected_votes: the new and normal values, and the time
+    left.
+    """
     left = f"for at most {forced.seconds_left:.0f} s more" if forced.timed else "without a time limit"
     return f"by force: {counted(forced.votes, 'vote')} expected instead of {forced.configured}, {left}"
 
 
 def configured_votes(status: Status) -> int:
-    """Return the expected votes, ignoring any forced override."""
+    """Return the cluster's expected votes as they would be without an operator's override."""
     return status.forced.configured if status.forced is not None else status.votes.expected
 
 

@@ -11,7 +11,7 @@ from totemd.record import record
 
 @record
 class Metric:
-    """One metric and its current value."""
+    """One of the daemon's monitoring metrics: its name, type, help text, unit and current value."""
 
     name: str
     """The metric's name, prefixed with its section in the `stats` reply, such as `ring.orf_token_tx`."""

@@ -37,7 +37,7 @@ TIMEOUT_MAX_MS = 2**32 - 1
 # Applies only to clusters managed with `totemctl cluster`. Virtual machines get longer, because snapshots and migration
 # pause them.
 MANAGED_FAILURE_TIMEOUT_S = {TimeoutSource.MANAGED: 1.0, TimeoutSource.MANAGED_GUEST: 5.0}
-"""Default seconds until an unreachable node is declared failed, for physical hosts and for virtual machines."""
+"""The default seconds until a managed cluster declares an unreachable node failed: 1 on physical hosts, 5 in VMs."""
 FAILURE_TIMEOUT_MAX_S = 86400.0
 
 _WITH_MINIMUM = ("max_network_delay", "token", "token_retransmit", "join", "consensus", "merge", "downcheck")
@@ -64,7 +64,10 @@ def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
 def failure_timeout(
     values: Mapping[str, int], raw: Mapping[str, int], default: TimeoutSource
 ) -> tuple[float, TimeoutSource]:
-    """Return the default timeout for declaring an unreachable node failed, as (seconds, source of the value)."""
+    """Return the default number of seconds after which an unreachable node is declared failed.
+
+    The second result says whether that number comes from totem.token or is built in.
+    """
     # Used if totem.silence is unset. The default is normally the token timeout, as in corosync. A managed cluster that
     # does not set totem.token gets the built-in timeout that `default` selects.
     if default in MANAGED_FAILURE_TIMEOUT_S and not _given(raw, "token"):

@@ -31,10 +31,13 @@ CLIENTS_TURN_S: Final = 0.0003
 
 # During a burst the socket is read until it is empty. Otherwise it is read only once, which saves a system call.
 DRAIN_GAP_S: Final = 0.0002
-"""The maximum time between two received datagrams for the daemon to treat them as a burst."""
+"""If datagrams arrive at most this many seconds apart, the daemon reads them in batches instead of one by one."""
 
 FAST_PATH_STREAK_MIN: Final = 2
-"""How many consecutive messages with matching headers must arrive before the C extension takes over receiving."""
+"""The C extension takes over receiving after this many similar ring messages in a row.
+
+Messages are similar if they have the same sender and, except for sequence numbers, the same headers.
+"""
 
 
 class Driver:
@@ -86,9 +89,11 @@ class Driver:
         """The time at which ring messages were last read from the socket."""
         # At FAST_PATH_STREAK_MIN, the C extension takes over receiving.
         self._streak = 0
-        """The number of consecutive ring messages received with the same sender and matching headers."""
+        """How many ring messages in a row had the same sender and, except for sequence numbers, the same headers."""
         self._streak_sender: Sender = ""
-        """The sender of the latest series of consecutive ring messages with matching headers."""
+        """The address of the node whose consecutive ring messages are being counted to decide when to use the C fast
+        path.
+        """
         take = library()
         self._fast_path: CFastPath | None = None
         if take is not None and isinstance(transport, Transport) and not busy_poll_s:
@@ -189,9 +194,10 @@ class Driver:
         self.deadline_stale = True
 
     def _read_batch(self, now: float) -> float:
-        """Read the ring messages that have accumulated in the socket, if a batched read is due.
+        """Read the ring messages that are waiting in the socket, if the time scheduled for that has come.
 
-        Returns the time of the next batched read, or inf if batching is off.
+        This applies while the daemon reads on a timer instead of on each arrival. Return the time of the next scheduled
+        read, or inf if there is none.
         """
         batching = self._batching
         if batching is None:

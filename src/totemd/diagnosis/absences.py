@@ -124,7 +124,7 @@ class Absence:
 
 
 def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Absence:
-    """Determine why a node is not a member."""
+    """Diagnose why `node` is missing from the ring, using the local daemon's status and the event history."""
     nodeid = node.nodeid
     departure = next(departures(nodeid, events), None)
     event = None if departure is None else departure[0]

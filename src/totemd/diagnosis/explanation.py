@@ -40,7 +40,7 @@ PAUSE_GRACE_S: Final = 10.0
 """How long a node may overrun a pause announced with `totemctl pause` before it is reported as a problem."""
 
 _LOSS: Final = "loss"
-"""The warning kind for packet loss."""
+"""The value of the `kind` field in the daemon's status warnings about packet loss."""
 
 _LINK: Final = "link down"
 """The warning kind for a node that is unreachable on one of several links."""
@@ -235,8 +235,11 @@ def _refused_files(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
 def _latest_of_each(
     events: Sequence[HistoryEvent], kinds: Collection[str], wanted: Collection[str]
 ) -> Iterator[HistoryEvent]:
-    """Find each node's newest history event among `kinds`, and yield that event if its kind is in `wanted`."""
-    # This finds conditions that still hold, such as a disk failure with no later recovery.
+    """Yield the history events that report a condition that still holds, at most one per node.
+
+    `kinds` are the event types that start or end the condition, such as disk failure and recovery. `wanted` are those
+    that start it.
+    """
     latest = {event.node: event for event in events if event.kind in kinds}
     yield from (event for event in latest.values() if event.kind in wanted)
 
@@ -286,7 +289,7 @@ def _down_links_in_history(events: Sequence[HistoryEvent]) -> Iterator[tuple[int
 
 
 def _losses(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
-    """Explain packet loss between members."""
+    """Yield a diagnosis for each packet loss warning in the daemon's status."""
     for warning in status.warnings:
         if warning.kind != _LOSS:
             continue
@@ -317,7 +320,9 @@ def host_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanat
 
 
 def _lost_token(stall: HistoryEvent, events: Sequence[HistoryEvent]) -> bool:
-    """Return whether the ring re-formed after a token loss around the time of this stall."""
+    """Return whether the ring re-formed with unchanged members, a sign of token loss, around the time a daemon
+    stalled.
+    """
     return any(
         event.kind == "membership" and not event.nodes and abs(event.time - stall.time) < LOST_TOKEN_S
         for event in events
@@ -349,7 +354,7 @@ def stalled(event: HistoryEvent) -> Explanation:
 
 
 def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:
-    """Explain a ring that repeatedly re-forms with the same members."""
+    """Yield a diagnosis of packet loss if the ring recently re-formed several times with no node joining or leaving."""
     lost = tuple(
         event for event in events if event.kind == "membership" and not event.nodes and event.time > now - RECENT_S
     )
@@ -367,7 +372,9 @@ def times(event: HistoryEvent) -> int:
 
 
 def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
-    """Explain the daemon's remaining warnings: those not about absent nodes, packet loss or links."""
+    """Yield a diagnosis for each warning in the daemon's status that is not about absent nodes, packet loss or
+    links.
+    """
     members = {member.nodeid for member in status.members}
     for warning in status.warnings:
         if warning.kind in (_LOSS, _LINK) or (

@@ -24,7 +24,7 @@ class StateDirectory:
     """The directory with one node's persistent state, such as its ring sequence number. Failures raise MachineError."""
 
     def __init__(self, path: Path, nodeid: NodeId) -> None:
-        """Create the directory if needed."""
+        """Use `path` as the state directory of node `nodeid`, creating it if it is missing."""
         self.path = path
         self._ring_file = path / f"ringid_{nodeid}"
         try:

@@ -273,7 +273,10 @@ class Leader:
         return self.offer is not None and self._ready == self._nodeids
 
     def receive(self, sender: NodeId, message: Message) -> None:
-        """Record the identity that node `sender` announces, or its reply to the proposed configuration."""
+        """Record a node's message during `totemctl cluster adopt`.
+
+        The message either registers the node and its public key, or accepts or rejects the new configuration.
+        """
         match message:
             case Registration() if sender in self._nodeids and self.cards.get(sender) != message:
                 self.cards[sender] = message
@@ -291,7 +294,7 @@ class Leader:
     def next_offer(self) -> Offer | None:
         """Build the message that proposes the new configuration and cluster keys during `totemctl cluster adopt`.
 
-        Return None if some node has not announced its identity yet, or an offer is already outstanding.
+        Return None if some node has not sent its public key yet, or if the message has already been built.
         """
         if self.missing or self.offer is not None:
             return None

@@ -6,8 +6,11 @@ from itertools import accumulate
 
 
 def candidates(text: str, prefix: str) -> Iterator[str]:
-    """Yield each string that could be the join ticket or similar code that follows `prefix` in pasted `text`."""
-    # The code may be wrapped over several lines and followed by prose, so its end is unknown. The candidates are the
-    # first word, the first two words joined, and so on; the caller tries to parse each.
+    """Find `prefix` in pasted `text`, and yield the first word after it, then the first two words joined, and so on.
+
+    One of the results should be the pasted join ticket or `totemctl cluster adopt` code.
+    """
+    # The code may be wrapped over several lines and followed by prose, so its end is unknown.
+    # The caller tries to parse each candidate.
     found = re.search(rf"{re.escape(prefix)}([A-Za-z0-9_\s-]*)", text)
     return accumulate(found[1].split() if found else ())

@@ -76,11 +76,12 @@ class DatagramTemplate:
     ) -> None:
         self.datagram = datagram
         self.size = len(datagram)
-        # A received datagram takes the fast path only if it has the same bytes in `before` and `between`.
         self.before = datagram[:MCAST_NUMBERS_BEGIN]
-        """The header bytes that precede the sequence numbers in the cached datagram."""
+        """The bytes that a received datagram must have before its sequence numbers in order to skip parsing."""
         self.between = datagram[MCAST_NUMBERS_END:data_at]
-        """The header bytes between the sequence numbers and the client's payload in the cached datagram."""
+        """The bytes that a received datagram must have between its sequence numbers and payload in order to skip
+        parsing.
+        """
         self.data_at = data_at
         self.body_at = data_at - MCAST_OVERHEAD
         self.source = source
@@ -89,10 +90,15 @@ class DatagramTemplate:
         self.head = head
         # A nodelist change replaces the packet filter's function. If that is no longer this one, the template is stale.
         self.node_of = node_of
-        """The function that mapped source addresses to node ids when this datagram was cached."""
+        """The function that maps sender addresses to node ids. This template expires if the node replaces that
+        function.
+        """
 
     def is_like(self, datagram: bytes) -> bool:
-        """Return whether the first message in `datagram` has the same headers and size as the cached message."""
+        """Return whether the first cpg message in `datagram` has the size and headers stored in this template.
+
+        Sequence numbers are not compared.
+        """
         count = int.from_bytes(datagram[_COUNT_AT:_LENGTHS_AT], "little")
         return (
             datagram[:MCAST_NUMBERS_BEGIN] == self.before
@@ -135,7 +141,7 @@ class ReceiveFastPath:
         """
         self._last_length = b""
         self._last: DatagramTemplate | None = None
-        """The cached datagram whose headers most recently matched a received datagram, if any."""
+        """The most recently used entry in the per-sender cache of parsed datagram headers, if any."""
 
     def take(self, datagram: bytes, source: Sender, now: float) -> bool:
         """Deliver a received datagram without parsing it, if possible.
@@ -183,8 +189,9 @@ class ReceiveFastPath:
         return known
 
     def _is_valid(self, known: DatagramTemplate) -> bool:
-        """Return whether a cached datagram is still usable: it is from the current ring, and the mapping from sources
-        to node ids has not changed."""
+        """Return whether the ring and the address-to-node-id mapping are unchanged since the headers `known` were
+        cached.
+        """
         return self._gate.node_of is known.node_of and self._ring.core.membership.ring is known.ring
 
     def record_delivered(self, known: DatagramTemplate, datagrams: list[bytes], now: float) -> None:
@@ -206,9 +213,7 @@ class ReceiveFastPath:
         self._traffic.received(_CPG, _MCAST, messages)
 
     def is_expected(self, datagram: bytes, source: Sender) -> bool:
-        """Return whether a datagram has the same sender and headers as the last one that matched the fast path's
-        cache.
-        """
+        """Return whether a datagram's sender and headers match the most recently used entry of the header cache."""
         known = self._last
         return known is not None and known.source == source and known.is_like(datagram)
 

@@ -18,14 +18,17 @@ NAME_SIZE_MAX: Final = 255
 TEXT_SIZE_MAX: Final = 400
 """Maximum size in bytes of each of the two texts in a rejection message: the problem and its remedy."""
 CONTROL_SIZE_MAX: Final = 1200
-"""Maximum bytes of configuration data in one control message, chosen so that the datagram fits any network's MTU."""
+"""The maximum payload, in bytes, of a datagram that transfers the configuration to an outdated node.
+
+It is small enough for any network's MTU.
+"""
 
 _CREDENTIALS: Final = Struct("<16s16sIQ16sIB")
 _RULING: Final = Struct("<16s16sBH")
 
 
 class MessageType(IntEnum):
-    """The type of a control message, in its first byte."""
+    """The type code in the first byte of an authentication handshake or configuration transfer message."""
 
     HELLO = 1
     CHALLENGE = 2
@@ -99,7 +102,7 @@ Message: TypeAlias = Hello | Challenge | Response | Ruling | Body
 
 
 def encode_credentials(credentials: Credentials) -> bytes:
-    """Encode credentials, truncating a name that is too long."""
+    """Encode a node's identity and configuration version for the handshake. An overlong node name is truncated."""
     name = _cut(credentials.name, NAME_SIZE_MAX)
     return (
         _CREDENTIALS.pack(
@@ -111,7 +114,7 @@ def encode_credentials(credentials: Credentials) -> bytes:
 
 
 def decode_credentials(data: bytes) -> Credentials:
-    """Decode the credentials at the start of `data`. Raise BadPacket if they are malformed."""
+    """Decode a peer's identity and configuration version from its handshake. Raise BadPacket if they are malformed."""
     if len(data) < _CREDENTIALS.size:
         raise BadPacket(
             "control message truncated",
@@ -123,7 +126,7 @@ def decode_credentials(data: bytes) -> Credentials:
 
 
 def encode_message(message: Message) -> bytes:
-    """Encode a message as the plaintext of a control datagram."""
+    """Serialize a handshake or configuration transfer message. The caller encrypts the result."""
     if isinstance(message, Hello):
         return bytes((MessageType.HELLO,))
     if isinstance(message, Challenge):
@@ -140,7 +143,7 @@ def encode_message(message: Message) -> bytes:
 
 
 def decode_message(data: bytes) -> Message:
-    """Decode the plaintext of a control datagram. Raise BadPacket if it is malformed."""
+    """Parse a decrypted handshake or configuration transfer message. Raise BadPacket if it is malformed."""
     decode = _DECODERS.get(data[0]) if data else None
     if decode is None:
         raise BadPacket("unknown control message", data[:1].hex())

@@ -143,7 +143,7 @@ class Cfg:
         return self._host.nodeid
 
     def links(self) -> tuple[LinkStatus, ...]:
-        """Return this node's link endpoints."""
+        """Return the status of each of this node's network links."""
         return self._network.links()
 
     def addresses(self, nodeid: NodeId) -> tuple[str, ...]:
@@ -314,7 +314,7 @@ class Cfg:
     # messages in the total order
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message. Raise BadPacket if it is invalid."""
+        """Dispatch a cfg message from the ring, such as a kill or reload request. Raise BadPacket if it is invalid."""
         handler = self._handlers.get(function)
         if handler is None:
             raise BadPacket("cfg unknown function", str(function))
@@ -391,4 +391,4 @@ class Cfg:
 
 
 def _ignore_crypto_reconfig(sender: NodeId, reconfig: wire.CryptoReconfig) -> None:
-    """Do nothing (the default callback)."""
+    """Ignore a member's request to switch encryption keys. This is the default for `Cfg.on_crypto_reconfig`."""

@@ -39,7 +39,11 @@ class Seals:
         # The key is (receiving daemon, peer's node id). This detects the acceptance of packets from before a peer's
         # restart.
         self._last_incarnation: dict[tuple[int, NodeId], int] = {}
-        """The newest daemon process of each peer from which each receiver has accepted a packet."""
+        """A map from (receiving daemon, sender's node id) to the sender's newest incarnation that the receiver
+        accepted.
+
+        It is used to detect the acceptance of a packet from before the sender's restart.
+        """
         other_cluster = self._make(
             1, bytes(16), "stranger", _no_credentials, lambda shown: ADMITTED, lambda level, text: None
         )

@@ -48,7 +48,10 @@ def _print_link(reply: dict[str, Any]) -> None:
 
 
 def _act(service: "_Service", arguments: Namespace) -> None:
-    """Run the actions chosen in the web UI until Ctrl-C, or until the web server stops."""
+    """Run the commands that the user selects in the web UI, with this process's privileges.
+
+    Continue until Ctrl-C, or until the web server stops.
+    """
     from totemd.web.agent import carry_out
 
     progress(arguments, "commands chosen in the web UI run here, with your privileges, until Ctrl-C")

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Any, TypeAlias
 
 Query: TypeAlias = Mapping[str, str]
-"""The query parameters of a request."""
+"""The parameters in an HTTP request's query string, by name."""
 
 ViewResult: TypeAlias = tuple[str, dict[str, Any]]
 

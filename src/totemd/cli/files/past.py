@@ -27,7 +27,7 @@ from totemd.files.core.retention import AWAY, UNRECORDED
 from totemd.record import record
 
 CONTENTS_MAX: Final = 500
-"""The maximum number of file contents fetched in one request."""
+"""The maximum number of old file versions whose content is fetched in one request during a restore."""
 
 # An entry that has changed since that time is described by its undo log record (PastEntry). An unchanged entry is
 # described by its current metadata (FileEntry), with only the base name in `path`.
@@ -50,7 +50,7 @@ class Past:
     read: Callable[[], bytes] = bytes
     # A restore does not need to rewrite such a file.
     content_in: int = 0
-    """The id of an existing file that is known to still hold this old version's content, or 0 if there is none."""
+    """The id of a current file whose content is known to equal this old version's, or 0 if there is none."""
 
 
 class PastTree:
@@ -161,8 +161,8 @@ class PastTree:
         return data
 
     def _add_older_versions(self) -> None:
-        """Add to the reconstructed tree the old file versions that were saved by an earlier totemd release."""
-        # That release had no undo log. It saved a file on replacement or removal, but did not record the time of
+        """Add old file versions to the tree being restored, for periods when totemd did not yet keep an undo log."""
+        # Earlier releases saved a file on replacement or removal, but did not record the time of
         # creation. Such a file may not have existed yet at the requested time, so its path is marked as uncertain.
         gaps = [gap for gap in self._gaps if gap.reason == UNRECORDED]
         for old in self._files.old_at(self._path, self._time_ns) if gaps else ():

@@ -73,7 +73,7 @@ def _follow(client: BlockingClient, printer: "_EventPrinter") -> None:
 
 
 class _EventPrinter:
-    """A printer of events, as lines of text or JSON objects."""
+    """Prints the membership and quorum events of `totemctl watch`, as text or JSON."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json

@@ -293,7 +293,7 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
     """Open the sockets that corosync's libraries connect to. If they are disabled or fail, log why and return None."""
     services = node.qb.offered
     if not settings.qb_ipc:
-        node.log("info", "IPC", "corosync's client libraries are not served: system.qb_ipc is no in the configuration")
+        node.log("info", "IPC", "libqb clients cannot connect: corosync.conf sets system.qb_ipc to 'no'")
         return None
     try:
         check_semaphore_support()
@@ -302,7 +302,7 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
         node.log(
             "warning",
             "IPC",
-            f"corosync's client libraries are not served, only totemd's own socket is available: {error}",
+            f"libqb clients cannot connect, only totemd's native clients can: {error}",
         )
         return None
     if SOCKET_FILES_MARKER.exists():

@@ -1,4 +1,4 @@
-"""Proposing of configuration changes to the cluster, with a retry if a concurrent change is committed first."""
+"""Proposes corosync.conf changes to the cluster, and retries if a concurrent change is committed first."""
 
 import os
 import time
@@ -33,7 +33,7 @@ It raises OperatorError if the edit is not possible.
 
 
 class Proposer:
-    """The component that proposes this node's configuration changes to the cluster and waits for the decision."""
+    """Proposes corosync.conf changes to the cluster, and waits until each is committed or rejected."""
 
     def __init__(
         self, node: Node, changes: ReplicatedConfiguration, pump: Callable[[], None], identity: Identity | None

@@ -165,11 +165,11 @@ class KnetTransport:
         tokens: bool = True,
         data: bool = True,
     ) -> tuple[list[Datagram], bool]:
-        """Return the waiting datagrams, and whether the sockets were drained."""
+        """Read a batch of datagrams from all knet links. Return them, and True if no more are waiting."""
         return self.receive_messages(BATCH_MAX)
 
     def receive_messages(self, limit: int) -> tuple[list[Datagram], bool]:
-        """Return the waiting datagrams, at most about `limit` per link, and whether the sockets were drained."""
+        """Read up to about `limit` datagrams from each knet link. Return them, and True if no more are waiting."""
         datagrams: list[Datagram] = []
         exhausted = True
         for descriptor, _ in self._ready.poll(0):
@@ -210,7 +210,7 @@ class KnetTransport:
             send_over(knet.ways(peer.nodeid), datagrams, self._outlets.get)
 
     def unicast(self, nodeid: NodeId, data: bytes) -> None:
-        """Send to one node."""
+        """Send the packet `data` to node `nodeid`, after sending any buffered multicasts."""
         assert self._links is not None
         datagrams = self._links.wrap(data, nodeid, self._clock())
         if self.unsent:

@@ -47,7 +47,7 @@ class Extensions:
         self._leases = leases
         self._held_locks: dict[str, HeldLock] = {}
         self.term = 0
-        """The quorum generation number that the daemon last reported. It changes after any lapse of quorum."""
+        """A counter from the daemon that changes whenever this node loses quorum, as last reported."""
         self._is_confirmed = False
         self._shortest_s = inf
         """The shortest lease, in seconds, among the locks that local clients hold or wait for."""
@@ -113,8 +113,8 @@ class Extensions:
     def extend(self, name: str, token: int, asked_at: float, now: float) -> bool:
         """Extend the lease of a client's lock without asking the other nodes, and return whether that was possible.
 
-        The new lease starts at `asked_at`. The caller must have passed `confirmed` the result of a quorum poll that was
-        sent no earlier than `asked_at`.
+        The new lease starts at the time `asked_at`. First ask the daemon, at or after that time, whether this node has
+        quorum, and pass its reply to `confirmed()`.
         """
         if not self._is_confirmed or not self.may_extend(name, now):
             return False

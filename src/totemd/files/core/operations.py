@@ -53,7 +53,7 @@ class Acquire:
 
 @record
 class Renew:
-    """Restart a lock's lease."""
+    """The operation that renews the lease on the cluster lock `name`. `token` is the holder's fencing token."""
 
     name: str
     token: int
@@ -61,7 +61,7 @@ class Renew:
 
 @record
 class Release:
-    """Release a lock."""
+    """The operation that releases the cluster lock `name`. `token` is the holder's fencing token."""
 
     name: str
     token: int

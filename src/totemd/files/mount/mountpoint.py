@@ -24,7 +24,7 @@ from totemd.errors import MachineError, OperatorError, printable
 from totemd.host.portability import system_call
 
 FILES: Final = "totemd-files"
-"""The source name under which a mount of the shared files appears in the mount table."""
+"""The device name that /proc/mounts shows for the FUSE mount of the replicated file system."""
 
 GUARD_TMPFS: Final = "totemd-guard"
 """The device name in /proc/mounts of the read-only tmpfs that write-protects the mount point while it is unused."""

@@ -10,10 +10,10 @@ from totemd.files.mount.owners import Attributes
 
 VERSION: Final = 7, 31
 OLDEST: Final = 7, 23
-"""The oldest supported protocol version: that of Linux 3.15."""
+"""The oldest supported FUSE protocol version, as (major, minor). Linux 3.15 introduced it."""
 
 WRITE_BYTES: Final = 128 * 1024
-"""Maximum size of one write request."""
+"""The maximum number of data bytes in one FUSE WRITE request."""
 
 REQUEST_BYTES: Final = WRITE_BYTES + 4096
 
@@ -122,12 +122,12 @@ _DIRENT: Final = Struct("=QQII")
 
 
 def encode_entry(inode: int, found: Attributes, valid_ns: int) -> bytes:
-    """Encode the reply to a lookup."""
+    """Encode a FUSE LOOKUP reply. The kernel may cache the attributes for `valid_ns` nanoseconds."""
     return _ENTRY_OUT.pack(inode, valid_ns) + _encode(found)
 
 
 def encode_attributes(found: Attributes, valid_ns: int) -> bytes:
-    """Encode the reply to an attribute request."""
+    """Encode a FUSE GETATTR or SETATTR reply. The kernel may cache the attributes for `valid_ns` nanoseconds."""
     return _ATTR_OUT.pack(valid_ns) + _encode(found)
 
 

@@ -44,7 +44,7 @@ class Subscription:
         self._bytes = 0
 
     def add(self, data: Mapping[str, object], cost_bytes: int) -> None:
-        """Queue an event."""
+        """Queue a file change event for the watching client. `cost_bytes` is the event's estimated size in memory."""
         self._events.append((data, cost_bytes))
         self._bytes += cost_bytes
 
@@ -81,7 +81,7 @@ class Outbox:
         """Whether nothing is queued or being sent to the client, so that a new reply may go straight to the socket."""
 
     def answer(self, data: bytes) -> None:
-        """Queue a reply frame."""
+        """Queue an encoded reply for sending to the client."""
         self._answers_bytes += len(data)
         self.is_idle = False
         self._queue.append(data)

@@ -22,7 +22,7 @@ from totemd.record import record
 
 LOCK: Final = "totemd/verify"
 VALUE: Final = "totemd/verified"
-"""The key under which each node publishes the result of verifying its replica to the other nodes."""
+"""The key in each node's published key-value data that holds the result of its replica's integrity check."""
 
 LEASE_MS: Final = 600_000
 
@@ -35,10 +35,10 @@ PART: Final = 500
 
 @record
 class Finding:
-    """One replica's verification result.
+    """The result of checking one node's replica of the shared files for corruption.
 
-    `digest` covers the whole state. `mended` is the number of entries that were repaired. `problem` is empty if memory
-    and disk are now correct.
+    `digest` is a hash of the whole replica, for comparison between nodes. `mended` is the number of entries that were
+    repaired. `problem` describes any damage that remains in memory or on disk, or is empty.
     """
 
     # The id is the fencing token of the cluster lock that was taken to start the verification.

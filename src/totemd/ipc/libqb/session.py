@@ -38,7 +38,7 @@ THROTTLE_MAX_S: Final = 0.1
 """The longest time for which the daemon pauses the requests of a client that has too many unread events, in seconds."""
 
 _REFUSED: Final = 0
-"""The response id used when a request is rejected before it reaches its service."""
+"""The id in the header of a generic libqb error response, sent instead of the response of a service such as cpg."""
 
 
 class Channel(Protocol):
@@ -65,7 +65,7 @@ class Channel(Protocol):
 
 
 class Counters:
-    """One connection's counters for stats.ipcs."""
+    """The request, response and event counts of one libqb connection, which cmap shows under stats.ipcs."""
 
     __slots__ = ("dispatched", "flow_control_count", "invalid", "overload", "requests", "responses", "retries", "sent")
 
@@ -275,7 +275,7 @@ class QbSession:
             self._with_work[self] = None
 
     def closed(self) -> None:
-        """Clean up after the connection has closed."""
+        """Discard a disconnected client's queued output, and detach the client from its service."""
         if self.closing is None:
             self.closing = ""
         self._with_work.pop(self, None)
@@ -336,7 +336,7 @@ class QbSession:
         return None
 
     def events_written(self, count: int) -> None:
-        """Count events in the client's statistics that the caller wrote directly to the client's ring buffer."""
+        """Add `count` sent events to the client's statistics. Call this after writing events directly to its buffer."""
         # Such writes bypass this session's event queue, so they happen only while that queue is empty.
         self.counters.dispatched += count
         self.counters.sent += count

@@ -95,7 +95,10 @@ class Account:
         return 0.0 if self._stalled_since is None else self._backlog.clock() - self._stalled_since
 
     def add(self, size_bytes: int) -> None:
-        """Count newly queued bytes, and disconnect the client if it is over the limit and not reading."""
+        """Record that `size_bytes` more output is queued for the client.
+
+        Disconnect the client if its queued output exceeds the per-client limit and it has stopped reading.
+        """
         self.queued_bytes += size_bytes
         if self._closed:
             return

@@ -106,7 +106,7 @@ class Services:
         """The clients that have new output to be written to their sockets."""
 
     def has_room_for(self, *, reader: bool) -> bool:
-        """Return False if a new client is read-only (`reader`) and too many read-only clients are connected."""
+        """Return whether the limit on read-only connections allows a new client. Always True unless `reader` is set."""
         return not reader or len(self.readers) < READERS_MAX
 
     def queue_became_ready(self) -> None:

@@ -70,7 +70,10 @@ class Propose:
 
 @record
 class Probe:
-    """An instruction to the caller to test connectivity to the members in `order`, then call `Joiner.probed`."""
+    """An instruction to the caller to test the network to the cluster's members, then call `Joiner.probed`.
+
+    `order` is the message that lists the members to test.
+    """
 
     order: ProbeOrder
 

@@ -55,14 +55,18 @@ class MtuExclusion:
         self._end(Cause(CauseKind.MTU_CHANGED, (), (name, mtu_bytes)))
 
     def parameters(self, parameters: TotemParameters) -> TotemParameters:
-        """Return the ring parameters, with `fail_recv_const` lowered if the MTU is too small."""
+        """Return the totem parameters to use, given this node's interface MTU.
+
+        If the MTU is too small for the ring's packets, `fail_recv_const` is lowered so that this node leaves the ring
+        sooner when it misses messages.
+        """
         if not self._too_small:
             return parameters
         rotations = min(parameters.fail_recv_const_rotations, ROTATIONS)
         return replace(parameters, fail_recv_const_rotations=rotations)
 
     def ring_formed(self) -> None:
-        """Isolate this node for a while if it has just dropped out of the ring because its MTU is too small.
+        """Stop this node's ring traffic for a while if its small MTU has just made it drop out of the ring.
 
         Call this for every new ring.
         """

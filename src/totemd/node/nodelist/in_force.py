@@ -89,7 +89,7 @@ def announced_nodelist(configuration: Configuration) -> Nodelist:
 
 
 def _digest(nodes: list[NodeEntry], quorum: QuorumSettings) -> bytes:
-    """Return a hash of the votes and quorum options, which must match on all nodes."""
+    """Hash each node's votes and the quorum options, so that nodes can check that they compute quorum the same way."""
     # See rule [LST-1] of the specification.
     numbers = {
         "expected_votes": quorum.expected_votes,
@@ -154,7 +154,7 @@ class Nodelists:
         self._members: tuple[NodeId, ...] = ()
         # Cleared once this node shares a ring with any of those nodes.
         self._excluded_by: tuple[NodeId, ...] = ()
-        """The node ids in the nodelist of a quorate ring that excludes this node; empty if there is no such ring."""
+        """If the quorate partition's nodelist omits this node, the node ids on that list. Otherwise empty."""
         self._must_confirm = False
         self._confirmed: dict[NodeId, bytes] = {}
         """The hash of each node's nodelist and quorum options, as last received from that node."""
@@ -170,7 +170,9 @@ class Nodelists:
     # --- announcements from other nodes
 
     def heard(self, sender: NodeId, data: bytes) -> None:
-        """Handle the nodelist that another node appended to a join or merge detect message."""
+        """Store the nodelist that `sender` appended to a join or merge detect message, and compare it with this
+        node's.
+        """
         if self._managed:
             return
         if self._raw.get(sender) == data and sender in self._announced and not self._differ():
@@ -212,7 +214,7 @@ class Nodelists:
             self._update_agreement()
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """Handle a nodelist that a member multicast to the ring, in total order."""
+        """Record a nodelist that a member multicast: either its own, or the one that it proposes for the whole ring."""
         nodelist = decode_statement(message)
         if self._managed or sender not in self._members:
             return
@@ -226,7 +228,7 @@ class Nodelists:
     # --- local events
 
     def configured(self, configuration: Configuration) -> None:
-        """Apply a reloaded configuration."""
+        """Recompute which nodes may be in the ring after corosync.conf has been reloaded."""
         before = self._own
         former = self._configuration.quorum
         self._configuration = configuration
@@ -306,11 +308,11 @@ class Nodelists:
         return sum(unlisted.values())
 
     def quorum_changed(self) -> None:
-        """Update the nodelist that this node appends to its joins, after a gain or loss of quorum."""
+        """Update the nodelist that this node appends to its Totem join messages, after a gain or loss of quorum."""
         self._refresh_statement()
 
     def retry_pending(self) -> bool:
-        """Multicast pending nodelist announcements. Return False if the send queue is still full."""
+        """Retry multicasting the nodelists that did not fit into the send queue. Return False if it is still full."""
         send = self._multicast
         if self._unsent:
             self._unsent = not send(encode_statement(self._own.stated(unconfirmed=self._must_confirm)))
@@ -458,7 +460,7 @@ class Nodelists:
         return bool(self._ring_nodes) and self._has_quorum()
 
     def _follow_members(self) -> None:
-        """Update the ring's agreed nodelist from the members' corosync.conf files."""
+        """Add or remove nodes in the nodelist that the ring uses, once the members' corosync.conf files agree on it."""
         # A node is added once all members list it. It is dropped once no other member lists it.
         ring = {node.nodeid: node for node in self._ring_nodes}
         lists = {member: self._member_lists.get(member) for member in self._members}
@@ -480,8 +482,11 @@ class Nodelists:
             self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
     def _can_spare(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
-        """Return whether a node that was deleted from corosync.conf can safely be dropped from the ring's nodelist."""
-        # A current member is dropped only if the other members hold a majority of the remaining votes.
+        """Return whether a node that was deleted from corosync.conf may be dropped from the ring's nodelist now.
+
+        An absent node always may. A member may only if the other members all run totemd and hold a majority of the
+        remaining votes.
+        """
         left = {other: node.votes for other, node in ring.items() if other != nodeid}
         if nodeid not in self._members:
             return True
@@ -520,7 +525,9 @@ class Nodelists:
             )
 
     def _choose(self, *, at_once: bool = False) -> None:
-        """Recompute which nodes may be in the ring."""
+        """Decide which nodes may be in the ring, from the local nodelist and those that other nodes sent, and apply
+        that.
+        """
         self._refresh_statement()
         now, me = self._context.now, self._context.nodeid
         kept_s = KEPT_CONSENSUS_TIMEOUTS * self._configuration.totem.consensus_timeout_s
@@ -600,7 +607,10 @@ class Nodelists:
         return Nodelist(own.transport, own.version, own.digest, self._ring_nodes, True, ring)
 
     def _refresh_statement(self) -> None:
-        """Update the nodelist that this node appends to its joins."""
+        """Update the nodelist that this node appends to its Totem join messages.
+
+        That is the ring's agreed list while this node is quorate and on it, and otherwise the list in corosync.conf.
+        """
         self._statement = self._own
         if self._quorate() and self._context.nodeid in _ids(self._ring_nodes):
             self._statement = self._ring_statement()

@@ -24,7 +24,7 @@ WARN_AFTER_SAMPLES: Final = 60
 
 
 class CpuMonitor:
-    """Tracks whether the daemon gets a CPU when it needs one."""
+    """Detects CPU starvation from a moving average of the time that the daemon waits in the kernel's run queue."""
 
     def __init__(self) -> None:
         self._wait_s = 0.0
@@ -32,7 +32,7 @@ class CpuMonitor:
         """Number of consecutive samples in which the average scheduling delay was too high."""
 
     def looked_at(self, wait_s: float) -> None:
-        """Record the average scheduling delay per wake-up since the previous sample."""
+        """Add a sample: `wait_s` is the daemon's mean wait for a CPU per wake-up since the previous sample."""
         self._wait_s += (wait_s - self._wait_s) / AVERAGE_SAMPLES
         self._starved_samples = (
             self._starved_samples + 1 if self._wait_s >= (RECOVERED_S if self._starved_samples else STARVED_S) else 0

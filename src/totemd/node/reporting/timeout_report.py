@@ -12,7 +12,10 @@ lists the nodes with the longest timeout.
 
 
 def failure_timeout_warnings(silences: Mapping[NodeId, float]) -> Iterator[RingWarning]:
-    """Yield a warning if the members have different failure timeouts (`silences`, in seconds)."""
+    """Yield a warning if the members use different timeouts for declaring an unreachable node failed.
+
+    `silences` maps each member's id to its timeout (totem.silence) in seconds.
+    """
     # A timeout of 0 on any member turns the whole ring's failure detector off, so differences do not matter then.
     wanted = sorted(set(silences.values()))
     if len(wanted) < 2 or not wanted[0]:

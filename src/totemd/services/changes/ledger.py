@@ -75,17 +75,19 @@ class Ledger:
         return self.previous if self.reverted and self.previous is not None else self.current
 
     def committed(self, change: Change) -> "Ledger":
-        """Return a copy of this version record with `change` as the newly committed configuration."""
+        """Return a new `Ledger` in which `change` is the current configuration and the one now in use is the
+        previous.
+        """
         # The new version starts unconfirmed, so it can still be rolled back automatically.
         previous = replace(self.active, boxes={})
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
     def without_own_vote(self) -> "Ledger":
-        """Return a copy of this record to send to another node, omitting this node's vote on any pending change."""
+        """Return a copy to send to another node, without this node's vote on any uncommitted configuration change."""
         return replace(self, accepted=None)
 
     def encode(self) -> bytes:
-        """Serialize the configuration versions and this node's pending vote, for the file "state"."""
+        """Serialize the current and previous configuration, and any uncommitted change that this node has agreed to."""
         accepted = self.accepted
         fields = [
             _FORMAT,
@@ -109,7 +111,7 @@ class Ledger:
 
     @staticmethod
     def decode(data: bytes) -> "Ledger":
-        """Parse a serialized record of configuration versions. Raise BadPacket if `data` is invalid."""
+        """Parse the output of `Ledger.encode`. Raise BadPacket if `data` is invalid."""
         if len(data) > 3 * CHANGE_SIZE_MAX + 64 * 1024:
             raise _bad(f"the record of configuration versions is too long: {len(data)} bytes")
         match _unpacked(data):
@@ -168,7 +170,10 @@ def load(stored: Mapping[str, bytes]) -> Ledger | None:
 
 
 class WriteOrder:
-    """Ensures that the state file with the active configuration is written before the file that tracks versions."""
+    """Keeps two files consistent: "committed" (the active configuration) and "state" (the version bookkeeping).
+
+    After a failed write of "committed", it forbids writing "state" until "committed" has been written.
+    """
 
     # If only "state" were updated, "committed" would still hold the previous version. After a restart that looks like a
     # rollback, and this node would make the other nodes roll back too.
@@ -185,7 +190,7 @@ class WriteOrder:
         )
 
     def written(self, name: str, *, stored: bool) -> None:
-        """Record whether the write of a file succeeded."""
+        """Record whether writing the state file `name` succeeded. Only the result for the file "committed" is kept."""
         if name == COMMITTED_FILE:
             self._committed_write_failed = not stored
 

@@ -1,4 +1,4 @@
-"""Live keys: values that the daemon keeps elsewhere and copies into the configuration map when they are read."""
+"""Cmap keys, such as statistics, whose values are fetched on demand instead of being updated on every change."""
 
 from collections.abc import Callable, Mapping
 from typing import Final
@@ -6,7 +6,7 @@ from typing import Final
 from totemd.config.model import CmapEntry
 
 POLL_S: Final = 1.5
-"""Interval at which computed cmap keys are refreshed while a client tracks them for changes."""
+"""Seconds between refreshes of on-demand cmap keys, such as statistics, while a client tracks them for changes."""
 
 
 class LiveKeys:

@@ -14,7 +14,7 @@ from totemd.wire.cpg import CpgReason
 
 
 class EndpointState(Enum):
-    """The join state of a local process."""
+    """How far a local client has got in joining or leaving its cpg group."""
 
     UNJOINED = "unjoined"
     JOIN_STARTED = "join started"
@@ -102,7 +102,7 @@ class LocalProcesses:
         return [process for process in self._by_key.values() if process.joined]
 
     def add(self, process: LocalProcess) -> None:
-        """Add a process that is starting to join."""
+        """Register a local client that has asked to join a cpg group, before the ring delivers its join message."""
         assert process.endpoint is not None
         self.by_endpoint[id(process.endpoint)] = process
         self._by_key[process.key] = process

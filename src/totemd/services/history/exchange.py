@@ -56,7 +56,7 @@ class Store(Protocol):
         """Append received history events to the local copy of `node`'s log. They must follow that log's last event."""
 
     def settle(self) -> None:
-        """Mark this node's stored history events as replicated, when the ring has no other member to send them to."""
+        """Mark this node's stored history events as replicated. Called when no other member replicates the history."""
         # Members that do not support the history do not count.
 
 
@@ -78,7 +78,7 @@ class Exchange:
         """The history events that each member has, as {member id: {originating node id: latest event number}}."""
         # When partitions merge, one node speaks for its whole partition if all nodes in it have the same events.
         self._announces_for: tuple[NodeId, ...] = ()
-        """The members for which this node announces the latest known history events to a new ring."""
+        """The members on whose behalf this node tells a new ring which history events they already have."""
         self._common: LatestNumbers = {}
         """The history that all members of this node's previous ring share, as the latest event number per node."""
         self._sending = False
@@ -137,7 +137,10 @@ class Exchange:
         return True
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message, in total order. Raise BadPacket if it is invalid."""
+        """Process a member's multicast: either a summary of the history events it has, or a batch of events.
+
+        Raise BadPacket if the message is invalid.
+        """
         if function == Function.EVENTS and sender == self._host.nodeid:
             self._sending = False
         fields = unpacked(message[SERVICE_HEADER_SIZE:])

@@ -8,7 +8,7 @@ from totemd.sim.checkers.chronicle import IndexedHistory
 from totemd.sim.history import Limits
 
 Finding: TypeAlias = tuple[str, float]
-"""The description of a violation, and the time at which it became visible."""
+"""A violation of a protocol guarantee in a simulation, as (description, simulated time at which it showed)."""
 
 
 @record

@@ -104,7 +104,10 @@ class Faults:
     Such simulations use production timeouts.
     """
     disturbed: bool = False
-    """Whether to simulate minutes of brief stalls and outages, which must exclude no node at the default timeouts."""
+    """Whether to simulate several minutes with brief stalls and outages, and check that they get no node evicted.
+
+    The nodes use the default timeouts.
+    """
     sealed: bool = False
     """Whether the ring is encrypted."""
     knet: bool = False
@@ -135,7 +138,7 @@ class Faults:
     # The remaining fields take effect only with `long_run`.
     # `sick` also sets the failure timeout, `totem.silence`, to 1 s.
     sick: bool = False
-    """Whether to give one node a bad network for about a minute."""
+    """Whether to degrade one simulated node's network connection for about a minute."""
     drops: int = 0
     """How often one node suffers packet loss, as a weight relative to the other kinds of fault."""
     delays: int = 0
@@ -153,7 +156,7 @@ class Faults:
     encrypted: bool = False
     """Whether to force an encrypted ring. If False, encryption is chosen at random for each simulation."""
     replicated: bool = False
-    """Whether to force a managed cluster, which replicates its configuration. If False, this is chosen at random."""
+    """Whether the simulated cluster always replicates corosync.conf. If False, each run decides that at random."""
 
 
 _ALL: Final = Faults(

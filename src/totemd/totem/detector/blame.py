@@ -27,12 +27,11 @@ class Measurement:
     round_trip_s: float
     # The greater of the packet loss rate and the round-trip time as a fraction of the highest acceptable one.
     strain: float
-    """A score for the network path, from 0 (perfect) to 1 (unusable)."""
+    """How degraded the network path between the two nodes is, from 0 (perfect) to 1 (unusable)."""
 
     @property
     def is_faulty(self) -> bool:
-        """Whether the path is in bad condition, which counts as evidence for excluding one of the two nodes at its
-        ends."""
+        """Whether this network path was rated worse than GOOD, which counts towards evicting its sender or receiver."""
         return self.condition is not Condition.GOOD
 
 

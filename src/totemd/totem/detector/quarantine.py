@@ -115,7 +115,7 @@ class Quarantine:
             case.not_before = now + min(wait_s, WAIT_MAX_S)
 
     def close(self, nodeid: NodeId, now: float) -> None:
-        """End the exclusion of a node, and remember how many evictions were blamed on it."""
+        """End a node's quarantine. Its eviction count is kept, so that a repeat eviction leads to a longer wait."""
         case = self.cases.pop(nodeid, None)
         if case is not None and case.strikes:
             self._records[nodeid] = case.strikes, now

@@ -92,7 +92,10 @@ def end_lap(core: Core) -> None:
 
 
 def handle_copy(core: Core) -> None:
-    """Handle a duplicate of the last token received."""
+    """React to a duplicate of the last token received.
+
+    The representative may raise its estimate of the rotation time. Any other member resends its last token.
+    """
     # The representative retransmits a token that is overdue. Each other member reacts to the duplicate by resending the
     # last token that it sent, so the retransmission reaches the hop where the token was lost.
     ordering = core.ordering
