@@ -17,7 +17,10 @@ T = TypeVar("T")
 
 @dataclass_transform(frozen_default=True)
 def record(cls: type[T]) -> type[T]:
-    """Make `cls` a slotted, hashable value class; immutable to the type checker. Defaults are values, not factories."""
+    """Class decorator: turn `cls` into a hashable dataclass with slots, which only the type checker treats as frozen.
+
+    Fields may have default values, but `default_factory` is not supported.
+    """
     make: Callable[[type[T]], Any] = dataclass(init=False, repr=False, eq=False, slots=True)
     made = make(cls)
     names = tuple(field.name for field in fields(made))

@@ -134,7 +134,7 @@ def _member_votes(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
 
 
 def _rings(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
-    """Report for each of this node's links whether it reaches all other members."""
+    """Yield one Prometheus sample per local network link: true if the link is up to all other members."""
     for member in status.members:
         for link in _links_of(member) if member.local else ():
             remote_links = [way for other in status.members if not other.local for way in other.links]

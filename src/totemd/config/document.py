@@ -79,10 +79,9 @@ class Document:
     """
 
     def __init__(self, text: str, file: str, *, running: bool = False) -> None:
-        """Parse `text`. Raise ConfigError for bad syntax, out-of-range values and refused directives.
+        """Parse the corosync.conf `text`. Raise ConfigError for bad syntax, out-of-range values or disallowed options.
 
-        `running` means that a running daemon is reloading the file. Errors that would only prevent a start then become
-        warnings.
+        Pass `running=True` for a reload. Errors that matter only at daemon startup are then recorded as warnings.
         """
         self.file = file
         self._running = running

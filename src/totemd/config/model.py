@@ -17,7 +17,7 @@ CmapValue: TypeAlias = int | float | str | bytes
 
 # Must not change: released versions of totemd-files look for it, and refuse to use /private if they find it.
 HASH_ONLY_SUFFIX: Final = " alone"
-"""The suffix in a status text such as "sha256 alone", which means that packets are authenticated but not encrypted."""
+"""The suffix that status output adds to the hash name ("sha256 alone") if crypto_hash is used without a cipher."""
 
 
 class CmapType(Enum):
@@ -263,7 +263,7 @@ class QuorumSettings:
     tie_breaker_nodes: tuple[NodeId, ...] = ()
     # An ignored option still matters, because a node with a different nodelist may apply it.
     breaks_ties: bool = False
-    """Whether corosync.conf sets auto_tie_breaker, even if this node ignores the option."""
+    """Whether auto_tie_breaker is enabled in corosync.conf. This is the value as written, not the effective one."""
     allow_downscale: bool = False
     expected_votes_tracking: bool = False
     device_model: str | None = None

@@ -1,4 +1,4 @@
-"""Execution of the IO that the protocol state machine requests, such as sending tokens and messages directly."""
+"""Performs IO for the protocol state machine, which does none itself: for example, sends its tokens and messages."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING

@@ -51,7 +51,7 @@ def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
 
 
 def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanation]:
-    """Explain the latest absence of each node that has rejoined after `since`."""
+    """For each node that rejoined the ring after the time `since`, yield an explanation of why it had left."""
     known: set[NodeId] = set()
     for event in reversed(events):
         joined = event.details.get("joined")
@@ -65,6 +65,6 @@ def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanatio
 
 
 def _left_cleanly(back: Explanation) -> bool:
-    """Return whether a node that has rejoined had been shut down cleanly, judging by the diagnosis of its absence."""
+    """Return whether the node described by `back` had left the ring by a clean shutdown, rather than by failing."""
     ways = [event.details.get("left") for event in back.evidence if event.kind == "membership"]
     return any(isinstance(left, dict) and back.nodes[0] in left.get("left", ()) for left in ways)

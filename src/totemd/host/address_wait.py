@@ -17,7 +17,7 @@ POLL_INTERVAL_S: Final = 1.0
 
 # The limit lets the host finish booting. The daemon keeps waiting for the address afterwards.
 BOOT_S: Final = 15.0
-"""How long the daemon delays its readiness notification to systemd while its IP address is missing."""
+"""Seconds after which the daemon tells systemd that it is ready, even if the host still lacks the node's IP address."""
 
 Found = TypeVar("Found")
 

@@ -49,7 +49,7 @@ from totemd.wire.packets import DIRECT_LAP, PacketType
 
 # Unicasts to other nodes also use up numbers, so a peer that receives few packets could miss a wraparound.
 SEQUENCE_PING_INTERVAL: Final = SEQUENCE_MAX // 8
-"""Number of sent packets after which this node tells all peers its knet sequence number in a ping."""
+"""Each time it has sent this many packets, a node pings all peers to tell them its current knet sequence number."""
 
 _TYPE: Final = 3
 _TARGET: Final = slice(9, 13)

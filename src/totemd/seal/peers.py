@@ -17,7 +17,10 @@ PEERS_MAX: Final = 512
 
 
 class Session:
-    """An authenticated daemon process of a peer, with its credentials, admission result and replay window."""
+    """The encryption session with one run of a peer's daemon.
+
+    It holds the peer's credentials, this node's decision to accept or reject the peer, and the anti-replay window.
+    """
 
     __slots__ = ("credentials", "ident", "key_ident", "nodeid", "openers", "verdict", "window")
 
@@ -56,7 +59,7 @@ class HandshakeState:
         """The rate limiter for authentication requests to the peer."""
         # Handshakes with that daemon are retried less often.
         self.refused = b""
-        """The session id of the peer's daemon that this node last rejected."""
+        """The session id that the peer presented when this node last rejected its handshake."""
         # Only its control messages are accepted, so that the node with the older configuration can fetch the newer one.
         self.limited: Session | None = None
         """The session of a peer daemon that was rejected because its configuration is older or newer than ours."""
@@ -68,9 +71,9 @@ class HandshakeState:
 
 
 class Peer:
-    """This node's authentication state for one peer node id: the daemons that use that id, and handshakes in
-    progress.
-    """
+    """This node's encryption sessions and unfinished handshakes with one other node."""
+
+    # Several daemon processes may claim the same node id. Each has its own session.
 
     __slots__ = ("candidate", "candidate_nonce", "candidate_until_s", "dealings", "full", "nodeid", "probe_at_s",
                  "shunned_until_s", "talking", "told")  # fmt: skip
@@ -78,7 +81,9 @@ class Peer:
     def __init__(self, nodeid: NodeId) -> None:
         self.nodeid = nodeid
         self.full: Session | None = None
-        """The peer's daemon that is authenticated and admitted, so that its Totem packets are accepted; or None."""
+        """The peer's encryption session whose Totem packets this node accepts; None unless one has passed the
+        handshake.
+        """
         # It takes over unless the admitted daemon proves in time that it is alive.
         self.candidate: Session | None = None
         """A second daemon that claims this peer's node id and is waiting to replace the admitted daemon; or None."""
@@ -91,10 +96,11 @@ class Peer:
         """The time until which the peer's packets are ignored, because it has rejected this node."""
         # Configuration updates for the peer are sent to this session.
         self.talking: Session | None = None
-        """The session in which this peer most recently sent a control message."""
+        """The encryption session that this peer used for its latest control (non-Totem) message."""
         self.told: dict[tuple[Reason, bool], float] = {}
-        """When each kind of failed handshake with this peer was last logged, by (reason, whether this node
-        rejected).
+        """The time at which each kind of handshake rejection was last logged for this peer.
+
+        The key is (reason, direction). The direction is True if this node rejected the peer, and False for the reverse.
         """
 
     def session(self, ident: bytes, retired: bool) -> Session | None:
@@ -133,7 +139,9 @@ class Peers:
         return self._peers.get(nodeid)
 
     def remember(self, nodeid: NodeId) -> Peer | None:
-        """Return a peer's authentication state, creating it if needed; None if the table is full of admitted peers."""
+        """Return a peer's authentication state, creating it if needed. Return None if the peer table has no room for
+        it.
+        """
         peer = self._peers.get(nodeid)
         if peer is None:
             if len(self._peers) >= PEERS_MAX and not self._make_room():
@@ -146,7 +154,9 @@ class Peers:
         self._peers.pop(nodeid, None)
 
     def _make_room(self) -> bool:
-        """Remove the oldest peer that has not been admitted from the table. Return False if all are admitted."""
+        """Evict the oldest peer that has not passed the handshake from the peer table. Return False if there is
+        none.
+        """
         for nodeid, peer in self._peers.items():
             if peer.full is None:
                 del self._peers[nodeid]

@@ -83,7 +83,7 @@ class ReloadResults:
             self.retry_pending()
 
     def retry_pending(self) -> bool:
-        """Send the results that could not be queued. Return True if none is left."""
+        """Retry multicasting this node's unsent configuration reload results. Return True once all have been sent."""
         while self._unsent and not self._host.sync_in_progress and self._host.multicast(self._unsent[0]):
             del self._unsent[0]
         return not self._unsent

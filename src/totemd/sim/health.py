@@ -19,8 +19,8 @@ from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.simulation import Daemon, Simulation
 
 GRACE_TIMEOUTS: Final = 15
-"""The time that healthy nodes get to resume prompt delivery after a fault begins, in multiples of the failure
-timeout.
+"""How many failure timeouts may pass after a simulated fault before healthy nodes must deliver messages on time
+again.
 """
 
 CLOCK_RATES: Final = (0.99, 1.01)
@@ -138,7 +138,8 @@ class HealthLog:
             self._end_drift(nodeid)
 
     def close(self) -> None:
-        """Stop recording which nodes are healthy, because the simulation has settled or is over."""
+        """Stop recording which simulated nodes are healthy."""
+        # Called when the simulation has settled or is over.
         self.changes.append(Health(self._sim.now, frozenset(), inf))
         self._closed = True
 

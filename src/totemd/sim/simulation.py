@@ -113,7 +113,9 @@ class Daemon(ABC):
         self.alive = True
         self.leaving = False
         self.dies_in: tuple[str, int] | None = None
-        """The planned crash of this daemon, as (phase of ring formation, steps to run in that phase first), or None."""
+        """When the simulator will crash this daemon, or None. (phase, n) means n steps into that phase of forming a
+        ring.
+        """
 
     @abstractmethod
     def call(self, action: Callable[[], object]) -> None:
@@ -127,7 +129,7 @@ class Daemon(ABC):
         """Receive a datagram from the address `source`."""
 
     def note(self, event: Event) -> None:
-        """Record an event in the history."""
+        """Add `event` to the simulation's event log, unless this daemon has exited."""
         if self.alive:
             self.sim.note(event)
 

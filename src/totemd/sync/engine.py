@@ -98,7 +98,9 @@ class SyncEngine:
     ) -> None:
         self.stats = SyncStats()
         self.collecting = False
-        """Whether a service's sync callback is running, so that its multicasts are sent as synchronization messages."""
+        """True while a service's sync callback runs. Anything that it multicasts is sent as a synchronization
+        message.
+        """
         self._services = {service.service_id: service for service in services}
         self._nodeid = nodeid
         self._send = send

@@ -110,7 +110,7 @@ def node_actions(parser: argparse.ArgumentParser, node: Node, status: Status) ->
 
 
 def _quorum_effect(node: Node, status: Status) -> str:
-    """Describe the effect on quorum of losing this node."""
+    """Return a sentence that says whether the cluster would keep quorum without `node`; "" if that does not apply."""
     if status.provider is None or not status.quorate or node.state != "member":
         return ""
     left, needed = status.votes.total - node.votes, status.votes.quorum

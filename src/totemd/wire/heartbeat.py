@@ -35,19 +35,17 @@ PROBING: Final = 1
 too.
 """
 PROBED: Final = 2
-"""Flag in a report on a peer: the sender receives both small and full-size test packets from that peer."""
+"""Per-peer heartbeat flag: both small and full-size link test packets from that peer reach the heartbeat's sender."""
 OBJECTS: Final = 4
-"""Flag in a heartbeat's report on a quarantined peer: the sender tells its fellow members not to readmit that peer
-yet.
-"""
+"""Per-peer heartbeat flag: the sender asks the other members to keep that peer quarantined (out of the ring)."""
 WAITING: Final = 8
-"""Flag in a report on a peer: that peer is quarantined, and must still wait before it may try to rejoin."""
+"""Per-peer heartbeat flag: that peer was excluded from the ring for bad links, and its wait to rejoin is not over."""
 GONE: Final = 16
 """Flag in a heartbeat's report on a peer: the sender has been notified that the peer shut down or crashed."""
 HOST_ANSWERS: Final = 32
 """Flag in a heartbeat's report on a peer: the peer's daemon does not respond, but its host answers pings."""
 REFUSES: Final = 64
-"""Heartbeat flag that tells a quarantined peer that the sender's ring will not readmit it yet."""
+"""Heartbeat flag: the receiver was excluded from the sender's ring for bad links, and may not rejoin yet."""
 
 
 class Condition(IntEnum):
@@ -93,8 +91,9 @@ class PeerReport(NamedTuple):
 
 @record
 class Heartbeat:
-    """A packet that renews quorum leases and reports on links. It is sent while a ring is stalled, or while an
-    excluded node's links are tested.
+    """The failure detector's packet. It reports link quality and renews quorum leases (time-limited grants of votes).
+
+    It is sent while the ring is stalled, and while the links of a node that was excluded from the ring are tested.
     """
 
     sender: NodeId

@@ -62,7 +62,9 @@ class AdoptionFiles:
 
     @property
     def agreed(self) -> bool:
-        """Whether this node has begun its switch to the managed cluster and not yet finished it."""
+        """Whether `totemctl cluster adopt` has committed to switching this node to its new files, but has not
+        finished.
+        """
         return self.prepared and self._agreed.exists()
 
     @property

@@ -30,7 +30,7 @@ def path_of(directory: str, names: Sequence[str]) -> str:
 
 
 def report_refused(arguments: Namespace, uploader: Uploader, directory: str) -> list[str]:
-    """Warn about the entries whose mode, time or owner could not be set, and return their paths."""
+    """Warn about uploaded files and directories whose mode, mtime or owner could not be set. Return their paths."""
     paths = sorted(path_of(directory, names) for names in uploader.refused)
     if paths and not arguments.json:
         reason = printable("; ".join(dict.fromkeys(uploader.refused.values())))

@@ -71,7 +71,7 @@ def _explained(client: BlockingClient) -> tuple[Explanation, ...]:
 
 
 def with_daemon_unit(explanation: Explanation) -> Explanation:
-    """Return the diagnosis with the right systemd unit name in its suggested systemctl and journalctl commands."""
+    """Rewrite the commands that a diagnosis suggests to use corosync.service, if totemd runs as that systemd unit."""
     # After `totemctl replace-corosync`, the daemon runs as corosync.service instead of totemd.service. Other nodes are
     # assumed to use the same unit as this host.
     if not replaces_corosync():

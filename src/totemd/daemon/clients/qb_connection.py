@@ -20,10 +20,10 @@ WAKEUPS_READ_MAX: Final = 1024
 REQUESTS_PER_TURN: Final = 128
 """Maximum requests handled for one client before the daemon turns to other clients and ring traffic."""
 LARGE_BYTES: Final = 4096
-"""The number of request bytes that count as one extra request towards a client's limit per event loop iteration."""
+"""For fair scheduling of clients, each block of this many bytes that a client sends counts as one more request."""
 # A client's request buffer cannot hold more, so a higher count must be false.
 UNSERVED_MAX: Final = 1_000_000
-"""Maximum number of pending requests that a libqb client may announce before the daemon disconnects it."""
+"""The daemon disconnects a libqb client that claims to have queued more than this many requests."""
 WAKEUPS_WRITTEN_MAX: Final = 4096
 """Maximum wake-up bytes written to a client's stream socket at once. The client gets one such byte per event."""
 
@@ -32,7 +32,7 @@ BURST_GAP_S: Final = 0.0005
 # The daemon may delay reading from a client so that its requests accumulate. A larger read is a batch already, and is
 # ignored in that decision.
 BURST_REQUESTS_MAX: Final = 4
-"""The number of requests in one read from a client above which the daemon sees no need for more batching."""
+"""If one read returns more requests than this, it is already a batch and is ignored when detecting request bursts."""
 # A request counts only if the client has unread events, which shows that the client does not wait for results.
 BURST_COUNT_MIN: Final = 4
 """How many times in a row a client must send in quick succession before the daemon batches its requests."""
@@ -51,7 +51,7 @@ descriptor of the client's socket.
 UNDONE_NOTICE: Final = 1
 """Result code of the C extension: events were written, but Python must still wake the client through its socket."""
 UNDONE_ANNOUNCEMENT: Final = 2
-"""Result code of the C extension: events were written, but Python must post the semaphore and wake the client."""
+"""Result code: the C extension wrote events to a client's buffer, but did not post its semaphore or wake the client."""
 UNDONE_MESSAGE: Final = 3
 """Result code of the C extension: some events could not be written to a client's buffer, so Python must send them."""
 
@@ -246,10 +246,11 @@ class MemoryChannel:
         return memory.events_data.descriptor, *place, memory.events_semaphore.address, self._stream.fileno()
 
     def went_on(self, at: int, undone: int, behind: int) -> None:
-        """Record that the C extension has written events to this client's shared-memory buffer, up to offset `at`.
+        """Advance the write offset of the client's event buffer to `at`, after the C extension has written events
+        there.
 
-        If the extension failed to notify the client, the notification is scheduled here. `undone` is the extension's
-        result code, and `behind` is the number of events affected.
+        `undone` is the extension's result code. If it shows that the client was not woken, schedule a wake-up for the
+        last `behind` events.
         """
         self._events.went_on(at, behind if undone == UNDONE_ANNOUNCEMENT else 0)
         if undone == UNDONE_ANNOUNCEMENT:

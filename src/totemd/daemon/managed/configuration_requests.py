@@ -23,7 +23,7 @@ NOBODY: Final[NodeId] = 0
 """A placeholder node id that means "exclude no node" when a new cluster key is distributed."""
 
 ACTIVATED_OUTCOMES: Final = ("committed", "superseded", "reverted", "rolled-back")
-"""The statuses in the configuration history that mark a version as active now or at some earlier time."""
+"""The outcomes of a configuration change which mean that it took effect, even if it was later replaced or undone."""
 
 DRY_RUNS_MAX: Final = 20
 DRY_RUN_PAUSE_S: Final = 0.5

@@ -14,7 +14,7 @@ PENDING_MAX: Final = 10_000
 PENDING_BYTES_MAX: Final = 64 * 1024 * 1024
 
 SLOW_S: Final = 1.0
-"""Seconds that a write waits for a replica to apply it. After that, the replica is declared slow and not waited for."""
+"""How long a write waits for every replica to apply it. Replicas that take longer are marked slow and skipped."""
 
 
 BATCH_OPERATIONS_MAX: Final = 64
@@ -104,7 +104,8 @@ class PendingOperations:
         return pending.operation if pending is not None and pending.encoded == encoded else decode_operation(encoded)
 
     def send_again(self, numbers: Iterable[int]) -> None:
-        """Queue these operations for resending, because replication was suspended before they were applied."""
+        """Queue the file or lock operations with the sequence numbers `numbers` to be multicast again."""
+        # Replication was suspended before they were applied.
         self._unsent = deque(numbers)
 
     def done(self, number: int, outcome: Outcome) -> None:
@@ -155,9 +156,9 @@ class PendingOperations:
                 self.end(number, Outcome(0))
 
     def look(self, now: float) -> int:
-        """Fail timed-out operations, and return the file system version that all replicas should have applied by now.
+        """Fail the operations that have timed out, and look for writes that have waited too long for a replica.
 
-        Return 0 if no write is overdue.
+        Return the file system version that the newest such write produced, or 0 if there is none.
         """
         # The caller declares a replica slow if the replica has not applied the returned version.
         late = 0

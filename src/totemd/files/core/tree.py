@@ -242,8 +242,9 @@ class Tree:
         return tuple(found)
 
     def replaced(self) -> tuple[tuple[str, Entry], ...]:
-        """Return (old path, old entry) for everything that the current transaction has removed, and for each file
-        that it has overwritten or moved.
+        """Return the former path and state of the entries that the current transaction has deleted or overwritten.
+
+        Moved files are included too, but moved directories and links are not.
         """
         # The file history keeps these as older versions.
         found = []

@@ -66,7 +66,7 @@ class Operations:
         self._entries = self.backend.entries
         self._lock = self.backend.lock
         self._files: dict[int, SharedFile] = {}
-        """The open files, by entry id."""
+        """The files that are open through this mount, keyed by their permanent id in the replicated file system."""
         self._handles: dict[int, Handle] = {}
         self._numbers = count(1)
         # ESTALE is returned if a file changes between lookup and open, and the kernel retries only once. The second
@@ -229,7 +229,7 @@ class Operations:
         return number, handle
 
     def _take_snapshot(self, handle: Handle, access: int) -> None:
-        """Choose the version of the file that a newly opened handle will read."""
+        """Give a newly opened file handle a snapshot of the file's content to read from."""
         # The version must be at least as new as the one that the kernel's lookup for this open(2) has seen.
         inode = handle.inode
         # There is no lookup if the file is opened through a bind mount or /proc/self/fd.

@@ -20,7 +20,7 @@ from totemd.files.store.unwritten import Unwritten
 from totemd.record import record
 
 CLOCK: Final = "clock"
-"""The reason code for a gap in the file history where the clock was set back, which makes a restore time ambiguous."""
+"""Reason code: files cannot be restored exactly to the requested time, because the system clock was set back."""
 
 # Omitting further gaps is harmless: one is enough to show that a restore would be inexact.
 GAPS_MAX: Final = 100
@@ -76,7 +76,7 @@ class PastEntry:
 
 @record
 class Page:
-    """One page of the file history, with the former state of the files that have changed since a requested time."""
+    """One page of the reply to a file history query: the old metadata of the files changed since the requested time."""
 
     # `version` is a version that the file system had reached by that time. `after` is the cursor for the next page, or
     # 0 on the last page.
@@ -118,7 +118,7 @@ class History:
         self._connection.execute("INSERT OR REPLACE INTO facts VALUES (?, ?)", (name, str(value).encode()))
 
     def change_times(self) -> ChangeTimes:
-        """Load the ctimes of all entries."""
+        """Load the ctime (as in stat(2)) of every file, directory and link from the database."""
         query = "SELECT ident, CAST(ctime_ns AS INTEGER) FROM change_times JOIN entries USING (ident, version)"
         shared: dict[int, int] = {}
         rows = self._connection.execute(query) if self._exists else ()

@@ -16,7 +16,9 @@ from totemd.files.store.readiness import Readiness
 
 
 class Presence:
-    """Polls the daemon to confirm that this node may still renew its clients' locks without asking the other nodes."""
+    """Polls the local daemon for quorum. While quorum is confirmed, clients' locks can be renewed without a
+    multicast.
+    """
 
     # Concurrent renewals share one poll. Each connection to the daemon gets a new instance.
 
@@ -24,7 +26,9 @@ class Presence:
         self.extensions = extensions
         self._wanted = trio.Event()
         self._answered = trio.Event()
-        """The event on which lock renewals wait for the daemon's reply to the next quorum poll."""
+        """A trio event that is set when the daemon next reports whether this node has quorum. Lock renewals wait on
+        it.
+        """
         self._in_flight = trio.Event()
 
     async def confirm(self) -> None:

@@ -118,7 +118,7 @@ class RecentEvents:
     def __init__(self, store: FileStore) -> None:
         self._events: list[RecordedEvent] = []
         self._first = store.state.version
-        """The oldest version from which a client can resume without missing events."""
+        """The file system version after which all change events are still kept for reconnecting clients."""
         self._state = store.state
         self.watchers: dict[Subscription, Watcher] = {}
         store.followers.append(self._follow)

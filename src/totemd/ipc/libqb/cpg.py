@@ -248,7 +248,7 @@ def _processes(groups: Sequence[CpgGroup]) -> _Entries:
 
 @record
 class _Request:
-    """A request's minimum size in bytes, its handler, and the id of its response."""
+    """The dispatch table entry for one type of libcpg request: minimum size in bytes, handler, and response type."""
 
     size: int
     serve: Callable[[CpgFront, int, bytes], bytes]

@@ -48,11 +48,11 @@ UNKNOWN_KEY: Final = "unknown key"
 NOT_SEALED: Final = "not sealed"
 # These also occur in a healthy ring.
 NOT_DROPPED: Final = frozenset(("own packet", "unknown session"))
-"""The harmless reasons for discarding a datagram, which the log's warning about dropped datagrams omits."""
+"""The reasons for discarding a datagram that are harmless, and so are not logged."""
 
 # On such a ring it is normal for a datagram to arrive twice, and the copy is dropped for one of these reasons.
 COPIED: Final = ("replayed", "answer to no challenge", "ruling on something else")
-"""The reasons for dropping a datagram that are not logged on a ring with redundant networks."""
+"""The drop reasons that duplicate datagrams cause. They are not logged if the ring has redundant networks."""
 
 _TIMER: Final = "seal"
 

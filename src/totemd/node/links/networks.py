@@ -125,7 +125,9 @@ class Networks:
         return [links[number].target for links in self._links.values() if number in links]
 
     def say(self, nodeid: NodeId | None, data: bytes) -> None:
-        """Send a control datagram of the encryption layer on all networks."""
+        """Send a datagram, such as an encryption handshake, over every network to `nodeid`, or to all nodes if it is
+        None.
+        """
         if nodeid is None:
             for settings in self._context.configuration.transport.links:
                 self._context.emit(SendNow(None, data, settings.number))

@@ -59,9 +59,7 @@ def differences(
 
 
 def kept_out_warning(nodeid: NodeId, listed: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that a quorate ring continues without this node, because some of its members do not list
-    this node.
-    """
+    """Return the warning that this node cannot join the quorate ring, because some members' nodelists lack it."""
     nodes = ", ".join(map(str, listed))
     text = f"the ring of node {nodes} continues without this node ({nodeid}), which some members do not list"
     return RingWarning("nodelist", (nodeid,), f"{text}; add it to the nodelist on all nodes, and reload")

@@ -78,7 +78,7 @@ def is_administrative(key: str) -> bool:
 
 
 def decides_quorum(key: str) -> bool:
-    """Return whether changing the key may give this node quorum."""
+    """Return whether `key` is a votequorum setting in the cmap that a client could write to make this node quorate."""
     return key in _VOTING_KEYS
 
 

@@ -28,7 +28,7 @@ _RESTORE_RETRY_S: Final = 2.0
 """Interval for resending the message that ends an operator's override of the expected votes."""
 # Because the timers are staggered, usually only one member multicasts the end of the override.
 _STAGGER_S: Final = 0.2
-"""The delay between one member's and the next member's timer for ending an expected votes override."""
+"""Each member expires a temporary override of the expected votes this much later than the member before it."""
 
 
 @record
@@ -44,7 +44,9 @@ class Forced:
 
 
 class Owner(Protocol):
-    """The votequorum service's operations that are needed to manage an operator's override of the expected votes."""
+    """The callbacks into the votequorum service that `ForcedExpectation` uses to restore the configured expected
+    votes.
+    """
 
     @property
     def electorate(self) -> Electorate: ...
@@ -76,7 +78,9 @@ class ForcedExpectation:
         """The members at the time when an operator overrode the expected votes, used to detect returning nodes."""
         # Every override is sent a second time in a format that corosync understands. totemd must ignore that copy.
         self._echoes: dict[NodeId, int] = {}
-        """The expected votes that each node has just forced, by node id, kept to recognize duplicate messages."""
+        """The value in each sender's latest message that overrode the expected votes, kept to detect a duplicate of
+        it.
+        """
         # Members announce the duration during synchronization.
         self._announced_left_s: int | None = None
         """The shortest remaining duration of an expected votes override that any member has announced, or None."""
@@ -146,8 +150,10 @@ class ForcedExpectation:
             self._begin(seconds, electorate)
 
     def announcement(self) -> bytes | None:
-        """Return the message that tells a new ring how much longer the expected votes are forced; None if they are not
-        forced."""
+        """Encode the time left on the operator's override of the expected votes, to send to a new ring's members.
+
+        Return None if no time-limited override is active.
+        """
         self._announced_left_s = None
         if self._until is None:
             return None

@@ -50,7 +50,7 @@ class Piece:
     transitional: list[Delivered] = field(default_factory=list)
     process: Process | None = None
     ordinal: int = 0
-    """The number of times that the client had joined the process group in this ring, up to the start of this stay."""
+    """Which of the client's group joins in this ring began this period: 1 for the first, 0 if it had joined earlier."""
     # The key is (joining process, n) for the n-th join of that process.
     joins: dict[tuple[Process, int], int] = field(default_factory=dict)
     """For each group join that this client saw, the number of messages that the client had received before it."""

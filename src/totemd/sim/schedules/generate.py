@@ -1,4 +1,4 @@
-"""Generation of a simulation's schedule from a random seed, by the generator that fits the chosen fault set."""
+"""Generates a simulation's schedule (its timed faults and client workload) from a random seed."""
 
 from totemd.sim.schedules.disturbances import disturbed
 from totemd.sim.schedules.faults import PRESETS, Faults

@@ -96,7 +96,7 @@ def paths(core: Core, nodes: Collection[NodeId], ends: Collection[NodeId] = ()) 
 
 
 def faults_of(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> dict[Cut, Measurement]:
-    """Return the faulty paths from and to a node."""
+    """Filter the `measured` network paths down to the faulty ones that start or end at node `nodeid`."""
     return {cut: path for cut, path in measured.items() if nodeid in cut and path.is_faulty}
 
 

@@ -138,7 +138,7 @@ def ring_installed(core: Core) -> None:
 
 
 def survey_hosts(core: Core) -> None:
-    """Probe the members' hosts while the ring is healthy, to learn which ones answer at all."""
+    """Ping the other members' hosts while the ring is healthy, to learn which hosts normally answer pings."""
     hosts = core.detector.hosts.survey([nodeid for nodeid in core.membership.memb if nodeid != core.me], core.now)
     if hosts:
         core.emit(ProbeHosts(hosts))

@@ -53,7 +53,7 @@ def packets_max(core: Core) -> int:
 
 
 def want_token(core: Core) -> None:
-    """Record that this node needs the token."""
+    """Arrange for this node to get the token of an idle ring, by borrowing it or by sending a hold cancel message."""
     lending = core.lending
     if core.parameters.direct_token and (lending.parked or lending.holding or lending.called):
         # Defer the request until the whole input has been handled, because there may be more to send.
@@ -98,8 +98,9 @@ def use_token(core: Core) -> None:
 
 
 def _use(core: Core) -> None:
-    """Send and deliver queued packets while this node holds an idle ring's token; then keep, lend or forward the
-    token.
+    """Multicast this node's queued packets while it holds the token of an idle ring, and deliver them locally.
+
+    Afterwards, keep the token, lend it to a node that has asked for it, or let it rotate again.
     """
     lending = core.lending
     upper = core.upper
@@ -168,7 +169,7 @@ def _send(core: Core) -> int:
 
 
 def _account(core: Core, seq: int) -> None:
-    """Update the token's flow control count (fcc) for the messages up to `seq`, sent while the token was held."""
+    """Add the messages sent while the token was not rotating, up to number `seq`, to its flow control count (fcc)."""
     lending = core.lending
     window = window_packets(core.parameters, wide=lending.in_ring)
     # The count is capped at the window size, because a larger value would block all senders for one rotation.

@@ -48,7 +48,7 @@ def _will(core: Core) -> LastWill:
 
 
 def counts(core: Core, will: Join) -> bool:
-    """Return whether to accept a last will (a leave message sent on behalf of a crashed daemon)."""
+    """Return whether `will`, a leave message sent on behalf of a crashed daemon, is new and names a known node."""
     # Reject duplicates and wills of unknown nodes. Also reject a will if its node has since used a higher ring number,
     # so that a delayed will cannot evict a restarted node.
     membership = core.membership
