@@ -145,7 +145,7 @@ def by_network(ways: Iterable[NodeAndLink]) -> dict[int, list[NodeAndLink]]:
 
 
 def network_facts(networks: Mapping[int, Iterable[NodeAndLink]]) -> list[dict[str, object]]:
-    """Return the JSON output for the ring's links: for each link number, its state towards every node."""
+    """Return link status for --json output: one entry per link number, with the status of that link to each node."""
     return [{"number": number, "nodes": [_link_json(*way) for way in there]} for number, there in networks.items()]
 
 

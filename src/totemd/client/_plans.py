@@ -55,7 +55,7 @@ def entries(path: str | int, *, whole: bool) -> Plan[tuple[FileEntry, ...]]:
 
 
 def old_at(path: str, time_ns: int) -> Plan[tuple[OldVersion, ...]]:
-    """Fetch all pages of the file versions at or below `path` that were current at `time_ns` and are now outdated."""
+    """List the versions that the files at or below `path` had at `time_ns`, omitting files unchanged since then."""
     found: list[OldVersion] = []
     after, more = "", True
     while more:

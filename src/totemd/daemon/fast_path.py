@@ -36,7 +36,7 @@ TAKEN_MAX: Final = 40
 # The batch size varies with the node id. With equal sizes, all nodes would pause at the same message to update their
 # state in Python.
 SPREAD: Final = 16
-"""The number of different batch sizes for the C extension, of which each node picks one by its node id."""
+"""The modulus that staggers the C extension's batch size: a node's limit is TAKEN_MAX - nodeid % SPREAD datagrams."""
 CLIENTS_MAX: Final = 16
 """Maximum number of local recipients of a message that the C extension can serve; with more, Python delivers it."""
 

@@ -190,7 +190,7 @@ def interface_of(address: str) -> Interface | None:
 
 
 def address_is_up(settings: TransportSettings) -> bool:
-    """Return whether the host has the node's address on an interface that is up, or True if that is unknown."""
+    """Return whether this node's ring address is on an interface that is up. Assume so if the kernel query fails."""
     # Finding the address is not enough: an interface keeps its IPv4 addresses while it is down.
     try:
         interface = interface_of(settings.local_address)

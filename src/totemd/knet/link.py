@@ -21,7 +21,7 @@ QUICK_FOR_S: Final = 5.0
 
 # An allowance for the link's latency is added.
 DOUBT_S: Final = 0.1
-"""Base time to wait for a ping reply before other links are preferred to this one."""
+"""Seconds after which an unanswered ping makes a low-latency link suspect, so that traffic prefers other links."""
 DOUBT_LATENCIES: Final = 4
 """Extra time allowed for the reply to a ping or MTU probe, as a multiple of the link's measured latency."""
 
@@ -33,7 +33,7 @@ MTU_MAX: Final = 65535
 MTU_USUAL: Final = 1500
 # An allowance for the link's latency is added. A lost probe may have been too large.
 PROBE_S: Final = 0.15
-"""Base time to wait for the reply to an MTU probe before the probe counts as lost."""
+"""Seconds after which an unanswered MTU probe counts as lost, on a link with negligible latency."""
 PROBE_TRIES: Final = 2
 MTU_PRECISION_BYTES: Final = 8
 """Path MTU discovery stops when it has narrowed the MTU down to this many bytes."""
@@ -179,7 +179,10 @@ class Link:
         self.reason = self.obstacle or NO_ANSWER
 
     def pinged(self, now: float, wire: Wire, *, begins: bool = False) -> None:
-        """Handle a ping from the peer. `begins` means that the peer has just started and has sent no data yet."""
+        """Record a ping from the peer, and ping back early if the link is down or the peer has just started.
+
+        `begins` is true if the peer has just started and has sent no data yet.
+        """
         # A peer that has just started is pinged back at once.
         if now - self.heard_at > 2 * self.settings.ping_timeout_s:
             self.answered = 0
@@ -250,7 +253,7 @@ class Link:
     # Path MTU discovery
 
     def interface_carries(self, mtu_bytes: int, now: float, wire: Wire) -> None:
-        """Set the MTU of the local interface."""
+        """Record the local interface's MTU. A change restarts path MTU discovery if the link is up and uses it."""
         before, self._interface_mtu = self._interface_mtu, min(mtu_bytes, MTU_MAX)
         if before != self._interface_mtu and self.up and not self.settings.mtu_bytes:
             self._search(now, wire)
@@ -330,6 +333,6 @@ class LinkCounts:
         self.received_bytes: dict[str, int] = dict.fromkeys(KINDS, 0)
 
     def add_data(self, datagrams: Sequence[bytes]) -> None:
-        """Count sent datagrams that carried the ring's packets."""
+        """Add `datagrams` to the link's counters of sent data packets and bytes."""
         self.sent["data"] += len(datagrams)
         self.sent_bytes["data"] += sum(map(len, datagrams))

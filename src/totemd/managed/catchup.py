@@ -309,7 +309,7 @@ class _Fetch:
 
 
 class _Upload:
-    """A member's state for one node that is downloading the configuration: the data to send and the rate limit."""
+    """One transfer of the cluster configuration to an outdated node: the data to send, and its rate limiter."""
 
     def __init__(self, nonce: bytes, parcel: bytes | None, now: float) -> None:
         self.nonce = nonce

@@ -31,8 +31,9 @@ class HeldEffects:
         """Whether IO requests must wait until the ring sequence number is on disk. While true, pass them to `add`
         instead of performing them.
         """
+        # This can be true although no IO request waits for the write.
         self.writing = False
-        """Whether the ring sequence number is being written to disk, even if nothing waits for that write."""
+        """Whether a disk write of the ring sequence number is in progress."""
         self._perform = perform
         self._write = write
         self._stored = stored

@@ -92,7 +92,7 @@ class Seal:
         reply to the source address of the last received datagram.
         """
         self.on_control: Callable[[NodeId, bytes, Credentials], None] = _ignore_body
-        """Callback that receives configuration update data from a peer, with the peer's node id and credentials."""
+        """Callback for a peer's configuration download request or reply, called with (node id, data, credentials)."""
         # Polled before each encryption or decryption.
         self.renewal: Callable[[], bytes | None] | None = None
         """Callback that returns a new session id if this process may have been cloned, for example from a VM
@@ -222,7 +222,7 @@ class Seal:
             self.on_control(header.sender, *payload)
 
     def start(self, now: float) -> None:
-        """Announce that this node has started or changed its configuration, so that all nodes authenticate it."""
+        """Queue a handshake `Hello` that asks all nodes to authenticate this one, after startup or reconfiguration."""
         self.send_message(None, Hello(), self._keys.sending.ident)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
@@ -279,7 +279,7 @@ class Seal:
 
     @property
     def keys(self) -> KeyRing:
-        """This node's current key ring."""
+        """The set of cluster keys with which this node currently encrypts and decrypts."""
         return self._keys
 
     def renew(self, session: bytes) -> None:
@@ -322,7 +322,7 @@ class Seal:
         return peer is not None and peer.full is not None
 
     def shown_by(self, nodeid: NodeId) -> Credentials | None:
-        """Return the credentials of an admitted node, or None."""
+        """Return the credentials that node `nodeid` presented in its handshake; None unless it was accepted."""
         peer = self._handshake.peers.get(nodeid)
         return None if peer is None or peer.full is None else peer.full.credentials
 
@@ -350,7 +350,7 @@ class Seal:
         return self._keys.sending.ident
 
     def session_lost(self, session: Session) -> None:
-        """Stop accepting packets from `session`, an authenticated daemon process of a peer. Called by the handshake."""
+        """Discard the cached decryption contexts of a peer's ended session, so that its ring packets are rejected."""
         for key_ident, to_one in session.openers:
             kind = Kind.RING_TO_ONE if to_one else Kind.RING
             self._openers.pop(encode_prefix(kind, key_ident, session.nodeid, session.ident), None)
@@ -382,7 +382,10 @@ class Seal:
 
 
 def _control_session(peer: Peer) -> Session | None:
-    """Return the peer's authenticated daemon to send configuration updates to, preferring the one heard from last."""
+    """Choose which session with `peer` carries configuration downloads; None if there is no session.
+
+    A session belongs to one run of the peer's daemon. The one last heard from is preferred.
+    """
     sessions = peer.sessions()
     if peer.talking in sessions:
         return peer.talking

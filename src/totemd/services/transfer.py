@@ -72,7 +72,7 @@ class Transfer:
         self._sending, self._sent, self._in_flight = b"", 0, 0
 
     def retry_pending(self) -> bool:
-        """Send more chunks. Return False if the send queue is full."""
+        """Continue multicasting the service's state. Return False if a full send queue still holds up a chunk."""
         self._send_chunks()
         return self._in_flight >= PIECES_IN_FLIGHT_MAX or self._sent >= len(self._sending)
 

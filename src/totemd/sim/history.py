@@ -259,7 +259,7 @@ History: TypeAlias = list[Event]
 
 @record
 class Violation:
-    """A guarantee that a history violates."""
+    """A checker's finding that the events of a test run break one of the protocol's guarantees."""
 
     property: str
     """The name of the violated guarantee, which is also the name of its checker."""
@@ -305,7 +305,7 @@ class Limits:
     settle_s: float = 60.0
     """The time after the last fault within which the nodes must form one ring and deliver all messages."""
     apart: frozenset[NodeId] = frozenset()
-    """Nodes whose configuration permanently differs from the others'. They may or may not be in the final ring."""
+    """Nodes that need not rejoin the ring after the faults end, because their configuration differs permanently."""
     # The strict check needs exact event times, and quorum leases on all nodes. It is therefore off for recordings of
     # real daemons, rings with corosync members or a quorum device, and `silence 0`. A weaker split brain check always
     # applies.
@@ -316,11 +316,11 @@ class Limits:
     """The time within which a synchronized ring with enough votes must become quorate."""
     # If this is empty, the checker `healthy_majority` is skipped.
     health: tuple[Health, ...] = ()
-    """The changes in the set of healthy nodes, in time order."""
+    """A timeline of which nodes were running without stalls or network faults, with one entry per change."""
     delivery_s: float = 0.0
     """The longest time that the delivery of a message may take among healthy nodes that form a majority."""
     refusals: tuple[tuple[float, NodeId], ...] = ()
-    """The time and node of each rejected multicast."""
+    """The occasions on which a daemon rejected a client's multicast request, as (time, node id)."""
     oversize_drops: tuple[float, ...] = ()
     """The times at which an MTU black hole dropped a packet, in order."""
     grace_s: float = 0.0

@@ -356,7 +356,9 @@ class SimulatedStore:
         self._stalled_until = max(self._stalled_until, self._sim.now + seconds)
 
     def when_running(self, time: float, action: Callable[[], None]) -> None:
-        """Run `action` at `time`, or later once the store is no longer stalled."""
+        """Schedule `action` for `time`. It is delayed while this simulated process is stalled, and dropped if it
+        dies.
+        """
 
         def run() -> None:
             if self._stalled_until > self._sim.now:

@@ -1,1 +1,1 @@
-"""Codecs between packets and records, compatible with corosync. They hold no state."""
+"""Stateless functions that encode and decode network packets in corosync's wire format."""

@@ -36,7 +36,7 @@ _SIZES: Final = {4: 4, 6: 16}
 
 @record
 class StatedNode:
-    """One node of an advertised nodelist."""
+    """A node's id, votes and address, as listed in the nodelist that one node sends to its peers."""
 
     nodeid: NodeId
     votes: int
@@ -75,9 +75,7 @@ class Nodelist:
     """
 
     def stated(self, *, unconfirmed: bool) -> "Nodelist":
-        """Return a copy of this nodelist with a new `unconfirmed` flag, which says that not all nodes have confirmed
-        the list.
-        """
+        """Return a copy of this nodelist with its `unconfirmed` field set to the given value."""
         return Nodelist(self.transport, self.version, self.digest, self.nodes, self.quorate, self.ring, unconfirmed)
 
     def lists(self, nodeid: NodeId) -> bool:

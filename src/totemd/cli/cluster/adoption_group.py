@@ -93,7 +93,9 @@ class _Participant:
         self.send(Ready(offer.ident))
 
     def goes(self, message: Message | None) -> bool:
-        """Return whether `message` orders this node to switch to the new configuration, and if so save the order."""
+        """Return whether `message` tells this node to start using the configuration it saved; if so, note that on
+        disk.
+        """
         if isinstance(message, Go) and message.ident == self.stored:
             # With the order on disk, an interrupted `totemctl cluster adopt` can finish the switch later.
             self.files.agree()

@@ -139,7 +139,7 @@ class Managed:
         self._warn_of_forbidden_log_file(logger)
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:
-        """Return the logging settings without any log file that this host's path allowlist forbids."""
+        """Return `settings` without the log files that lie outside the directories in which this host allows logs."""
         return self._files.places.permitted(settings)
 
     def _warn_of_forbidden_log_file(self, logger: Logger) -> None:

@@ -88,12 +88,13 @@ class Leases:
         }
 
     def note_incarnation(self, member: Member, life: bytes) -> None:
-        """Record a group member's incarnation id, which it announced in its `Hello` message."""
+        """Record `life`, the random id that the totemd-files process `member` chose at startup."""
         self._incarnations[member], self._member_by_incarnation[life] = life, member
 
     def _may_extend(self, incarnation: bytes) -> bool:
-        """Return whether a totemd-files process might still be extending lock leases without telling the other
-        nodes.
+        """Return whether the totemd-files process `incarnation` may still be renewing its clients' locks locally.
+
+        Other nodes are not told of such renewals.
         """
         # A process can do so while it is a member of both process groups, `totemd.files` and `totemd.locks`. A member
         # that has not announced its incarnation yet could be the process in question, and so counts too.

@@ -91,7 +91,7 @@ STALL_S: Final = 0.25
 """If a timer fires more than this many seconds late, this process assumes that it was stalled."""
 
 STALL_GRACE_S: Final = 0.1
-"""Seconds that a process gets after a stall to read the queued messages, before its timers are handled."""
+"""Seconds for which a replica postpones its timeouts after its process stalled, to read queued messages first."""
 
 
 @record
@@ -194,7 +194,7 @@ class Replica:
         """The other nodes' processes that are waiting for this replica to confirm that their writes are on its disk."""
         # The confirmation can wait, because these writers normally reach a majority with other replicas' confirmations.
         self._deferred_ack: set[Member] = set()
-        """The group members whose writes this replica will confirm as "on disk" later, rather than immediately."""
+        """The writers (totemd-files processes) to which this replica owes a non-urgent "written to disk" reply."""
         # The check is skipped while the list has this version. A change of membership or nodelist resets this to -1.
         self._replica_set_checked = -1
         """The version of the list of voting replicas that was last checked and found to need no update."""
@@ -209,7 +209,7 @@ class Replica:
 
     @property
     def members(self) -> tuple[Member, ...]:
-        """The members of the process group."""
+        """The totemd-files processes that are currently in the process group `totemd.files`."""
         return self._members
 
     @property
@@ -236,7 +236,7 @@ class Replica:
         return self._is_up_to_date and self._me == min(eligible, default=None)
 
     def awaits(self, member: Member) -> bool:
-        """Return whether the replica `member` must apply a write before the write is acknowledged to its client."""
+        """Return whether writes wait for the replica `member` to apply them: true if it is up to date and not slow."""
         peer = self._peers.get(member)
         return peer is not None and peer.synced and not peer.slow
 
@@ -255,7 +255,7 @@ class Replica:
     # Inputs
 
     def view(self, me: Member, members: Collection[Member], now: float) -> None:
-        """Handle a membership change of the process group."""
+        """Suspend replication and resynchronize the replicas, because a totemd-files process joined or left."""
         self.now = now
         self._reassembler.keep(self._members, members)
         self._me, self._members = me, tuple(sorted(members))
@@ -280,7 +280,7 @@ class Replica:
             self._end_round("comparing")
 
     def apart(self, now: float) -> None:
-        """Handle the loss of the connection to the daemon."""
+        """Suspend replication and fail the pending operations, because the connection to the local daemon is lost."""
         self.quorate = False
         self.view(self._me, (), now)
         self._pending.fail("no_quorum", "there is no connection to the cluster")
@@ -373,7 +373,7 @@ class Replica:
         self._request_round()
 
     def stored(self, version: int, now: float) -> None:
-        """Record that all changes up to `version` are on disk."""
+        """Record that this replica's disk now has all file changes up to the file system version `version`."""
         self.now = now
         self._stored = max(self._stored, version)
         if self._is_up_to_date:
@@ -722,11 +722,11 @@ class Replica:
         self._acknowledge()
 
     def _is_in_write_majority_of(self, sender: Member) -> bool:
-        """Return whether this replica belongs to the majority that normally confirms the writes of the node
-        `sender`.
+        """Return whether this replica is one of those chosen to acknowledge the writes of `sender` promptly.
+
+        They are the sender and the next replicas in node id order, wrapping around, until they form a majority.
+        Replicas with a lagging disk are skipped.
         """
-        # That majority is the sender and the replicas that follow it in node id order, wrapping around. Replicas with a
-        # lagging disk are skipped.
         replicas, those = self.state.copies, (sender, self._me)
         eligible = [
             member

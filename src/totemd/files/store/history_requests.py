@@ -61,9 +61,9 @@ class HistoryRequests(Handler):
         return {"data": data}
 
     async def history(self, given: Arguments, ident: int) -> Answer:
-        """Return the previous state of each entry that has changed since a given time.
+        """List the files, links and directories changed since the requested time, as they were before the change.
 
-        `after` is the cursor for the next page, or 0 at the end.
+        The reply is one page. Its `after` field is the cursor for the next page, or 0 on the last page.
         """
         if not given["after"]:
             await self._wait_for_database(given["timeout_s"])
@@ -76,7 +76,7 @@ class HistoryRequests(Handler):
         }
 
     async def history_get(self, given: Arguments, ident: int) -> Answer:
-        """Return the file contents for the given undo log records, in order, as many as fit in the reply."""
+        """Return the old file contents saved in the requested history records, in order, until the reply is full."""
         return {"contents": await self._ask(Database.history_contents, given["records"], PART_BYTES)}
 
     async def _wait_for_database(self, timeout_s: float) -> None:

@@ -28,7 +28,7 @@ class Readiness:
         self.trio_wanted = False
         """Whether a trio task has become runnable, so that this epoll loop must return control to trio."""
         self.trio_descriptor = -1
-        """The file descriptor of trio's own epoll instance. When it is readable, this loop returns control to trio."""
+        """The file descriptor of trio's own epoll instance, which is watched to notice when trio has IO to handle."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the callbacks of ready file descriptors until cancelled.

@@ -82,7 +82,7 @@ class ConnectionsSource:
             yield from (f"{name}.{field}" for field in sorted(_FIELDS))
 
     def find(self, key: str) -> CmapEntry | None:
-        """Return a key's current value."""
+        """Return the current value of a stats.ipcs key, or None if there is no such key."""
         if key == _ACTIVE:
             return CmapEntry(CmapType.U64, len(self._blocks))
         if key == _CLOSED:

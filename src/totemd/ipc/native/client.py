@@ -76,7 +76,7 @@ class Client:
         return self._outbox.take()
 
     def written(self, count_bytes: int) -> None:
-        """Record that `count_bytes` bytes of output have been written."""
+        """Record that `count_bytes` bytes of queued replies and events have been written to the client's socket."""
         self._outbox.written(count_bytes)
 
     def close(self, reason: str) -> None:

@@ -67,7 +67,10 @@ class Envelope:
         return replace(totem, netmtu_bytes=totem.netmtu_bytes - self.overhead_bytes)
 
     def network(self, single_link: Network) -> Network:
-        """Return the object that supplies link status to corosync-cfgtool; by default, the argument `single_link`."""
+        """Return the provider of the link status that corosync-cfgtool shows.
+
+        A transport without link status of its own returns the fallback provider `single_link`.
+        """
         return single_link
 
     def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
@@ -114,7 +117,7 @@ class Envelope:
         """Tell the transport that a node has left the ring cleanly."""
 
     def configure(self, configuration: Configuration) -> None:
-        """Apply a new nodelist."""
+        """Update the transport's peers from the nodelist in `configuration`."""
 
     def set_configuration_digest(self, digest: bytes) -> None:
         """Set the hash of the replicated configuration, which nodes compare in the encryption handshake to detect

@@ -14,7 +14,7 @@ from totemd.wire.nodelists import STATEMENT_FUNCTION
 
 
 class NodelistService:
-    """Dispatches the messages of the "nodelists" service to a handler for each message type (function)."""
+    """The ring service through which members exchange nodelists. It passes each message to the handler for its type."""
 
     def __init__(self, nodelists: Nodelists, other_handlers: Mapping[int, Callable[[NodeId, bytes], None]]) -> None:
         self._nodelists = nodelists

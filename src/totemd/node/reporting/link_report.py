@@ -27,7 +27,8 @@ def link_warnings(
 ) -> Iterator[RingWarning]:
     """Yield a warning for each node that broken links keep out of the ring, naming the peers it cannot talk to.
 
-    If `here` is true, warn about the nodes outside `members`. Otherwise warn about `members` themselves.
+    `here` says which side of the broken links counts as excluded: the nodes outside `members` if true, and `members` if
+    false.
     """
     crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}
@@ -43,7 +44,7 @@ def link_warnings(
 
 
 def latent_warnings(cuts: Collection[Cut]) -> Iterator[RingWarning]:
-    """Warn about each member that cannot receive from others although the ring works."""
+    """Yield a warning for each node that is still in the ring although packets from some members do not reach it."""
     for nodeid in sorted({receiver for _, receiver in cuts}):
         unheard = sorted(sender for sender, receiver in cuts if receiver == nodeid)
         text = f"node {nodeid} does not hear node {_listed(unheard)}"

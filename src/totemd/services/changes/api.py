@@ -54,13 +54,13 @@ class Environment(Protocol):
         """
 
     def write(self, text: str, key_ring: bytes | None) -> None:
-        """Write the configuration file, and the key file if `key_ring` is given."""
+        """Write `text` to corosync.conf, and the cluster keys in `key_ring`, if given, to the key file."""
 
     def objections(self, configuration: Configuration) -> tuple[str, ...]:
         """Return the reasons why a running node could not switch to this configuration."""
 
     def activate(self, configuration: Configuration) -> str | None:
-        """Activate the configuration. Return None, or the reason why a restart is required."""
+        """Apply `configuration` to the running daemon. Return None on success, or the reason why it needs a restart."""
 
     def configuration(self) -> Configuration:
         """Return the active configuration."""
@@ -97,4 +97,4 @@ class Environment(Protocol):
         keys."""
 
     def switch_keys(self, key_ring: bytes) -> None:
-        """Encrypt with this key ring from now on. The old keys are accepted for a while longer."""
+        """Start encrypting with the new cluster key in `key_ring`. Packets under old keys stay valid for a while."""

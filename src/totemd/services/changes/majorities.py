@@ -141,17 +141,18 @@ def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]
 
 
 def can_decide_without_others(configuration: Configuration, nodes: Collection[NodeId]) -> bool:
-    """Return whether `nodes` hold enough votes to decide on a configuration change without the other nodes."""
-    # They have enough if every future ring that can commit changes must include one of them, and so learns the
-    # decision.
+    """Return whether `nodes` hold more than half of all nodes' votes or, with two_node, at least one vote."""
+    # Every future ring that can commit changes must then include one of them, and so learns their decision.
     votes = configuration.votes
     present = sum(votes.get(nodeid, 0) for nodeid in nodes)
     return present > 0 if configuration.quorum.two_node else 2 * present > sum(votes.values())
 
 
 def can_go_back(old: Configuration, new: Configuration) -> bool:
-    """Return whether the configurations `old` and `new` have the same votes and quorum rules."""
-    # Only if they are the same can a node safely roll back from `new` to `old` without the other nodes' agreement.
+    """Return whether a node can safely roll back from configuration `new` to `old` without asking the other nodes.
+
+    It can only if both have the same votes and quorum rules.
+    """
     before, after = voting_rights(old), voting_rights(new)
     if before.quorum != after.quorum or _quorum_options(old.quorum) != _quorum_options(new.quorum):
         return False

@@ -257,7 +257,7 @@ class Cmap:
         return not self._version_unsent
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message. Raise BadPacket if it is invalid."""
+        """Record the config_version that node `sender` has multicast. Raise BadPacket if the message is invalid."""
         if function != wire.CMAP_MCAST:
             raise BadPacket("cmap unknown function", str(function))
         version = wire.config_version_of(wire.decode_cmap_values(message))

@@ -56,5 +56,5 @@ class Round:
         return sorted(self._announced)
 
     def announced_by(self, nodeid: NodeId) -> set[tuple[bytes, int]]:
-        """Return the (group, pid) pairs that the node has announced."""
+        """Return the group members on node `nodeid`, as (group name, pid), from the join lists that it has sent."""
         return self._announced.get(nodeid, set())

@@ -1,4 +1,4 @@
-"""Checkers for configurations and ring ids."""
+"""Checks of the ring ids and the transitional and regular configurations that nodes delivered in a test run."""
 
 from collections.abc import Iterator
 

@@ -30,13 +30,12 @@ def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
-    """Return whether the quorum report `claim` makes another node's quorum report `other` obsolete."""
-    # It does if the ring of `claim` is at least as new, and does not contain the node that reported `other`.
+    """Return whether the ring of event `claim` excludes the node of event `other`, and is no older than its ring."""
     return other.node not in claim.members and claim.ring.seq >= other.ring.seq
 
 
 def _simultaneous_claims(chronicle: IndexedHistory) -> Iterator[tuple[QuorumChanged, QuorumChanged, float]]:
-    """Yield each pair of daemons' quorum claims that overlapped in time, and the time at which the overlap ended."""
+    """Find daemons that were quorate at the same time. Yield each pair's quorum events and when the overlap ended."""
     claims: dict[LifeId, QuorumChanged] = {}
     for event in chronicle.history:
         if isinstance(event, QuorumChanged | Ended):

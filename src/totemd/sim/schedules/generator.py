@@ -21,7 +21,7 @@ HEALTHY_S: Final = 0.95
 """The longest simulated host outage that must not get a node excluded. It is just below the 1 s failure timeout."""
 
 STAY_TOKENS: Final = 40
-"""The duration of a simulated lasting link cut, in multiples of the token timeout."""
+"""The number of token timeouts for which cut links are left unchanged, to test that the ring adapts to them."""
 
 _TOTEM_OPTIONS: Final = (
     ("fail_recv_const", "20"),
@@ -649,7 +649,7 @@ class Generator:
     def _device(self, begin_s: float, calm_s: float) -> tuple[tuple[str, str], ...]:
         """Schedule edits that remove the quorum device from each node's configuration and add it back.
 
-        Return the options with which the `quorum` section starts.
+        Return the initial quorum options of the simulated cluster, as (name, value) pairs.
         """
         random = Random(f"device {self.seed}")
         self.votes = (1,) * self.count

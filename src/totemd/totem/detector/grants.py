@@ -1,4 +1,4 @@
-"""The glue between the quorum lease, the ring and the quorum service (protocol/, chapter "Quorum lease").
+"""Grants and cancels quorum leases, and tells votequorum whose votes count (protocol/, chapter "Quorum lease").
 
 A quorum lease ("grant") from node A lets node B count A's vote for a limited time. During that time, A's vote does not
 count in any ring that excludes B.
@@ -16,7 +16,7 @@ PAUSE_EXCHANGE_S: Final = 1.0
 """Time for which members exchange heartbeats to extend their quorum leases before a `totemctl pause`."""
 # The quorum leases were extended for the pause. These heartbeats tell peers to restore the normal duration.
 SHORTEN_HEARTBEATS: Final = 3
-"""Number of heartbeats that announce the early end of a planned pause (`totemctl pause`)."""
+"""Number of heartbeats in which a node tells its peers that it has resumed early from `totemctl pause`."""
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
@@ -119,9 +119,9 @@ def is_covered(core: Core, bound_s: float) -> bool:
 
 
 def needed_bound_s(core: Core) -> float:
-    """Return the limit on this node's quorum lease durations that must be stored on disk, in seconds."""
-    # A restarted daemon uses the limit to wait for its old leases to expire, so it must cover both existing leases and
-    # new ones. It is expressed as a failure timeout plus any planned pause.
+    """Return the timeout to save on disk, from which a restarted daemon computes when its old quorum leases expire."""
+    # The value is a failure timeout plus any planned pause, in seconds. It must cover both existing leases and new
+    # ones.
     detector = core.detector
     timing = detector.timing
     pause_s = max(0.0, max(detector.pauses.values(), default=0.0) - core.now)
@@ -157,8 +157,10 @@ def _exchange_longer_grants(core: Core) -> None:
 
 
 def pause_is_granted(core: Core) -> bool:
-    """Return whether this node can begin its planned pause (`totemctl pause`) without loss of quorum."""
-    # The quorum leases between this node and every member must last until the end of the pause.
+    """Return whether the quorum leases between this node and all members last until its `totemctl pause` ends.
+
+    Only then can the pause begin without loss of quorum.
+    """
     detector = core.detector
     until = detector.pauses.get(core.me, -inf)
     return core.now >= detector.shorten_until and all(

@@ -12,15 +12,15 @@ from totemd.totem.detector.blame import Cut
 
 # Because members take turns, the total packet rate does not grow with the ring.
 INTERVAL_PER_MEMBER_S: Final = 10.0
-"""Interval between reachability reports, which the ring's members take turns to multicast."""
+"""Seconds between one member's turn and the next member's to multicast the list of nodes that it can hear."""
 
 # Three reports plus a margin: random packet loss is unlikely to hit that many in a row.
 UNHEARD_AFTER: Final = 3.5
-"""Number of consecutive reachability reports that must be missed before their sender counts as unreachable."""
+"""How long a member may go unheard before it counts as unreachable, in intervals between its periodic multicasts."""
 
 
 class RollCall:
-    """One member's view of reachability within its current ring."""
+    """Tracks which members of the current ring receive packets from which others."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me

@@ -29,10 +29,10 @@ QUIET_S: Final = 0.005
 
 # Kept short: more messages are unlikely to follow, and a lost message is only recovered once the token rotates.
 RARE_QUIET_S: Final = 0.001
-"""Time for which a node keeps the token after sending on a previously idle ring."""
+"""Seconds for which a node keeps the token after sending the first message that follows an idle period."""
 
 QUIET_MEMBERS: Final = 16
-"""The number of ring members above which a node keeps the token longer after sending."""
+"""The ring size above which the time that a sender keeps the token grows with the number of members."""
 # Rotations are expensive in a large ring: one after every message would leave no CPU time for the messages.
 QUIET_PER_MEMBER_S: Final = 0.003
 """Time for which a node keeps the token after sending, per ring member in excess of 16 (QUIET_MEMBERS)."""
@@ -47,7 +47,7 @@ stop.
 """
 
 HURRIED_LAPS: Final = 2
-"""Number of back-to-back token rotations that are run to renew the quorum leases after a slow rotation."""
+"""Number of times that the token rotates without pausing after a slow rotation, so that quorum leases are renewed."""
 
 VISITS_PER_LOAN: Final = 4
 """The estimated cost of lending the token directly to a sender, as a number of ordinary token hops.
@@ -71,9 +71,7 @@ def in_force(core: Core) -> bool:
 
 
 def is_busy(core: Core) -> bool:
-    """Return whether the token rotates continuously, instead of being lent on request, because several members are
-    sending.
-    """
+    """Return whether `totem.direct_token` is in effect, but the token keeps rotating because several members send."""
     return not core.lending.called and in_force(core)
 
 
@@ -131,9 +129,11 @@ def _must_renew_leases(core: Core) -> bool:
 
 
 def _stays(core: Core, seq: int, aru: int) -> bool:
-    """Return whether the representative may hold the token instead of starting another rotation."""
-    # It may if every member has all messages from before the last rotation, no member is waiting to deliver a SAFE
-    # message, and at most one node wants to send.
+    """Return whether the representative may hold the token instead of starting another rotation.
+
+    It may if every member has all messages from before the last rotation, no member is waiting to deliver a SAFE
+    message, and at most one node wants to send.
+    """
     ordering, lending = core.ordering, core.lending
     lending.safe_laps = lending.safe_laps + 1 if ordering.window.released >= lending.safe_high else 0
     if not lending.called or lending.cancelled or not in_force(core):

@@ -12,7 +12,7 @@ from totemd.wire.hearing import ROLL, decode_heard, encode_heard
 from totemd.wire.packets import MergeDetect, encode_merge_detect
 
 MERGE_DETECT_INTERVAL_S: Final = 2.0
-"""Maximum interval between the merge detect packets of an idle ring that has a failure detector."""
+"""Maximum seconds between an idle ring's merge detect packets while totemd's own failure detector is active."""
 
 
 def merge_detect(core: Core, heard: bytes = b"") -> bytes:
@@ -41,7 +41,7 @@ def answer_roll_call(core: Core) -> None:
 
 
 def handle_merge_detect(core: Core, packet: MergeDetect) -> None:
-    """Handle a merge detect from this ring or another."""
+    """Handle a merge detect packet: consider merging if it is from another ring, else record whom its sender hears."""
     core.stats.memb_merge_detect_rx += 1
     sender, roll_call = packet.system_from, core.detector.roll_call
     if packet.ring != core.membership.ring:

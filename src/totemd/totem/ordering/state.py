@@ -1,4 +1,4 @@
-"""The state of the total order and the token, with its invariants."""
+"""One node's variables for Totem's message ordering (sequence numbers, send queues, token timers), with checks."""
 
 from collections import deque
 from math import inf
@@ -120,9 +120,8 @@ class Ordering:
         return self.transitional_queue if self.waiting_trans_ack else self.queue
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """Put the already sent fragments of a partly sent message back at the front of the send queue.
-
-        `preface` is an extra packet to send before them.
+        """Requeue a partly sent message so that it is sent again from its first fragment, after the packet
+        `preface`.
         """
         if self.started:
             self.current_queue().extendleft(reversed([(preface, False, False), *self.started]))
@@ -196,16 +195,16 @@ class Ordering:
         self.retransmit_deadline = deadline
 
     def keep_token(self, successor: NodeId, data: bytes) -> None:
-        """Store the token without sending it, because this node holds it while the ring is idle."""
+        """Save the encoded token for sending to `successor` later, and stop the heartbeat timer while it is held."""
         self.token_copy = successor, data
         self.heartbeat_deadline = inf
 
     def expect_traffic(self) -> None:
-        """Count the ring as busy, so that the token keeps rotating."""
+        """Reset the count of token rotations without new messages, so that the token is not held as on an idle ring."""
         self.seq_unchanged = 0
 
     def take_loan(self, token_seq: int) -> None:
-        """Record the token_seq of a borrowed token as the newest seen, so that duplicates of it are recognized."""
+        """Record the token_seq of a token that this node got out of turn, so that duplicates of it are recognized."""
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:
