@@ -121,8 +121,8 @@ def test_multicast_that_is_lost_in_one_direction() -> None:
 def test_full_packets_that_are_lost() -> None:
     wire = Wire((2, True, True), (2, False, True))
     wire.run()
-    assert wire.findings(1)["mtu"].text == "full packets from ling (2) are lost, small ones pass"
-    assert wire.findings(2)["mtu"].text == "full packets to ling (2) are lost, small ones pass"
+    assert wire.findings(1)["mtu"].text == "full-size packets from ling (2) are lost, small ones pass"
+    assert wire.findings(2)["mtu"].text == "full-size packets to ling (2) are lost, small ones pass"
 
 
 def test_one_way_connectivity_is_a_problem() -> None:

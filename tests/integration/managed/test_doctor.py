@@ -109,8 +109,8 @@ def test_small_path_mtu_and_a_down_interface_are_detected(make_lab: LabMaker) ->
     run(lab.node(2).place, ["ip", "link", "set", "eth0", "mtu", "1400"])
     run(lab.node(3).place, ["ip", "link", "set", "eth0", "down"])
     found = examine(lab)
-    assert any("full packets to" in finding["text"] for finding in found[1]["mtu"]), found[1]
-    assert any("full packets from" in finding["text"] for finding in found[2]["mtu"]), found[2]
+    assert any("full-size packets to" in finding["text"] for finding in found[1]["mtu"]), found[1]
+    assert any("full-size packets from" in finding["text"] for finding in found[2]["mtu"]), found[2]
     assert any("eth0 has MTU 1400;" in finding["text"] for finding in found[2]["mtu"])
     assert any(finding["remedy"] == "ip link set eth0 up" for finding in found[3]["interface"])
     assert verdicts(found[1], "network") == {"unknown"}
@@ -122,5 +122,5 @@ def test_a_single_doctor_detects_a_small_path_mtu(make_lab: LabMaker, version: s
     lab = make_lab("TTT", ipv6 if version == "ipv6" else RingSettings("udp"))
     run(lab.node(2).place, ["ip", "link", "set", "eth0", "mtu", "1400"])
     found = {finding["text"]: finding["verdict"] for finding in examine(lab, 1)[1]["mtu"]}
-    assert found["full packets to n2 (2) or back are lost, small ones pass"] == "PROBLEM"
+    assert found["full-size packets to n2 (2) or back are lost, small ones pass"] == "PROBLEM"
     assert found["full-size packets pass to n3 (3) and back"] == "ok"

@@ -250,7 +250,7 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
         if not any(full for _, full in counts) and sum(counts.values()) > 3
     ]
     if small_only:
-        text = f"full packets {' and '.join(small_only)} {name} are lost, small ones pass"
+        text = f"full-size packets {' and '.join(small_only)} {name} are lost, small ones pass"
         yield problem("mtu", text, "raise the MTU along the path, or lower totem.netmtu")
     else:
         yield ok("mtu", f"full-size packets pass between this node and {name}")
@@ -262,7 +262,7 @@ def _check_size(found: Echo, name: str) -> Finding:
     # Pings are the fallback for nodes that are not running `totemctl cluster doctor` at the same time.
     if found.full:
         return ok("mtu", f"full-size packets pass to {name} and back")
-    text = f"full packets to {name} or back are lost, small ones pass"
+    text = f"full-size packets to {name} or back are lost, small ones pass"
     return problem(
         "mtu", text, "use the same MTU on all nodes and on the switches and routers between them, or lower totem.netmtu"
     )
