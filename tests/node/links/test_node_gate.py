@@ -90,6 +90,10 @@ REASONS = frozenset(
         "taken truncated",
         "alive truncated",
         "beat truncated",
+        "gap truncated",
+        "heartbeat truncated",
+        "probe truncated",
+        "heard nodes truncated",
         "whisper truncated",
     ]
 )
