@@ -70,10 +70,16 @@ class BadRing(CallerError):
 
 
 class BadPacket(TotemdError):
-    """An invalid datagram or message. `reason` is a short, stable label for counters."""
+    """An invalid datagram, message or stored record.
 
-    def __init__(self, reason: str, detail: str = "") -> None:
-        super().__init__(f"{reason}: {detail}" if detail else reason)
+    `reason` is a short label for drop counters and metrics, and never changes. The error message is `text` if
+    given, and otherwise the label followed by `detail`.
+    """
+
+    def __init__(self, reason: str, detail: str = "", *, text: str = "") -> None:
+        super().__init__(text or (f"{reason}: {detail}" if detail else reason))
+        if text:
+            self.add_note(f"reason: {reason}")
         self.reason = reason
 
 

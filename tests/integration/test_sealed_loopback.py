@@ -80,7 +80,7 @@ def test_an_encryption_mismatch_is_logged_in_one_line(make_loopback_lab: LabMake
     assert sealing(other_key)["unknown key"] > 0
     lab.start([no_seal])
     assert lab.wait_formed([no_seal]).members == (4,)
-    assert wait_until(lambda: "sealed, but the ring is open here" in no_seal.log_text(), 10)
+    assert wait_until(lambda: "encrypted, but this node has encryption off" in no_seal.log_text(), 10)
     assert wait_until(lambda: sealing(other_key).get("not sealed", 0) > 0, 10)
     assert lab.wait_formed(ring) == before
 

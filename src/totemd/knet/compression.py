@@ -193,7 +193,8 @@ class Expander:
         except Exception as error:
             # Each library raises its own exception types.
             raise BadPacket(
-                "compressed, and damaged or too long", f"{MODELS[model]} decompression failed: {error}"
+                "compressed, and damaged or too long",
+                text=f"invalid knet packet: {MODELS[model]} decompression failed: {error}",
             ) from None
 
 

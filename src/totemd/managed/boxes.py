@@ -60,7 +60,8 @@ def open_box(identity: Identity, sender_public_key: bytes, box: bytes, context: 
     if not BOX_OVERHEAD_BYTES <= len(box) <= BOX_DATA_MAX + BOX_OVERHEAD_BYTES or box[0] != BOX_VERSION:
         raise BadPacket(
             "bad box",
-            f"the encrypted secret has an invalid size ({len(box)} bytes) or is not in format version {BOX_VERSION}",
+            text=f"the encrypted secret has an invalid size ({len(box)} bytes) or is not in format "
+            f"version {BOX_VERSION}",
         )
     public = box[1 : 1 + KEY_SIZE]
     shared = _exchange(identity.private_key, public) + _exchange(identity.private_key, sender_public_key)
@@ -69,7 +70,7 @@ def open_box(identity: Identity, sender_public_key: bytes, box: bytes, context: 
         return bytes(cipher.decrypt(_NONCE, box[1 + KEY_SIZE :], context))
     except InvalidTag:
         raise BadPacket(
-            "bad box", "cannot decrypt the secret: it is damaged, or has a different sender, recipient or purpose"
+            "bad box", text="cannot decrypt the secret: it is damaged, or has a different sender, recipient or purpose"
         ) from None
 
 

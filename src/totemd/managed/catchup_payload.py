@@ -75,19 +75,20 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
         if parcel[:1] != _PLAIN:
             raise BadPacket(
                 "bad handover",
-                "the configuration downloaded from another node is encrypted, but this node has no key pair",
+                text="the configuration downloaded from another node is encrypted, but this node has no key pair",
             )
         return _unpack(parcel[1:])
     if parcel[:1] != _BOXED or sender_public_key is None:
         raise BadPacket(
             "bad handover",
-            "the configuration downloaded from another node is not encrypted, or its sender's public key is unknown",
+            text="the configuration downloaded from another node is not encrypted, or its sender's "
+            "public key is unknown",
         )
     parts: list[bytes] = []
     at = 1
     while at < len(parcel):
         if at + _LENGTH.size > len(parcel):
-            raise BadPacket("bad handover", "the configuration downloaded from another node is truncated")
+            raise BadPacket("bad handover", text="the configuration downloaded from another node is truncated")
         (size,) = _LENGTH.unpack_from(parcel, at)
         at += _LENGTH.size
         box, at = parcel[at : at + size], at + size
@@ -123,7 +124,7 @@ def _unpack(data: bytes) -> Handover:
         if not inflater.eof:
             raise BadPacket(
                 "bad handover",
-                "the configuration downloaded from another node is truncated, "
+                text="the configuration downloaded from another node is truncated, "
                 f"or expands to more than {HANDOVER_SIZE_MAX} bytes",
             )
         match msgpack.unpackb(fields, max_array_len=2, max_map_len=0):
@@ -131,4 +132,6 @@ def _unpack(data: bytes) -> Handover:
                 return Handover(handed, key_ring)
     except (zlib.error, ValueError, RecursionError, msgpack.exceptions.ExtraData, msgpack.exceptions.UnpackException):
         pass
-    raise BadPacket("bad handover", "the configuration downloaded from another node cannot be decompressed or decoded")
+    raise BadPacket(
+        "bad handover", text="the configuration downloaded from another node cannot be decompressed or decoded"
+    )

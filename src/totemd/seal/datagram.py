@@ -71,15 +71,20 @@ def encode_header(header: Header) -> bytes:
 def decode_header(data: bytes) -> Header:
     """Decode the header of an encrypted datagram. Raise BadPacket if the datagram is unencrypted or malformed."""
     if data[: len(MAGIC)] != MAGIC:
-        raise BadPacket("not sealed", f"expected an encrypted datagram, but it starts with {data[:4].hex()}")
+        raise BadPacket(
+            "not sealed",
+            text=f"unencrypted packet: expected an encrypted datagram, but it starts with {data[:4].hex()}",
+        )
     if len(data) < OVERHEAD_BYTES:
         raise BadPacket(
             "sealed datagram truncated",
-            f"the encrypted datagram has {len(data)} bytes, expected at least {OVERHEAD_BYTES}",
+            text=f"the encrypted datagram has {len(data)} bytes, expected at least {OVERHEAD_BYTES}",
         )
     _, kind, key_ident, sender, session, counter = _HEADER.unpack_from(data)
     if not Kind.RING <= kind <= Kind.CONTROL_TO_ONE:
-        raise BadPacket("unknown kind of sealed datagram", f"the encrypted datagram has type {kind}, expected 1 to 4")
+        raise BadPacket(
+            "unknown kind of sealed datagram", text=f"the encrypted datagram has type {kind}, expected 1 to 4"
+        )
     return Header(Kind(kind), key_ident, sender, session, counter)
 
 

@@ -78,13 +78,18 @@ class LinkTrials:
         except Exception as error:
             # msgpack raises many exception types, and missing or mistyped fields raise the usual built-in ones.
             raise BadPacket(
-                "bad message about a trial", f"cannot decode a link test message: {type(error).__name__}: {error}"[:200]
+                "bad message about a trial",
+                text=f"cannot decode a link test message: {type(error).__name__}: {error}"[:200],
             ) from None
 
     def _act(self, function: Function, sender: NodeId, fields: Any) -> None:
         ident = fields[0]
         if type(ident) is not bytes or len(ident) != IDENT_SIZE:
-            raise BadPacket("bad message about a trial", f"invalid link test id: expected {IDENT_SIZE} bytes")
+            raise BadPacket(
+                "bad message about a trial",
+                text="invalid message about the test of a new network: "
+                f"invalid link test id: expected {IDENT_SIZE} bytes",
+            )
         if function is Function.BEGIN:
             trial = Trial(ident, _number(fields[1], LINKS_MAX - 1), _addresses(fields[2]))
             if self.trial is None:
@@ -122,7 +127,7 @@ def _ignore(trial: Trial | None) -> None:
 def _number(value: object, most: int) -> int:
     if type(value) is not int or not 1 <= value <= most:
         raise BadPacket(
-            "bad message about a trial", f"invalid link number or node id in a link test: expected 1 to {most}"
+            "bad message about a trial", text=f"invalid link number or node id in a link test: expected 1 to {most}"
         )
     return value
 
@@ -131,7 +136,7 @@ def _nodes(value: object) -> frozenset[NodeId]:
     if type(value) is not list or len(value) > PROCESSOR_COUNT_MAX:
         raise BadPacket(
             "bad message about a trial",
-            f"invalid result of a link test: expected a list of up to {PROCESSOR_COUNT_MAX} node ids",
+            text=f"invalid result of a link test: expected a list of up to {PROCESSOR_COUNT_MAX} node ids",
         )
     return frozenset(_number(nodeid, 0xFFFFFFFF) for nodeid in value)
 
@@ -140,7 +145,7 @@ def _addresses(value: object) -> dict[NodeId, str]:
     if type(value) is not dict or len(value) > PROCESSOR_COUNT_MAX:
         raise BadPacket(
             "bad message about a trial",
-            f"invalid request to test a link: expected a map of up to {PROCESSOR_COUNT_MAX} node ids to addresses",
+            text=f"invalid request to test a link: expected a map of up to {PROCESSOR_COUNT_MAX} node ids to addresses",
         )
     found = {
         _number(nodeid, 0xFFFFFFFF): numeric(address) if type(address) is str else None
@@ -148,6 +153,6 @@ def _addresses(value: object) -> dict[NodeId, str]:
     }
     if None in found.values():
         raise BadPacket(
-            "bad message about a trial", "a node's address on the link under test is not a numeric IP address"
+            "bad message about a trial", text="a node's address on the link under test is not a numeric IP address"
         )
     return {nodeid: str(address) for nodeid, address in found.items()}

@@ -98,7 +98,7 @@ class Transfer:
             self._parts, self._size = [], 0
             raise BadPacket(
                 "contents are not what was announced",
-                f"the transferred state ({len(contents)} bytes) does not match its SHA-256 digest",
+                text=f"the transferred state ({len(contents)} bytes) does not match its SHA-256 digest",
             )
         self._expected, self._parts = None, []
         self._received(contents)

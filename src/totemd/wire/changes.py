@@ -283,7 +283,7 @@ def decode_changes(function: int, message: bytes) -> ChangesMessage:
             return Checked(RingId(rep, seq), ident, reader.text(size))
         case _:
             raise BadPacket(
-                "changes unknown function", f"a configuration replication message has the unknown type {function}"
+                "changes unknown function", text=f"a configuration replication message has the unknown type {function}"
             )
 
 
@@ -292,7 +292,7 @@ def _decode_state(reader: "_Reader") -> State:
     if count > PROCESSOR_COUNT_MAX:
         raise BadPacket(
             "changes members",
-            f"a configuration replication message lists too many members: {count}, "
+            text=f"a configuration replication message lists too many members: {count}, "
             f"expected at most {PROCESSOR_COUNT_MAX}",
         )
     members = reader.take(Struct(f"<{count}I"))
@@ -300,7 +300,7 @@ def _decode_state(reader: "_Reader") -> State:
     if max(version, highest, accepted_version) >= VERSION_LIMIT:
         raise BadPacket(
             "changes absurd version",
-            f"a peer reports configuration version {max(version, highest, accepted_version)}, "
+            text=f"a peer reports configuration version {max(version, highest, accepted_version)}, "
             f"expected below {VERSION_LIMIT}",
         )
     known = (version, ident, digest, flags, highest)
@@ -316,7 +316,7 @@ class _Reader:
         if len(self._message) < self._at + struct.size:
             raise BadPacket(
                 "changes message truncated",
-                f"a configuration replication message has {len(self._message)} bytes, "
+                text=f"a configuration replication message has {len(self._message)} bytes, "
                 f"expected at least {self._at + struct.size}",
             )
         fields = struct.unpack_from(self._message, self._at)
@@ -328,7 +328,7 @@ class _Reader:
         if size > size_max or len(data) < size:
             raise BadPacket(
                 "changes message truncated",
-                f"a configuration replication message declares a field of {size} bytes, "
+                text=f"a configuration replication message declares a field of {size} bytes, "
                 f"but has room for at most {min(size_max, len(data))}",
             )
         return bytes(data)

@@ -43,7 +43,7 @@ def decode_heard(data: bytes) -> tuple[int, tuple[NodeId, ...]]:
     if len(data) < 2 or len(data) != heard_size(data):
         raise BadPacket(
             "heard nodes truncated",
-            f"the list of reachable nodes in a merge detect has an invalid size of {len(data)} bytes",
+            text=f"the list of reachable nodes in a merge detect has an invalid size of {len(data)} bytes",
         )
     flags, _, *nodes = Struct(f"<BB{data[1]}I").unpack(data)
     return flags, tuple(nodes)

@@ -563,7 +563,7 @@ def decode_announcement(data: bytes) -> int:
     if len(data) < _FEATURES.size:
         raise BadPacket(
             "announcement truncated",
-            f"the feature list after a join has {len(data)} bytes, expected at least {_FEATURES.size}",
+            text=f"the feature list after a join has {len(data)} bytes, expected at least {_FEATURES.size}",
         )
     magic, version, features = _FEATURES.unpack_from(data)
     return features if magic == FEATURES_MAGIC and version == FEATURES_VERSION else 0
@@ -631,7 +631,7 @@ def encode_commit_token(token: CommitToken) -> bytes:
 def _decode_ask(data: bytes) -> TokenAsk:
     if len(data) < _ASK.size:
         raise BadPacket(
-            "ask truncated", f"a request to borrow the token has {len(data)} bytes, expected at least {_ASK.size}"
+            "ask truncated", text=f"a request to borrow the token has {len(data)} bytes, expected at least {_ASK.size}"
         )
     (_, _, _, _, sender, _, rep, seq, asker, token_seq, hops) = _ASK.unpack_from(data)
     return TokenAsk(sender, RingId(rep, seq), asker, token_seq, hops)
@@ -648,13 +648,14 @@ def encode_token_ask(ask: TokenAsk) -> bytes:
 def _decode_loan(data: bytes) -> TokenLoan:
     if len(data) < _LOAN.size:
         raise BadPacket(
-            "loan truncated", f"a packet that lends the token has {len(data)} bytes, expected at least {_LOAN.size}"
+            "loan truncated",
+            text=f"a packet that lends the token has {len(data)} bytes, expected at least {_LOAN.size}",
         )
     (_, _, _, _, sender, _, rep, ring_seq, token_seq, seq, base, age_us, lap) = _LOAN.unpack_from(data)
     if lap > Lap.BUSY:
         raise BadPacket(
             "loan with an unknown wish",
-            f"a packet that lends the token has the invalid rotation mode {lap}, expected 0 to 2",
+            text=f"a packet that lends the token has the invalid rotation mode {lap}, expected 0 to 2",
         )
     return TokenLoan(sender, RingId(rep, ring_seq), token_seq, seq, base, age_us, Lap(lap))
 
@@ -671,7 +672,7 @@ def encode_token_loan(loan: TokenLoan) -> bytes:
 def _decode_taken(data: bytes) -> TokenTaken:
     if len(data) < _TAKEN.size:
         raise BadPacket(
-            "taken truncated", f"a token acknowledgement has {len(data)} bytes, expected at least {_TAKEN.size}"
+            "taken truncated", text=f"a token acknowledgement has {len(data)} bytes, expected at least {_TAKEN.size}"
         )
     (_, _, _, _, sender, _, rep, seq, token_seq) = _TAKEN.unpack_from(data)
     return TokenTaken(sender, RingId(rep, seq), token_seq)
@@ -685,7 +686,9 @@ def encode_token_taken(taken: TokenTaken) -> bytes:
 
 def _decode_gap(data: bytes) -> Gap:
     if len(data) < _GAP.size:
-        raise BadPacket("gap truncated", f"a retransmit request has {len(data)} bytes, expected at least {_GAP.size}")
+        raise BadPacket(
+            "gap truncated", text=f"a retransmit request has {len(data)} bytes, expected at least {_GAP.size}"
+        )
     (_, _, _, _, sender, _, rep, seq, first, count) = _GAP.unpack_from(data)
     return Gap(sender, RingId(rep, seq), first, count)
 
@@ -698,13 +701,13 @@ def encode_gap(gap: Gap) -> bytes:
 def _decode_alive(data: bytes) -> Alive:
     if len(data) < _ALIVE.size:
         raise BadPacket(
-            "alive truncated", f"an old-format heartbeat has {len(data)} bytes, expected at least {_ALIVE.size}"
+            "alive truncated", text=f"an old-format heartbeat has {len(data)} bytes, expected at least {_ALIVE.size}"
         )
     (_, _, _, _, sender, _, rep, seq, token_age_ms, asks, count) = _ALIVE.unpack_from(data)
     end = _ALIVE.size + count * _ALIVE_ENTRY.size
     if not 1 <= count <= PROCESSOR_COUNT_MAX or len(data) < end:
         raise BadPacket(
-            "alive truncated", f"an old-format heartbeat of {len(data)} bytes has the invalid member count {count}"
+            "alive truncated", text=f"an old-format heartbeat of {len(data)} bytes has the invalid member count {count}"
         )
     seen = tuple(_ALIVE_ENTRY.iter_unpack(data[_ALIVE.size : end]))
     return Alive(sender, RingId(rep, seq), token_age_ms, bool(asks), seen)
@@ -723,13 +726,13 @@ def encode_alive(alive: Alive) -> bytes:
 def _decode_beat(data: bytes) -> Beat:
     if len(data) < _BEAT.size:
         raise BadPacket(
-            "beat truncated", f"a link statistics packet has {len(data)} bytes, expected at least {_BEAT.size}"
+            "beat truncated", text=f"a link statistics packet has {len(data)} bytes, expected at least {_BEAT.size}"
         )
     (_, _, _, _, sender, _, rep, seq, number, asked_again, count) = _BEAT.unpack_from(data)
     end = _BEAT.size + count * _BEAT_ENTRY.size
     if count > PROCESSOR_COUNT_MAX or len(data) < end:
         raise BadPacket(
-            "beat truncated", f"a link statistics packet of {len(data)} bytes declares too many members ({count})"
+            "beat truncated", text=f"a link statistics packet of {len(data)} bytes declares too many members ({count})"
         )
     return Beat(sender, RingId(rep, seq), number, asked_again, tuple(_BEAT_ENTRY.iter_unpack(data[_BEAT.size : end])))
 
@@ -747,14 +750,15 @@ def encode_beat(beat: Beat) -> bytes:
 def _decode_whisper(data: bytes) -> UnorderedUnicast:
     if len(data) < _WHISPER.size:
         raise BadPacket(
-            "whisper truncated", f"an unordered unicast packet has {len(data)} bytes, expected at least {_WHISPER.size}"
+            "whisper truncated",
+            text=f"an unordered unicast packet has {len(data)} bytes, expected at least {_WHISPER.size}",
         )
     (_, _, _, _, sender, _, rep, seq, pid, length) = _WHISPER.unpack_from(data)
     begin = _WHISPER.size + length
     if len(data) < begin:
         raise BadPacket(
             "whisper truncated",
-            f"an unordered unicast packet of {len(data)} bytes cannot hold its {length}-byte group name",
+            text=f"an unordered unicast packet of {len(data)} bytes cannot hold its {length}-byte group name",
         )
     return UnorderedUnicast(sender, RingId(rep, seq), pid, data[_WHISPER.size : begin], data[begin:])
 

@@ -180,5 +180,8 @@ def _check(message: bytes, body: Struct, what: str) -> None:
 def _name(field: bytes) -> bytes:
     name, end, _ = field.partition(b"\0")
     if not end:
-        raise BadPacket("votequorum name without end", "the quorum device name is not NUL-terminated")
+        raise BadPacket(
+            "votequorum name without end",
+            text="invalid votequorum message: the quorum device name is not NUL-terminated",
+        )
     return name

@@ -104,7 +104,8 @@ class Managed:
         sender = configuration.node(change.proposer)
         if self.identity is None or sender is None or sender.public_key is None or configuration.cluster_id is None:
             raise BadPacket(
-                "bad box", f"cannot decrypt the new cluster key: node {change.proposer} or this node has no key pair"
+                "bad box",
+                text=f"cannot decrypt the new cluster key: node {change.proposer} or this node has no key pair",
             )
         return open_box(self.identity, sender.public_key, box, box_context(configuration.cluster_id, change))
 

@@ -102,13 +102,15 @@ def entry_from(fields: object) -> Entry:
     """Build an entry from unpacked fields. Raise BadPacket if they are invalid."""
     # Pattern matching would take three times as long, and there may be a million entries.
     if type(fields) is not list or list(map(type, fields)) != _TYPES:
-        raise BadPacket("files entry", "the file entry has the wrong number or types of fields")
+        raise BadPacket("files entry", text="the file entry has the wrong number or types of fields")
     ident, parent, name, kind, version, mtime_ns, mode, owner, group, data = fields
     is_valid = (
         0 < ident <= _I63_MAX and 0 <= parent <= _I63_MAX and 0 <= version <= _I63_MAX and 0 <= mtime_ns <= _I63_MAX
     )
     if not is_valid or kind not in (FILE, DIRECTORY, LINK) or not 0 <= mode <= MODE_MAX:
-        raise BadPacket("files entry", f"id, parent, kind, version, mtime or mode of entry {ident} is out of range")
+        raise BadPacket(
+            "files entry", text=f"id, parent, kind, version, mtime or mode of entry {ident} is out of range"
+        )
     if ident != ROOT:
         try:
             check_name(name)

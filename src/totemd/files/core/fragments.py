@@ -45,7 +45,7 @@ def has_more_fragments(part: bytes) -> bool:
 def only_part(data: bytes) -> bytes:
     """Return the payload of a single-fragment message. Raise BadPacket if the message has more fragments."""
     if data[: _HEADER.size] != _HEADER.pack(0, 1):
-        raise BadPacket("files part", "a replica sent a fragmented unicast, but only multicasts may be fragmented")
+        raise BadPacket("files part", text="a replica sent a fragmented unicast, but only multicasts may be fragmented")
     return data[_HEADER.size :]
 
 
@@ -74,13 +74,15 @@ class Reassembler:
         """
         if not _HEADER.size <= len(data) <= _HEADER.size + PART_BYTES:
             raise BadPacket(
-                "files part", f"fragment of {len(data)} bytes, expected {_HEADER.size} to {_HEADER.size + PART_BYTES}"
+                "files part",
+                text="invalid file replication message: "
+                f"fragment of {len(data)} bytes, expected {_HEADER.size} to {_HEADER.size + PART_BYTES}",
             )
         number, count = _HEADER.unpack_from(data)
         if not number < count <= PARTS_MAX:
             raise BadPacket(
                 "files part",
-                f"invalid fragment header (index {number}, count {count}): expected index < count <= {PARTS_MAX}",
+                text=f"invalid fragment header (index {number}, count {count}): expected index < count <= {PARTS_MAX}",
             )
         if number == 0:
             self._parts[sender] = []

@@ -73,11 +73,11 @@ def lock_from(data: bytes) -> Lock:
                     case _:
                         raise BadPacket(
                             "files lock",
-                            "malformed entry in a lock's wait queue: expected process, client number and lease",
+                            text="malformed entry in a lock's wait queue: expected process, client number and lease",
                         )
             return Lock(Session(incarnation, number), token, lease_ms, renewals, tuple(waiters))
         case _:
-            raise BadPacket("files lock", "the lock record has the wrong number or types of fields")
+            raise BadPacket("files lock", text="the lock record has the wrong number or types of fields")
 
 
 class Locks:

@@ -367,7 +367,7 @@ def decode_message(data: bytes) -> Message:
             return Values(values, whole)
         case _:
             raise BadPacket(
-                "files message", f"a file replication message of {len(data)} bytes matches no known message format"
+                "files message", text=f"a file replication message of {len(data)} bytes matches no known message format"
             )
 
 
@@ -386,7 +386,7 @@ def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes,
                 for replica_id, version in marks.items()
             ):
                 raise BadPacket(
-                    "files message", "a replica's state report (Hello) has invalid feature bits or version numbers"
+                    "files message", text="a replica's state report (Hello) has invalid feature bits or version numbers"
                 )
             return features, tuple(marks.items())
         case _:
@@ -397,7 +397,7 @@ def _check_round_id(value: bytes) -> bytes:
     if len(value) != ROUND_BYTES:
         raise BadPacket(
             "files message",
-            f"the field 'round' of a file replication message has {len(value)} bytes, expected {ROUND_BYTES}",
+            text=f"the field 'round' of a file replication message has {len(value)} bytes, expected {ROUND_BYTES}",
         )
     return value
 
@@ -411,7 +411,7 @@ def _decode_member(value: object) -> Member:
         case [int(nodeid), int(pid)] if _are_numbers(nodeid, pid):
             return nodeid, pid
         case _:
-            raise BadPacket("files message", "malformed group member: expected a node id and a pid")
+            raise BadPacket("files message", text="malformed group member: expected a node id and a pid")
 
 
 def _decode_numbered_operation(value: object) -> tuple[int, bytes]:
@@ -420,7 +420,7 @@ def _decode_numbered_operation(value: object) -> tuple[int, bytes]:
             return number, operation
         case _:
             raise BadPacket(
-                "files message", "malformed operation: expected a sequence number and the encoded operation"
+                "files message", text="malformed operation: expected a sequence number and the encoded operation"
             )
 
 
@@ -434,7 +434,7 @@ def _decode_log_entry(value: object) -> LogEntry:
         ):
             return LogEntry(turn, nodeid, time_ns, severity, text)
         case _:
-            raise BadPacket("files message", "a cluster log entry has invalid fields, severity or text")
+            raise BadPacket("files message", text="a cluster log entry has invalid fields, severity or text")
 
 
 def _decode_bucket(value: object) -> tuple[int, tuple[Entry, ...]]:
@@ -445,5 +445,5 @@ def _decode_bucket(value: object) -> tuple[int, tuple[Entry, ...]]:
                 return bucket, found
     raise BadPacket(
         "files message",
-        "a state transfer message contains a malformed part (hash bucket) of the file tree",
+        text="a state transfer message contains a malformed part (hash bucket) of the file tree",
     )

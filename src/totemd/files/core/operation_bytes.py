@@ -95,7 +95,7 @@ def decode_operation(data: bytes) -> Operation:
         case _:
             raise BadPacket(
                 "files operation",
-                "a replicated file or lock operation matches no known operation format",
+                text="a replicated file or lock operation matches no known operation format",
             )
 
 
@@ -104,7 +104,9 @@ def unpack(data: bytes) -> object:
     try:
         return msgpack.unpackb(data, max_ext_len=0, use_list=True, strict_map_key=True)
     except (ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise BadPacket("files message", f"invalid msgpack data ({type(error).__name__})") from None
+        raise BadPacket(
+            "files message", text=f"invalid file replication message: invalid msgpack data ({type(error).__name__})"
+        ) from None
 
 
 def _step(fields: object) -> Step:
@@ -114,7 +116,7 @@ def _step(fields: object) -> Step:
                 rest.append(False)
             return _build_record(_STEPS[kind], rest)  # type: ignore[no-any-return]
         case _:
-            raise BadPacket("files operation", "a file transaction contains an operation of unknown type")
+            raise BadPacket("files operation", text="a file transaction contains an operation of unknown type")
 
 
 def _types(record_type: type[Any]) -> tuple[tuple[str, frozenset[type], int], ...]:
@@ -133,7 +135,11 @@ def _build_record(record_type: Any, values: list[Any]) -> Any:
     """Build a record of class `record_type` from `values`, checking each against its annotated type and its bounds."""
     fields = _FIELDS[record_type]
     if len(values) != len(fields):
-        raise BadPacket("files operation", f"{record_type.__name__} has {len(values)} fields, expected {len(fields)}")
+        raise BadPacket(
+            "files operation",
+            text="invalid file or lock operation: "
+            f"{record_type.__name__} has {len(values)} fields, expected {len(fields)}",
+        )
     for index, (name, kinds, max_length) in enumerate(fields):
         value = values[index]
         kind = type(value)
@@ -144,7 +150,10 @@ def _build_record(record_type: Any, values: list[Any]) -> Any:
         else:
             is_valid = name != "copy" or (kind is bytes and len(value) == REPLICA_ID_BYTES)
         if kind not in kinds or not is_valid:
-            raise BadPacket("files operation", f"{record_type.__name__}.{name} has an invalid type or value")
+            raise BadPacket(
+                "files operation",
+                text=f"invalid file or lock operation: {record_type.__name__}.{name} has an invalid type or value",
+            )
         if kind is list:
             values[index] = _rights(value)
     return record_type(*values)
@@ -157,4 +166,7 @@ def _rights(value: list[object]) -> Rights:
         ):
             return Rights(mode, owner, group)
         case _:
-            raise BadPacket("files operation", "malformed permissions: expected mode, owner and group")
+            raise BadPacket(
+                "files operation",
+                text="invalid file or lock operation: malformed permissions: expected mode, owner and group",
+            )

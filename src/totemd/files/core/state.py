@@ -386,7 +386,10 @@ class State:
             elif name == "limits":
                 limits = _limits_from(value)
             else:
-                raise BadPacket("files item", f"unknown key {name[:80]!r} in the replicated state")
+                raise BadPacket(
+                    "files item",
+                    text=f"invalid file replication data: unknown key {name[:80]!r} in the replicated state",
+                )
         try:
             self.tree.replace(buckets)
         except BadPacket:
@@ -426,7 +429,7 @@ def _outcome_from(data: bytes) -> tuple[bytes, int, int, Outcome]:
         case [bytes(incarnation), int(number), int(count), int(version), str(code), int(token)]:
             return incarnation, number, count, Outcome(version, code, token=token)
         case _:
-            raise BadPacket("files item", "the saved result of a file or lock operation is malformed")
+            raise BadPacket("files item", text="the saved result of a file or lock operation is malformed")
 
 
 def _replicas_from(data: bytes) -> tuple[int, dict[bytes, VotingReplica]]:
@@ -438,9 +441,9 @@ def _replicas_from(data: bytes) -> tuple[int, dict[bytes, VotingReplica]]:
                     case bytes(copy), [int(nodeid), str(name)] if len(copy) == REPLICA_ID_BYTES:
                         found[copy] = VotingReplica(nodeid, name)
                     case _:
-                        raise BadPacket("files item", "the file system's list of replicas is malformed")
+                        raise BadPacket("files item", text="the file system's list of replicas is malformed")
         case _:
-            raise BadPacket("files item", "the file system's list of replicas is malformed")
+            raise BadPacket("files item", text="the file system's list of replicas is malformed")
     return since, found
 
 
@@ -452,7 +455,7 @@ def _epochs_from(data: bytes) -> dict[int, int]:
         ):
             return dict(pairs[-EPOCHS_MAX:])
         case _:
-            raise BadPacket("files item", "the file system's list of past replication epochs is malformed")
+            raise BadPacket("files item", text="the file system's list of past replication epochs is malformed")
 
 
 def _limits_from(data: bytes) -> Limits:
@@ -461,5 +464,5 @@ def _limits_from(data: bytes) -> Limits:
             return Limits(file_bytes, total_bytes, entries)
         case _:
             raise BadPacket(
-                "files item", "the file system's size limits are malformed: expected three positive integers"
+                "files item", text="the file system's size limits are malformed: expected three positive integers"
             )

@@ -139,7 +139,8 @@ class Receiver:
                 if digest != self._digests[bucket]:
                     raise BadPacket(
                         "files digest",
-                        f"corrupt state transfer: the files received for hash bucket {bucket} have the wrong digest",
+                        text=f"corrupt state transfer: the files received for hash bucket {bucket} "
+                        "have the wrong digest",
                     )
                 self._missing.remove(bucket)
                 self.buckets[bucket] = digest, entries
@@ -157,7 +158,8 @@ class Receiver:
         if whole_digest(whole.version, digest_of_items(whole.items), tree_digest) != whole.digest:
             raise BadPacket(
                 "files digest",
-                f"corrupt state transfer: the state received for version {whole.version} does not match its digest",
+                text=f"corrupt state transfer: the state received for version {whole.version} does "
+                "not match its digest",
             )
         state, tree = self._state, self._state.tree
         before = state.version

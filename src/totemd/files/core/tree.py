@@ -308,7 +308,8 @@ class Tree:
         for entry in new:
             if entry.ident != ROOT and entry.name in self._children.get(entry.parent, ()):
                 raise BadPacket(
-                    "files tree", f"entry {entry.ident} has the same name as another entry in directory {entry.parent}"
+                    "files tree",
+                    text=f"entry {entry.ident} has the same name as another entry in directory {entry.parent}",
                 )
             self._put(entry)
         self._check(new, gone)
@@ -322,7 +323,7 @@ class Tree:
             if (found is None or found.kind != DIRECTORY) and (ident in self._children or ident == ROOT):
                 raise BadPacket(
                     "files tree",
-                    f"the file tree needs a directory with id {ident}, but contains no such directory",
+                    text=f"the file tree needs a directory with id {ident}, but contains no such directory",
                 )
         reachable = {ROOT}
         for entry in new:
@@ -333,7 +334,7 @@ class Tree:
             while entry.ident not in reachable:
                 directory = self.get(entry.parent)
                 if directory is None or directory.kind != DIRECTORY or entry.ident in visited:
-                    raise BadPacket("files tree", f"entry {entry.ident} is not reachable from the root directory")
+                    raise BadPacket("files tree", text=f"entry {entry.ident} is not reachable from the root directory")
                 visited.add(entry.ident)
                 entry = directory
             reachable |= visited

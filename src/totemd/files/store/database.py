@@ -196,7 +196,7 @@ class Database:
             parents: dict[object, object] = {}
             for row in self._connection.execute(_ENTRIES):
                 if row[-1] is None:
-                    raise BadPacket("content", f"the data of file {row[2]} is missing from the database")
+                    raise BadPacket("content", text=f"the data of file {row[2]} is missing from the database")
                 ident, parent, *rest = row
                 entry = entry_from([ident, parents.setdefault(parent, parent), *rest])
                 buckets.setdefault(bucket_of(entry.ident), []).append(entry)

@@ -135,7 +135,8 @@ class Gate:
             if data[: len(SEALED)] == SEALED:
                 raise BadPacket(
                     "sealed, but the ring is open here (secauth, crypto_cipher)",
-                    "the packet is encrypted, but this node has encryption off; use the same settings on all nodes",
+                    text="the packet is encrypted, but this node has encryption off; use the same "
+                    "settings on all nodes",
                 ) from None
             raise
         claimed = packet.system_from if isinstance(packet, _ORIGINATED) else packet.sender
@@ -223,7 +224,7 @@ class Gate:
         if unlisted:
             raise BadPacket(
                 "names a node that is not in the nodelist",
-                f"the packet lists node {unlisted[0]}, which is unknown to this node; "
+                text=f"the packet lists node {unlisted[0]}, which is unknown to this node; "
                 "use the same nodelist on this node and on the sender",
             )
 

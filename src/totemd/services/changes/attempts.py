@@ -184,7 +184,7 @@ class Attempts:
         if not attempt.prepared.issuperset(attempt.voters):
             raise BadPacket(
                 "changes committed before all have prepared",
-                f"node {sender} sent COMMIT for a configuration change before all participants had voted for it",
+                text=f"node {sender} sent COMMIT for a configuration change before all participants had voted for it",
             )
         self.current = None
         return attempt

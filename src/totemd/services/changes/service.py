@@ -290,7 +290,7 @@ class ReplicatedConfiguration:
         if sender not in self._members:
             raise BadPacket(
                 "changes sender is no member",
-                f"node {sender} sent a configuration change message but is not in the ring",
+                text=f"node {sender} sent a configuration change message but is not in the ring",
             )
         if decoded.ring != self._ring or self._store.gone:
             return

@@ -146,7 +146,8 @@ class Synchronization:
         if target.current.ident != conclusion.ident or target.current.version != conclusion.version:
             raise BadPacket(
                 "changes record of another version",
-                f"received configuration version {target.current.version} is not the one that the members agreed on",
+                text=f"received configuration version {target.current.version} is not the one that "
+                "the members agreed on",
             )
         sync.target, sync.entries = target, entries
 

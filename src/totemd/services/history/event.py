@@ -82,7 +82,8 @@ def decode_event(node: NodeId, number: int, data: object) -> HistoryEvent:
     """Decode the result of `encode_event`. Raise BadPacket if it is invalid."""
     if type(data) is not bytes or len(data) > HISTORY_EVENT_BYTES_MAX:
         raise BadPacket(
-            "bad event of the history", f"expected an encoded event of at most {HISTORY_EVENT_BYTES_MAX} bytes"
+            "bad event of the history",
+            text=f"invalid cluster history event: expected an encoded event of at most {HISTORY_EVENT_BYTES_MAX} bytes",
         )
     try:
         fields: Any = msgpack.unpackb(data, max_ext_len=0)
@@ -93,7 +94,8 @@ def decode_event(node: NodeId, number: int, data: object) -> HistoryEvent:
     except Exception as error:
         # msgpack raises many exception types, and missing or mistyped fields raise the usual built-in ones.
         raise BadPacket(
-            "bad event of the history", f"cannot decode the event: {type(error).__name__}: {error}"[:200]
+            "bad event of the history",
+            text=f"invalid cluster history event: cannot decode the event: {type(error).__name__}: {error}"[:200],
         ) from None
     return HistoryEvent(node, number, float(time), kind, tuple(nodes), text, details)
 
@@ -113,7 +115,7 @@ def _check(time: Any, kind: Any, nodes: Any, text: Any, details: Any) -> None:
         and _is_json_compatible(details, DEPTH_MAX)
     )
     if not good:
-        raise BadPacket("bad event of the history", f"an event of kind {str(kind)[:50]!r} has an invalid field")
+        raise BadPacket("bad event of the history", text=f"an event of kind {str(kind)[:50]!r} has an invalid field")
 
 
 def _is_json_compatible(value: Any, depth: int) -> bool:

@@ -97,7 +97,7 @@ def entry_of(node: NodeId, item: Any) -> Entry:
     """
     if type(item) is not list or len(item) != 2 or type(item[0]) is not int or not 0 < item[0] < 2**63:
         raise BadPacket(
-            "bad event of the history", "invalid history entry: expected an event number and an encoded event"
+            "bad event of the history", text="invalid history entry: expected an event number and an encoded event"
         )
     return make_entry(decode_event(node, *item), item[1])
 
