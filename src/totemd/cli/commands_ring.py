@@ -174,8 +174,10 @@ def reload(arguments: Namespace) -> int:
         except Refused as refusal:
             if refusal.code != "bad_request":
                 raise
-            text = "the running daemon is an older version that can only reload together with all nodes: "
-            raise CommandError(f"{text}run totemctl reload, or restart the daemon") from None
+            raise CommandError(
+                "the running daemon is an older version that can only reload together with all nodes: "
+                "run totemctl reload without --local, or restart the daemon"
+            ) from None
         configuration = client.status().configuration
         names = names_of(client.nodes()) if others.refused or others.silent else {}
     waiting = list(render.pending_restart_lines(configuration))

@@ -53,14 +53,18 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
     Stop the cluster services, call `change` to swap the systemd units, and start the services again.
     """
     if arguments.undo != replaces_corosync():
-        state = "does not run totemd" if arguments.undo else "already runs totemd"
-        raise CommandError(f"{REPLACING_UNIT} {state}: there is nothing to do")
+        raise CommandError(
+            f"{REPLACING_UNIT} does not run totemd: there is nothing to do"
+            if arguments.undo
+            else f"{REPLACING_UNIT} already runs totemd: there is nothing to do"
+        )
     running = [unit for unit in (REPLACING_UNIT, OWN_UNIT, *REQUIRING) if _runs(unit)]
     before = votes() if running else None
     is_stuck = before is None and arguments.undo and bool(running)
     if before is None and not is_stuck:
         raise CommandError(
-            "this node is not in a ring: run totemctl replace-corosync without --now, then start the services: "
+            "--now needs a running cluster node, but this node is not in a ring: "
+            "run totemctl replace-corosync without --now, then start the services: "
             f"systemctl start {' '.join((REPLACING_UNIT, *filter(is_enabled, REQUIRING)))}"
         )
     _check_configuration(undo=arguments.undo)
@@ -125,21 +129,24 @@ def _check_configuration(*, undo: bool) -> None:
         )
         if asked.returncode:
             raise CommandError(
-                f"corosync would not start with {DEFAULT_FILE}: {(asked.stderr or asked.stdout).strip()}"
+                f"cannot switch back to corosync: `corosync -t` rejects {DEFAULT_FILE}: "
+                f"{(asked.stderr or asked.stdout).strip()}"
             )
         return
     try:
         check_key(read_configuration(DEFAULT_FILE, None))
     except (OperatorError, MachineError) as error:
-        raise CommandError(f"totemd would not start, and nothing was changed: {error}") from None
+        raise CommandError(
+            f"nothing was changed, because totemd cannot start with this configuration: {error}"
+        ) from None
 
 
 def _check_safe_to_stop(before: Votes, pacemaker: Resources | None) -> None:
     """Raise CommandError if briefly stopping this node would affect quorum, DLM or pacemaker resources."""
     if before.quorate and not before.others_keep_quorum:
         raise CommandError(
-            f"the other nodes would lose quorum without this node: {before.total} votes are present, {before.quorum} "
-            "are needed. Bring all nodes back first, or use --force"
+            f"the other nodes would lose quorum without this node: {before.total} votes are present including "
+            f"this node's, and quorum needs {before.quorum}. Bring all nodes back first, or use --force"
         )
     check_no_locks()
     if pacemaker is not None:
@@ -162,9 +169,11 @@ def _wait_for_rejoin(before: Votes | None, pacemaker: Resources | None) -> None:
                 return
         time.sleep(POLL_S)
     raise CommandError(
-        f"this node has not rejoined after {REJOIN_TIMEOUT_S:.0f} s: see journalctl -u corosync -u pacemaker. "
-        "Do not switch another node until it has. totemctl replace-corosync --now switches this node to totemd; with "
-        "--undo, it switches to corosync"
+        f"this node has not rejoined the cluster after {REJOIN_TIMEOUT_S:.0f} s: "
+        "see journalctl -u corosync -u pacemaker. "
+        "Do not switch another node until this one has rejoined. "
+        "To switch this node to corosync, run `totemctl replace-corosync --now --undo`; "
+        "to switch it to totemd, omit --undo"
     )
 
 
@@ -222,7 +231,8 @@ def _check_stopped() -> None:
     for unit in (REPLACING_UNIT, OWN_UNIT):
         if _runs(unit):
             raise CommandError(
-                f"{unit} is running: stop this node first (pcs cluster stop, crm cluster stop, systemctl stop {unit})"
+                f"{unit} is running: first stop the cluster services on this node with "
+                f"`pcs cluster stop`, `crm cluster stop` or `systemctl stop {unit}`"
             )
 
 

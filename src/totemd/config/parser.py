@@ -57,9 +57,11 @@ def parse(text: str, file: str) -> Section:
     if len(text) > FILE_SIZE_MAX:
         raise ConfigError(f"the file has {len(text)} characters; at most {FILE_SIZE_MAX} are allowed", file=file)
     if "\r" in text.strip(_BLANKS) and "\n" not in text:
-        remedy = f"save it with Unix line ends, or convert it: tr '\\r' '\\n' < {file} > new.conf"
         raise ConfigError(
-            f"the file's lines end in CR (classic Mac OS), so it reads as one line; {remedy}", file=file, line=1
+            f"the file's lines end in CR (classic Mac OS), so it reads as one line; "
+            f"save it with Unix line ends, or convert it: tr '\\r' '\\n' < {file} > new.conf",
+            file=file,
+            line=1,
         )
     root = Section("", 0, [], [])
     open_sections = [root]
@@ -71,9 +73,10 @@ def parse(text: str, file: str) -> Section:
             raise ConfigError(text, file=file, line=number, key=open_sections[-1].path) from None
     if len(open_sections) > 1:
         left = open_sections[-1]
+        last_line = text.count("\n") + 1
+        brace_hint = _swallowed_brace(text, left.line)
         raise ConfigError(
-            f"this section is never closed; add a line with }} (the file ends at line {text.count(chr(10)) + 1})"
-            f"{_swallowed_brace(text, left.line)}",
+            f"this section is never closed; add a line with }} (the file ends at line {last_line}){brace_hint}",
             file=file,
             line=left.line,
             key=left.path,
@@ -150,8 +153,10 @@ def _parse_line(line: str, number: int, open_sections: list[Section]) -> None:
             raise _SyntaxError("unexpected }: no section is open here; remove it")
         open_sections.pop()
     else:
-        wide = "".join(f"; for {found} write {_WIDE[found]}" for found in sorted(set(line) & set(_WIDE)))
-        raise _SyntaxError(f'found "{line}"; expected a section start "name {{", a setting "key: value" or "}}"{wide}')
+        ascii_hint = "".join(f"; for {found} write {_WIDE[found]}" for found in sorted(set(line) & set(_WIDE)))
+        raise _SyntaxError(
+            f'found "{line}"; expected a section start "name {{", a setting "key: value" or "}}"{ascii_hint}'
+        )
 
 
 def _open_section(line: str, number: int, parent: Section) -> Section:
@@ -164,14 +169,14 @@ def _open_section(line: str, number: int, parent: Section) -> Section:
     return Section(f"{parent.path}.{name}" if parent.path else name, number, [], [])
 
 
-def _checked_name(name: str, path: str, what: str) -> str:
+def _checked_name(name: str, path: str, name_kind: str) -> str:
     if not name:
-        raise _SyntaxError(f"a {what} is missing")
+        raise _SyntaxError(f"a {name_kind} is missing")
     if not NAME.fullmatch(name):
         # corosync allows dots, but they could set a nested section's key while bypassing that section's rules.
-        raise _SyntaxError(f'"{name}" is not a valid {what}: only letters, digits, _ - and / are allowed')
+        raise _SyntaxError(f'"{name}" is not a valid {name_kind}: only letters, digits, _ - and / are allowed')
     if len(path) + 1 + len(name) > PATH_SIZE_MAX:
-        raise _SyntaxError(f"this {what}, with the names of its enclosing sections, exceeds {PATH_SIZE_MAX} characters")
+        raise _SyntaxError(f"the full dotted path of this {name_kind} exceeds {PATH_SIZE_MAX} characters")
     return name
 
 

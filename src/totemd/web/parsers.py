@@ -46,7 +46,7 @@ example:
         "token",
         metavar="TOKEN",
         nargs="?",
-        help="install this /metrics token from another node instead of generating one",
+        help="access token for /metrics, copied from another node (default: generate one)",
     )
     _add_serve(commands)
 

@@ -84,11 +84,17 @@ class AdoptedHost:
 def _check_daemon(arguments: Namespace, status: Status) -> None:
     running = status.configuration
     if running is None or status.version != __version__:
-        raise CommandError(f"the daemon is totemd {status.version} but totemctl is {__version__}: restart the daemon")
+        raise CommandError(
+            f"the running daemon has version {status.version}, but totemctl has version {__version__}: "
+            "restart the daemon so that it runs the installed version"
+        )
     if running.cluster_id is not None:
         raise CommandError(f"{status.cluster_name} is already a managed cluster: see totemctl cluster status")
     if Path(running.file).absolute() != Path(arguments.config).absolute():
-        raise CommandError(f"the daemon reads its configuration from {running.file}: use --config {running.file}")
+        raise CommandError(
+            f"the daemon reads its configuration from {running.file}, not {arguments.config}: "
+            f"use --config {running.file}"
+        )
     if not status.cluster_name:
         raise CommandError("the cluster has no name: set totem.cluster_name on all nodes and restart the daemons")
     if arguments.restart is None and not has_unit():
@@ -135,13 +141,13 @@ def _check_quorum(status: Status, votes: int, quorum: QuorumSettings) -> None:
     }
     for option in (name for name, given in unsafe.items() if given):
         raise CommandError(
-            f"cannot convert to a managed cluster: with {option}, nodes that have switched over and nodes that have "
-            "not could both have quorum: remove it from the quorum section on all nodes and restart the daemons one "
-            "by one. You can restore it afterwards with totemctl cluster config edit"
+            f"cannot convert to a managed cluster: with {option}, the converted and the unconverted nodes could "
+            "form two quorate partitions. Remove the option from the quorum section on all nodes and restart the "
+            "daemons one by one. After the conversion, you can restore it with totemctl cluster config edit"
         )
     if status.votes.expected < votes:
         raise CommandError(
             f"cannot convert to a managed cluster: expected votes is {status.votes.expected} but the nodes have "
-            f"{votes}, so nodes that have switched over and nodes that have not could both have quorum. Run totemctl "
-            f"expected {votes} and remove expected_votes from the quorum section first"
+            f"{votes} votes in total, so the converted and the unconverted nodes could form two quorate partitions. "
+            f"First run `totemctl expected {votes}` and remove expected_votes from the quorum section"
         )

@@ -86,7 +86,9 @@ def _by_node(given: list[str]) -> dict[str, str]:
     for words in given:
         node, equals, address = words.partition("=")
         if not (node and equals and address):
-            raise WrongUsage(f'"{words}" is not NODE=ADDRESS, as in node2=198.51.100.2')
+            raise WrongUsage(
+                f'"{words}" is not NODE=ADDRESS: expected a node and its address, such as node2=198.51.100.2'
+            )
         if node in found:
             raise WrongUsage(f"{node} is named twice: give one NODE=ADDRESS per node")
         found[node] = address

@@ -191,7 +191,7 @@ def _free_port(addresses: list[str]) -> int:
         port = random.choice(_PORTS) + 1
         if all(_is_free(address, number) for address in addresses for number in (port, port - 1)):
             return port
-    raise DemoFailed("cannot find two free UDP ports on 127.0.0.1, .2 and .3")
+    raise DemoFailed("cannot find two consecutive UDP ports that are free on 127.0.0.1, 127.0.0.2 and 127.0.0.3")
 
 
 def _is_free(address: str, port: int) -> bool:

@@ -101,9 +101,7 @@ def get(arguments: Namespace) -> int:
     with connected(arguments) as files:
         if arguments.recursive:
             if target is None:
-                raise CommandError(
-                    "with -r, FILE must name the destination directory: totemctl files get -r PATH DIRECTORY"
-                )
+                raise CommandError("-r requires a destination directory: totemctl files get -r PATH DIRECTORY")
             count, unreadable = write_tree(files, arguments.path, target)
             report_unreadable(unreadable)
             if arguments.json:
@@ -135,7 +133,9 @@ def _entry(files: Files, path: str, version: int | None) -> FileEntry:
     old = next((one for one in files.old_versions(path) if (one.path, one.version) == (path, version)), None)
     data = files.old_content(path, version)
     if old is None:
-        raise CommandError(f"version {version} of {path} is not kept on this node (see totemctl files old)")
+        raise CommandError(
+            f"version {version} of {path} is not kept on this node (`totemctl files old` lists the available versions)"
+        )
     names = (old.mode, old.owner, old.group, old.mtime_ns)
     return FileEntry(old.path, old.kind, old.version, old.size, *names, ident=0, data=data)
 
@@ -220,7 +220,10 @@ def verify(arguments: Namespace) -> int:
     if any(replica.mended for replica in replicas):
         print("Corruption tends to recur: test the memory and disks of the hosts where shared files were repaired.")
     if not equal:
-        print("To rebuild a bad replica, stop totemd-files on its node, move its database away and start it again.")
+        print(
+            "To rebuild a bad replica, stop totemd-files on its node, move its database away, "
+            "then start totemd-files again."
+        )
     return 0 if equal else 1
 
 

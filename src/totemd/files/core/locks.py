@@ -73,7 +73,8 @@ def lock_from(data: bytes) -> Lock:
                     case _:
                         raise BadPacket(
                             "files lock",
-                            text="malformed entry in a lock's wait queue: expected process, client number and lease",
+                            text="malformed entry in a lock's wait queue: "
+                            "expected [store incarnation id, client number, lease in ms]",
                         )
             return Lock(Session(incarnation, number), token, lease_ms, renewals, tuple(waiters))
         case _:

@@ -50,7 +50,7 @@ class Process:
     def check_owner(self, entry: Stat) -> None:
         """Raise OSError unless the process owns the entry or is privileged."""
         if self.uid not in (ROOT, attributes(entry).uid) and not self._has_override_capability():
-            raise OSError(errno.EPERM, f"{entry.path} is not owned by user {self.uid}")
+            raise OSError(errno.EPERM, f"only the owner of {entry.path} or root may do this, not user {self.uid}")
 
     def _groups(self) -> set[int]:
         groups = _status(self.pid, "Groups")

@@ -360,7 +360,7 @@ class Interface(LockRequests, HistoryRequests):
         if len(key[0]) != INCARNATION_BYTES:
             raise BadRequest(
                 f"files_outcome: the argument 'name' is {shown(given['name'])}; "
-                "it must be the id that was reported for a change, in its reply or its timeout error"
+                "it must be the id of a file change, as returned in the reply or timeout error for that change"
             )
         await self.barrier(given, ident)
         found = self._store.state.outcome(*key)
@@ -381,7 +381,8 @@ class Interface(LockRequests, HistoryRequests):
             raise FileError(
                 "busy",
                 "cannot watch the path: "
-                f"a client can have at most {SUBSCRIPTIONS_MAX} subscriptions, each with a unique request id",
+                f"this client has reached its limit of {SUBSCRIPTIONS_MAX} subscriptions, "
+                "or already has one with the same request id",
             )
         watchers = self._recent.watchers.values()
         if not self._caller.is_root and (

@@ -87,8 +87,11 @@ class Rekeying:
         self._withdraws = False
         self._knet.send_with(self._next)
         self._ring.reissue_last_will()
-        how = "unencrypted" if self._next.hash == "none" else "with the new key"
-        self._context.log("notice", "KNET", f"the knet encryption settings have changed: packets are now sent {how}")
+        if self._next.hash == "none":
+            message = "the knet encryption settings have changed: packets are now sent unencrypted"
+        else:
+            message = "the knet encryption settings have changed: packets are now sent with the new key"
+        self._context.log("notice", "KNET", message)
 
     def _announce(self, phase: int) -> None:
         announced = self._knet.protection if self._withdraws else self._next

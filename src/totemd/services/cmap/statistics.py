@@ -86,14 +86,16 @@ class Statistics:
         if known is None:
             raise ServiceError(
                 Code.NOT_SUPPORTED,
-                f"unknown key {key}: expected stats.clear. followed by one of {', '.join(_CLEARABLE)}",
+                f"unknown key {key}: expected stats.clear.NAME, where NAME is one of {', '.join(_CLEARABLE)}",
             )
         return known
 
     def delete(self, key: str) -> None:
         """Refuse to delete a statistics key. ServiceError: NOT_SUPPORTED for stats.clear.* keys, otherwise ACCESS."""
         if key.startswith(CLEAR_PREFIX):
-            raise ServiceError(Code.NOT_SUPPORTED, f"{key} cannot be deleted; setting it clears statistics")
+            raise ServiceError(
+                Code.NOT_SUPPORTED, f"{key} cannot be deleted: it stores no value. To clear statistics, set the key"
+            )
         raise ServiceError(Code.ACCESS, f"{key} is read-only")
 
     def adjust(self, key: str, step: int) -> None:

@@ -244,7 +244,8 @@ class History:
                     self._take_stored(name, data)
             except (BadPacket, MachineError) as error:
                 self._host.log(
-                    "warning", f"the state file {name} cannot be used, so this node has lost the events in it: {error}"
+                    "warning",
+                    f"the state file {name} cannot be used, so the cluster event history stored in it is lost: {error}",
                 )
 
     def _take_stored(self, name: str, data: bytes) -> None:
