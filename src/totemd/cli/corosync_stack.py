@@ -50,9 +50,9 @@ class Resources:
         """Raise CommandError if stopping pacemaker on this node would stop resources."""
         if self.here and not self.maintenance:
             raise CommandError(
-                "cannot restart the daemon, because pacemaker would stop what runs here "
-                f"({counted(self.here, 'resource')}). Enable maintenance mode: crm_attribute --name maintenance-mode "
-                "--update true (with pcs: pcs property set maintenance-mode=true)"
+                f"cannot restart the daemon: pacemaker would stop {counted(self.here, 'resource')} running on "
+                "this node. Enable maintenance mode first: crm_attribute --name maintenance-mode --update "
+                "true (with pcs: pcs property set maintenance-mode=true)"
             )
 
 
@@ -94,8 +94,9 @@ def check_no_locks(directory: Path = LOCKSPACES) -> None:
     held = sorted(path.name for path in directory.iterdir()) if directory.is_dir() else []
     if held:
         raise CommandError(
-            f"dlm is in use here ({', '.join(held)}), and its users (GFS2, OCFS2, shared LVM) cannot survive a daemon "
-            "restart: stop them on this node first (pcs node standby, without maintenance mode)"
+            f"cannot restart the daemon while this node has DLM lockspaces ({', '.join(held)}). First stop "
+            "the services that use them (GFS2, OCFS2, shared LVM): run `pcs node standby` with "
+            "maintenance mode off"
         )
 
 

@@ -186,7 +186,9 @@ class BlockingClient(BlockingConnection):
         self._ensure_connected(timeout_s)
         posted_on, self._posted_on = self._posted_on, None
         if posted_on not in (None, self._protocol):
-            raise ConnectionLost("lost the connection to the daemon: some posted messages may not have been sent")
+            raise ConnectionLost(
+                "lost the connection before the daemon confirmed all messages; some messages may not have been sent"
+            )
         request_id, frame = self._protocol.request(requests.ping())
         self._awaited.add(request_id)
         try:

@@ -94,8 +94,11 @@ def read_removed(document: Document, nodes: Sequence[NodeEntry], override: str |
         if node.uuid is not None:
             kind, other = uuids.setdefault(node.uuid, ("node", table))
             if other is not table:
-                text = f"{node.uuid} is also the uuid of the {kind} at line {other.line_of('uuid')}"
-                raise table.error("uuid", f"{text}; each host gets its own uuid when it joins")
+                raise table.error(
+                    "uuid",
+                    f"{node.uuid} is also the uuid of the {kind} at line {other.line_of('uuid')}; each node must "
+                    "have a unique uuid, which is assigned when it joins",
+                )
     if not any(override in (str(node.nodeid), node.name) for node in nodes):
         _check_not_removed(document, removed, override)
     _warn_of_missing_uuids(document, nodes)
@@ -109,14 +112,14 @@ def _check_not_removed(document: Document, removed: Sequence[RemovedNode], overr
             raise table.error(
                 "nodeid",
                 f"this node, {tomb.nodeid}{name}, was removed from the cluster in version {tomb.version} of the "
-                "configuration; it can join again with a ticket, as a new node",
+                "configuration; to add this host again as a new node, run `totemctl cluster join` with a join ticket",
             )
 
 
 def _read_tombstone(table: Table) -> RemovedNode:
     nodeid = table.number("nodeid")
     if nodeid is None:
-        raise table.error("nodeid", "missing; each entry in section removed needs the removed node's id")
+        raise table.error("nodeid", "missing; every node entry in the 'removed' section must have a nodeid")
     return RemovedNode(
         nodeid=nodeid,
         name=table.text("name") or None,

@@ -81,13 +81,16 @@ def _device_problem(document: Document, nodes: Sequence[NodeEntry]) -> ConfigErr
     if expected is not None and votes is None:
         return device.error("votes", "missing; the quorum device's votes must be given if quorum.expected_votes is set")
     if votes is None and any(node.quorum_votes != 1 for node in nodes):
-        return device.error("votes", "missing; the quorum device's votes must be set unless every node has one vote")
+        return device.error(
+            "votes", "missing; quorum.device.votes is required when any node has quorum_votes other than 1"
+        )
     if votes and expected is not None and expected - votes < 2:
         left = expected - votes
         return device.error(
             "votes",
-            f"the device's {votes} of {expected} expected votes leave {left} to the nodes; at least 2 are required: "
-            "lower the quorum device's votes or raise quorum.expected_votes",
+            f"the quorum device has {votes} of the {expected} expected votes, which leaves {left} for the "
+            "nodes, but they need at least 2 in total. Lower quorum.device.votes or raise "
+            "quorum.expected_votes",
         )
     return None
 

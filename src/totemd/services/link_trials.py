@@ -87,8 +87,7 @@ class LinkTrials:
         if type(ident) is not bytes or len(ident) != IDENT_SIZE:
             raise BadPacket(
                 "bad message about a trial",
-                text="invalid message about the test of a new network: "
-                f"invalid link test id: expected {IDENT_SIZE} bytes",
+                text=f"a link test message has an invalid test id: expected {IDENT_SIZE} bytes",
             )
         if function is Function.BEGIN:
             trial = Trial(ident, _number(fields[1], LINKS_MAX - 1), _addresses(fields[2]))
@@ -127,7 +126,8 @@ def _ignore(trial: Trial | None) -> None:
 def _number(value: object, most: int) -> int:
     if type(value) is not int or not 1 <= value <= most:
         raise BadPacket(
-            "bad message about a trial", text=f"invalid link number or node id in a link test: expected 1 to {most}"
+            "bad message about a trial",
+            text=f"a link test message has an invalid link number or node id: expected an integer from 1 to {most}",
         )
     return value
 

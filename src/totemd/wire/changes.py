@@ -300,8 +300,8 @@ def _decode_state(reader: "_Reader") -> State:
     if max(version, highest, accepted_version) >= VERSION_LIMIT:
         raise BadPacket(
             "changes absurd version",
-            text=f"a peer reports configuration version {max(version, highest, accepted_version)}, "
-            f"expected below {VERSION_LIMIT}",
+            text="another node reports an out-of-range configuration version: "
+            f"{max(version, highest, accepted_version)}, expected less than {VERSION_LIMIT}",
         )
     known = (version, ident, digest, flags, highest)
     return State(RingId(rep, seq), *known, accepted_seq, number, accepted_version, accepted_ident, members)

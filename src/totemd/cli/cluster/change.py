@@ -51,7 +51,9 @@ def apply(arguments: Namespace) -> int:
         text = read_text(path)
         base = _base_version(text, path, now, force=arguments.force)
         if digest(text) == digest(now.text or ""):
-            return _nothing_to_do(arguments, f"{path} is equivalent to version {now.version}", now.version)
+            return _nothing_to_do(
+                arguments, f"{path} is equivalent to version {now.version}: there is nothing to do.", now.version
+            )
         warnings = new_warnings(client, text, path)
         if arguments.dry_run:
             outcome = client.config_validate(text)
@@ -108,7 +110,7 @@ def edit(arguments: Namespace) -> int:
 def _edit_and_change(arguments: Namespace, copy: Path, now: ConfigurationVersion) -> int:
     text = _edited(copy, now, arguments)
     if text is None:
-        return _nothing_to_do(arguments, "nothing was changed", now.version)
+        return _nothing_to_do(arguments, "Nothing was changed: there is nothing to do.", now.version)
     what = arguments.message or "edited"
     return _change(arguments, lambda client: _propose(client, text, now.version, what, arguments.rollback_after))
 
@@ -144,11 +146,11 @@ def _base_version(text: str, path: str, now: ConfigurationVersion, *, force: boo
     )
 
 
-def _nothing_to_do(arguments: Namespace, text: str, version: int) -> int:
+def _nothing_to_do(arguments: Namespace, message: str, version: int) -> int:
     if arguments.json:
         print_json({"accepted": True, "changed": False, "version": version})
     else:
-        print(f"{text[0].upper()}{text[1:]}: there is nothing to do.")
+        print(message)
     return 0
 
 

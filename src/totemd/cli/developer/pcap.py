@@ -168,8 +168,8 @@ def _byte_order(magic: bytes, name: str) -> tuple[str, float]:
         raise OperatorError(f"{name}: this is a pcapng file; convert it first: tcpdump -r {name} -w converted.pcap")
     if magic not in known:
         raise OperatorError(
-            f"{name}: neither a pcap file (it starts with {magic.hex() or 'nothing'}) nor a gzip of one; for a single "
-            f"packet give its bytes in hexadecimal"
+            f"{name}: not a pcap or gzipped pcap file (first bytes: {magic.hex() or 'none'}); to decode a "
+            "single packet, pass its bytes in hexadecimal"
         )
     return known[magic]
 

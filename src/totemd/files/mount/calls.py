@@ -98,7 +98,7 @@ class StoreCalls:
         except OSError as error:
             if error.errno == errno.ECONNREFUSED:
                 raise
-            raise OSError(errno.EROFS, f"the cluster is not writable: {error.strerror}") from None
+            raise OSError(errno.EROFS, f"the shared files are not writable at the moment: {error.strerror}") from None
         finally:
             self._uncount_change()
         self._confirmed(began)

@@ -261,7 +261,7 @@ class Attempts:
         elif attempt.change is not None and not attempt.firm:
             self._send(Rejected(self._own_ring, attempt.number, clipped(f"{NOT_STORED}: {error}")))
         else:
-            self._host.log("err", f"the decision on a configuration change cannot be stored, retrying: {error}")
+            self._host.log("err", f"cannot write the outcome of a configuration change to disk: {error}; retrying")
             self._host.set_timer(_ACCEPT, STORE_RETRY_S, lambda: self._accept_again(attempt))
 
     def _accept_again(self, attempt: Attempt) -> None:

@@ -224,7 +224,9 @@ class Cpg:
             )
         if not len(fragment) <= total <= 0xFFFFFFFF:
             raise ServiceError(
-                Code.INVALID_PARAM, f"invalid total message size {total} for a fragment of {len(fragment)} bytes"
+                Code.INVALID_PARAM,
+                f"invalid total size of a fragmented message: {total} bytes, expected at least this fragment's "
+                f"{len(fragment)} bytes and less than 4 GiB",
             )
         if kind is not CpgFragment.FIRST and process.interrupted:
             raise ServiceError(
@@ -436,7 +438,8 @@ class Cpg:
         down = wire.decode_down_list(message)
         self._host.log(
             "debug",
-            f"cpg: node {sender} reports that it lost {len(down.left)} of {down.old_members} members of its last ring",
+            f"cpg: downlist from node {sender}: {len(down.left)} of the {down.old_members} members of its "
+            "previous ring have left",
         )
 
     def _receive_down_list_old(self, sender: NodeId, message: bytes) -> None:
@@ -538,7 +541,11 @@ class Cpg:
                     if self._table.add(group, nodeid, pid):
                         arrivals.setdefault(group, []).append(CpgChange(nodeid, pid, CpgReason.NODE_UP))
                 except BadPacket as error:
-                    self._host.log("warning", f"cpg: {error}; ignoring the remaining group members of node {nodeid}")
+                    self._host.log(
+                        "warning",
+                        f"cpg: cannot add a group member from node {nodeid}'s join list, ignoring the rest of the "
+                        f"list: {error}",
+                    )
                     break
         for group in sorted(arrivals):
             self._notify(group, joined=tuple(arrivals[group]))

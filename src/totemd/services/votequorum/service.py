@@ -226,8 +226,8 @@ class VoteQuorum:
         if lapsed and self._published.quorate:
             self._host.log(
                 "warning",
-                "no quorum: the lease has lapsed (too few members have confirmed their votes in time), "
-                "and other nodes may continue without this one",
+                "quorum lost: too few members confirmed their votes before this node's quorum lease expired; "
+                "the other nodes may continue without this node",
             )
         return True
 
@@ -285,7 +285,7 @@ class VoteQuorum:
         if not 1 <= seconds <= FORCED_S_MAX:
             raise ServiceError(
                 Code.INVALID_PARAM,
-                f"cannot force the expected votes: invalid duration {seconds} s: expected 1 to {FORCED_S_MAX} s",
+                f"cannot override the expected votes for {seconds} s: the duration must be 1 to {FORCED_S_MAX} s",
             )
         if votes > U32_MAX or not may_expect(self._electorate, votes):
             raise _cannot_expect(votes, self.get_info().total_votes)
@@ -293,8 +293,8 @@ class VoteQuorum:
         if votes < configured and not yes:
             raise ServiceError(
                 Code.ACCESS,
-                f"{votes} expected votes are fewer than the {configured} configured: confirmation is required, "
-                "because lowering them risks split brain",
+                f"lowering the expected votes from the configured {configured} to {votes} risks split brain "
+                "and requires confirmation",
             )
         self._request(Reconfigure(votes, seconds, RECONFIGURE_FORCED))
         # Repeat the value for corosync members. totemd members already have it by then.
@@ -317,7 +317,11 @@ class VoteQuorum:
         if voter is None:
             raise ServiceError(Code.NAME_NOT_FOUND, f"node {nodeid} was never seen in this node's ring")
         if not 0 <= votes <= U32_MAX or not may_have_votes(self._electorate, replace(voter, votes=votes)):
-            raise ServiceError(Code.INVALID_PARAM, f"giving node {nodeid} {votes} votes would put quorum out of reach")
+            raise ServiceError(
+                Code.INVALID_PARAM,
+                f"cannot set the votes of node {nodeid} to {votes}: the value is out of range, or the current "
+                "members would have too few votes for quorum",
+            )
         self._request(Reconfigure(nodeid, votes, RECONFIGURE_NODE_VOTES))
 
     def _set_device_votes(self, votes: int) -> None:
@@ -474,10 +478,11 @@ class VoteQuorum:
             ("two_node", before.settings.two_node),
         ):
             if configured:
-                text = "in effect:" if agreed else "off until"
                 self._host.log(
                     "notice" if agreed else "warning",
-                    f"{option} is {text} all nodes have the same nodelist and quorum options",
+                    f"{option} is in effect: all nodes have the same nodelist and quorum options"
+                    if agreed
+                    else f"{option} is off until all nodes have the same nodelist and quorum options",
                 )
 
     def retry_pending(self) -> bool:
@@ -510,7 +515,7 @@ class VoteQuorum:
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
         if sender not in self._electorate.members:
             raise BadPacket(
-                "votequorum sender is no member", f"node {sender} sent a votequorum message but is not in the ring"
+                "votequorum sender is no member", text=f"node {sender} sent a votequorum message but is not in the ring"
             )
         match function:
             case f if f == FUNCTION_NODEINFO:
@@ -522,7 +527,10 @@ class VoteQuorum:
             case f if f == FUNCTION_QDEVICE_RECONFIGURE:
                 self.device.renamed(decode_qdevice_reconfigure(message))
             case _:
-                raise BadPacket("votequorum function unknown", f"node {sender} sent unknown message type {function}")
+                raise BadPacket(
+                    "votequorum function unknown",
+                    text=f"node {sender} sent a votequorum message of unknown type {function}",
+                )
 
     def membership_changed(self, change: RingMembership) -> None:
         """Record the new ring's id and members."""
@@ -667,7 +675,8 @@ class VoteQuorum:
         if info.nodeid not in (sender, DEVICE_NODEID):
             raise BadPacket(
                 "votequorum nodeinfo for another node",
-                f"node {sender} announced the votes of node {info.nodeid} instead of its own",
+                text=f"node {sender} sent a votequorum nodeinfo message with the votes of node {info.nodeid} "
+                "instead of its own",
             )
         if self._listed is not None and info.nodeid != DEVICE_NODEID:
             # The message may have been queued before the configuration was activated, and so carry the old votes.
@@ -686,7 +695,10 @@ class VoteQuorum:
 
     def _reconfigure_delivered(self, sender: NodeId, change: Reconfigure) -> None:
         if change.param == RECONFIGURE_EXPECTED_VOTES and change.value == 0:
-            raise BadPacket("votequorum expects no votes", f"node {sender} tried to set the expected votes to 0")
+            raise BadPacket(
+                "votequorum expects no votes",
+                text=f"node {sender} tried to set the expected votes to 0; the minimum is 1",
+            )
         if change.param == RECONFIGURE_EXPECTED_VOTES and self.forced.repeats(sender, change.value):
             # Ignore the repeat: another value may have been set in between, and must stay.
             return
