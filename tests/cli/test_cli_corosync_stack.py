@@ -96,5 +96,5 @@ def test_refuses_while_dlm_is_in_use(tmp_path: Path) -> None:
     check_no_locks(tmp_path / "none")
     check_no_locks(tmp_path)
     (tmp_path / "gfs").mkdir()
-    with pytest.raises(CommandError, match=r"dlm is in use here \(gfs\)"):
+    with pytest.raises(CommandError, match=r"has DLM lockspaces \(gfs\)"):
         check_no_locks(tmp_path)

@@ -338,8 +338,8 @@ def test_unfinished_fragments_are_bounded() -> None:
 @pytest.mark.parametrize(
     ("content", "words"),
     [
-        (b"", "neither a pcap file"),
-        (b"hello world, this is text", "neither a pcap file"),
+        (b"", "not a pcap or gzipped pcap file"),
+        (b"hello world, this is text", "not a pcap or gzipped pcap file"),
         (b"\x0a\x0d\x0d\x0a" + bytes(40), "pcapng"),
         (b"\xd4\xc3\xb2\xa1\x02", "file header"),
         (_capture(127), "link type 127"),

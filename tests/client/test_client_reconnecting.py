@@ -194,7 +194,7 @@ def test_possibly_lost_posts_are_reported_once(first: FakeDaemon, path: Path) ->
         group.post(b"y")
         with restart(first):
             client.status()
-            with pytest.raises(ConnectionLost, match="some posted messages"):
+            with pytest.raises(ConnectionLost, match="some messages may not have been sent"):
                 client.settle()
             client.settle()
             group.post(b"z")

@@ -61,7 +61,7 @@ def test_an_isolated_node_loses_quorum_and_rejoins(make_lab: LabMaker) -> None:
     time.sleep(LEARNT_S)
     lab.plug(lab.node(1), up=False)
     lab.wait_formed([lab.node(2), lab.node(3)], SOON_S)
-    assert "no quorum: the lease has lapsed" in lab.node(1).log_text()
+    assert "quorum lost: too few members confirmed" in lab.node(1).log_text()
     lab.plug(lab.node(1), up=True)
     lab.wait_formed(timeout_s=SOON_S)
 

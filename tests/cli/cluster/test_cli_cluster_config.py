@@ -269,9 +269,7 @@ def test_an_unchanged_configuration_is_not_proposed(
 ) -> None:
     Path(file).write_text("# other words\n" + TEXT)
     assert run("config", "apply", file) == 0
-    assert capsys.readouterr().out == f"{file} is equivalent to version 7: there is nothing to do.\n".replace(
-        file[0], file[0].upper(), 1
-    )
+    assert capsys.readouterr().out == f"{file} is equivalent to version 7: there is nothing to do.\n"
     assert asked(daemon, "config_propose") == []
 
 

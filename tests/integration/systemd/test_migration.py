@@ -177,7 +177,7 @@ def test_a_resource_keeps_running_throughout_the_migration(machines: list[Booted
     state = ["find", "/run", "-name", "Dummy-*", "-printf", "%C@ %p"]
     begun = told(there, *state)
     assert "Dummy" in begun
-    assert "pacemaker would stop what runs here" in there.run("totemctl", "replace-corosync", "--now")[1]
+    assert "pacemaker would stop" in there.run("totemctl", "replace-corosync", "--now")[1]
     assert not is_totemd(there, "corosync.service")
     told(one, "crm_attribute", "--name=maintenance-mode", "--update=true")
     replace_all(machines)
