@@ -80,7 +80,9 @@ def programs(directory: Path = DIRECTORY, owner: int = 0) -> tuple[Program, ...]
     except OSError as error:
         raise OperatorError(f"cannot read {directory}: {error.strerror}") from None
     if problem:
-        raise OperatorError(f"no handler in {directory} is run, because the directory is unsafe: {problem}")
+        raise OperatorError(
+            f"refusing to run the alert handlers in {directory}, because the directory is unsafe: {problem}"
+        )
     found: list[Program] = []
     for name in names:
         program = _program(directory / name, owners)

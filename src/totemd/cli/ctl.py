@@ -695,7 +695,7 @@ examples:
     simulate.add_argument(
         "--save",
         metavar="FILE",
-        help="file for the fault schedule of a failed simulation (default: ./simulate-SEED.txt). If only one "
+        help="save the fault schedule of a failed simulation to FILE (default: ./simulate-SEED.txt). If only one "
         "simulation is run, this option saves its schedule even if it passes",
     )
 

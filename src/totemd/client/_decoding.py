@@ -113,7 +113,7 @@ def _decoder(hint: Any, where: str) -> _Decoder:
         return partial(_ring_id, where)
     if isinstance(hint, type) and is_dataclass(hint):
         return lambda value: decode(hint, expect_map(value, where))
-    raise TypeError(f"cannot decode {where}: the type {hint} is not supported in reply records")
+    raise TypeError(f"cannot decode the reply field {where}: its declared type {hint} is not supported")
 
 
 def _scalar(types: tuple[type, ...], where: str, value: object) -> Any:
@@ -139,5 +139,8 @@ def _tuple(decode_item: _Decoder, where: str, value: object) -> tuple[Any, ...]:
 
 
 def _mismatch(where: str, expected: str, value: object) -> ProtocolError:
-    found = "is missing" if value is None else f"has type {type(value).__name__}"
-    return ProtocolError(f"invalid message from the server: {where} {found}, expected {expected}")
+    if value is None:
+        return ProtocolError(f"invalid message from the server: {where} is missing, expected {expected}")
+    return ProtocolError(
+        f"invalid message from the server: {where} has type {type(value).__name__}, expected {expected}"
+    )

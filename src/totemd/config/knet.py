@@ -90,8 +90,14 @@ def _ping_time(document: Document, section: Table, key: str, derived_ms: int, le
     # A low value is not an error, because corosync accepts any value.
     found = section.number(key) or derived_ms
     if found < least_ms:
-        how = "" if section.number(key) else ", derived from token and knet_pong_count,"
-        document.warn(section.warning(key, f"{found} ms{how} is too short; {least_ms} ms is used"))
+        if section.number(key):
+            text = f"{found} ms is too short; using the minimum of {least_ms} ms"
+        else:
+            text = (
+                f"the default of {found} ms, derived from token and knet_pong_count, is too short; "
+                f"using the minimum of {least_ms} ms"
+            )
+        document.warn(section.warning(key, text))
     return max(found, least_ms) / 1000
 
 
@@ -103,7 +109,7 @@ def _protection(document: Document, totem: Table) -> tuple[str, str]:
     hash_name = totem.text("crypto_hash") or ("sha256" if secure else "none")
     if cipher not in _CIPHERS:
         allowed = ", ".join(_CIPHERS[:-1])
-        raise totem.error("crypto_cipher", f'found "{cipher}", which knet does not support; use {allowed} or aes256')
+        raise totem.error("crypto_cipher", f'knet does not support the cipher "{cipher}"; use {allowed} or aes256')
     if cipher != "none" and hash_name == "none":
         text = f"{cipher} needs a hash with transport knet; write crypto_hash: sha256"
         raise totem.error("crypto_hash" if "crypto_hash" in totem.values else "crypto_cipher", text)
@@ -136,5 +142,5 @@ def _key(document: Document, cipher: str, hash_name: str) -> tuple[str | None, b
         return None, totem.octets("key")
     keyfile = totem.text("keyfile") or DEFAULT_KEYFILE
     if not keyfile.startswith("/"):
-        raise totem.error("keyfile", f'found "{keyfile}"; give a path that begins with /')
+        raise totem.error("keyfile", f'"{keyfile}" is not an absolute path; give a path that begins with /')
     return keyfile, b""

@@ -81,10 +81,11 @@ def compare(old: Configuration, new: Configuration, members: Collection[NodeId] 
     errors = _node_errors(old, new, members)
     links = _links_in_force(old.transport, new.transport)
     if links and links[-1].port > PORT_MAX:
-        text = f"{old.transport.port} stays in effect until a restart, and leaves no port for link {links[-1].number}"
-        errors.append(
-            _error(new, "totem.interface.0.mcastport", f"{text}; restart with a lower mcastport, then add links")
+        text = (
+            f"mcastport {old.transport.port} stays in effect until a restart, and leaves no port for link "
+            f"{links[-1].number} (the highest port is {PORT_MAX}); restart with a lower mcastport, then add links"
         )
+        errors.append(_error(new, "totem.interface.0.mcastport", text))
     reloadable = _reloadable_prefixes(old, new)
     effective, kept = _changes(old.entries, new.entries, reloadable)
     entries = _entries_in_force(old.entries, new.entries, kept)

@@ -428,7 +428,11 @@ class Node:
         """Start the node and look for other nodes."""
         self.context.now = now
         local = self.context.configuration.local
-        self.log("notice", "MAIN", f"totemd {__version__} is node {self.nodeid} ({local.name or local.address})")
+        self.log(
+            "notice",
+            "MAIN",
+            f"totemd {__version__} is starting; this is node {self.nodeid} ({local.name or local.address})",
+        )
         for warning in self.context.configuration.warnings:
             self.log("warning", "CONFIG", str(warning))
         if self.reporter is not None:

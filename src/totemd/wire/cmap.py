@@ -117,7 +117,8 @@ def config_version_of(values: CmapValues) -> int | None:
             if item.type != _TYPE_U64 or len(item.value) != 8:
                 raise BadPacket(
                     "cmap config version",
-                    f"a peer's totem.config_version has type {item.type} and {len(item.value)} bytes, expected a u64",
+                    text=f"a peer sent an invalid totem.config_version: cmap type {item.type} with "
+                    f"{len(item.value)} bytes, expected type {_TYPE_U64} (u64) with 8 bytes",
                 )
             return int.from_bytes(item.value, "little")
     return None

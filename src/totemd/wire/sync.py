@@ -69,7 +69,7 @@ def decode_service_build(body: bytes) -> ServiceBuild:
     if not 0 <= count <= SYNC_SERVICES_MAX:
         raise BadPacket(
             "service build count",
-            f"a synchronization message lists {count} services, expected 0 to {SYNC_SERVICES_MAX}",
+            text=f"a SERVICE_BUILD message lists {count} services, expected 0 to {SYNC_SERVICES_MAX}",
         )
     has_flags = len(body) >= SERVICE_BUILD_SIZE + _FLAGS.size
     flags = _FLAGS.unpack_from(body, SERVICE_BUILD_SIZE)[0] if has_flags else 0
@@ -96,9 +96,11 @@ def _decode_head(body: bytes, ident: int, size: int) -> RingId:
     if len(body) < size:
         raise BadPacket(
             "sync message truncated",
-            f"a service synchronization message has {len(body)} bytes, expected at least {size}",
+            text=f"a service synchronization message is truncated: it has {len(body)} bytes, expected at least {size}",
         )
     found, _, rep, seq = _HEAD.unpack_from(body)
     if found != ident:
-        raise BadPacket("sync message id", f"a synchronization message has type {found}, expected {ident}")
+        raise BadPacket(
+            "sync message id", text=f"a service synchronization message has type {found}, expected type {ident}"
+        )
     return RingId(rep, seq)

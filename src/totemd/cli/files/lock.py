@@ -86,7 +86,7 @@ def _command(arguments: Namespace) -> list[str]:
     words: list[str] = arguments.command
     if words and words[0] != "--" and words[0].startswith("-"):
         if "--" not in words:
-            raise WrongUsage("write -- before the command to run: totemctl lock NAME [OPTIONS] -- COMMAND")
+            raise WrongUsage('missing "--" before the command to run; usage: totemctl lock NAME [OPTIONS] -- COMMAND')
         parser = Parser(prog="totemctl lock", parents=[common_options(default=False)], add_help=False)
         add_lock_options(parser, default=False)
         parser.parse_args(words[: words.index("--")], arguments)

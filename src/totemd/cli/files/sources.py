@@ -298,7 +298,8 @@ def _names_of(inode: int, found: dict[int, tuple[int, str]], path: Path) -> tupl
     names: list[str] = []
     while inode:
         if inode not in found or len(names) > len(found):
-            raise CommandError(f"{path} is damaged: {'/'.join(reversed(names))} is not connected to the root directory")
+            entry_path = "/".join(reversed(names))
+            raise CommandError(f"{path} is damaged: the entry {entry_path} cannot be reached from the root directory")
         inode, name = found[inode]
         names.append(name)
     return tuple(reversed(names))

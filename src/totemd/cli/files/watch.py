@@ -37,7 +37,7 @@ def watch(arguments: Namespace) -> int:
     if arguments.exec is None and (arguments.initial or arguments.debounce is not None):
         raise WrongUsage("--initial and --debounce need --exec")
     if arguments.exec is not None and not arguments.exec.strip():
-        raise WrongUsage("the command of --exec is empty")
+        raise WrongUsage("--exec needs a command to run, but its value is empty")
     with connected(arguments) as files, files.watch(arguments.path, since=arguments.since) as changes:
         _warn_of_link(files, arguments.path)
         if arguments.exec is not None:
@@ -62,9 +62,9 @@ def _warn_of_link(files: Files, path: str) -> None:
         except (Refused, CannotConnect, ConnectionLost):
             return
         if kind == "link":
-            text = f"{printable(above)} is a symbolic link, and changes of its target are not seen"
             print(
-                f"totemctl: warning: {text}; watch a directory that holds both the link and its target",
+                f"totemctl: warning: {printable(above)} is a symbolic link, so changes to its target are not reported; "
+                "watch a directory that holds both the link and its target",
                 file=sys.stderr,
                 flush=True,
             )

@@ -72,7 +72,9 @@ def _listen(name: str) -> socket.socket:
     except OSError as error:
         listener.close()
         if error.errno == errno.EADDRINUSE:
-            raise MachineError(f'the socket "@{name}" is taken: corosync, or another totemd, runs here') from None
+            raise MachineError(
+                f'the socket "@{name}" is already in use: corosync or another totemd is running on this host'
+            ) from None
         raise MachineError(f'cannot listen on "@{name}": {error.strerror or error}') from None
     return listener
 

@@ -411,7 +411,9 @@ def _decode_member(value: object) -> Member:
         case [int(nodeid), int(pid)] if _are_numbers(nodeid, pid):
             return nodeid, pid
         case _:
-            raise BadPacket("files message", text="malformed group member: expected a node id and a pid")
+            raise BadPacket(
+                "files message", text="malformed CPG member in a file replication message: expected a node id and a pid"
+            )
 
 
 def _decode_numbered_operation(value: object) -> tuple[int, bytes]:
@@ -420,7 +422,9 @@ def _decode_numbered_operation(value: object) -> tuple[int, bytes]:
             return number, operation
         case _:
             raise BadPacket(
-                "files message", text="malformed operation: expected a sequence number and the encoded operation"
+                "files message",
+                text="malformed operation in a file replication message: "
+                "expected a sequence number and the encoded operation",
             )
 
 

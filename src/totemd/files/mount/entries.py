@@ -175,7 +175,9 @@ class Entries:
             self._calls.probe()
             answer = self._entry("files_stat", ROOT, "")[1]
         if "file_bytes" not in answer:
-            raise OSError(errno.EROFS, "the cluster is not writable: run `totemctl files status` to see why")
+            raise OSError(
+                errno.EROFS, "the cluster file system is not writable: run `totemctl files status` to see why"
+            )
         return Quota(answer["file_bytes"], answer["free_bytes"])
 
     def _entry(self, request: str, ident: int, name: str) -> tuple[Stat, Mapping[str, Any]]:

@@ -91,8 +91,8 @@ class Rescue:
         for removed in _prune(directory, len(data)):
             self._log(
                 "warning",
-                f"removed the rescued file {printable(str(removed))} to make room: "
-                "the directory that keeps the contents of failed writes has reached its limit",
+                f"removed {printable(str(removed))}, an old saved copy of a failed write, "
+                "because the rescue directory has reached its size or file count limit",
             )
         stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
         target = directory / f"{stamp}-{os.getpid()}-{next(_numbers):06}-{name[-50:]}"

@@ -152,9 +152,11 @@ class Daemon:
             await self._changed.wait()
         self._check()
         if self._protocol.welcome is None:
-            raise ConnectionLost("the daemon does not answer. Look at its log; if it hangs, restart it")
+            raise ConnectionLost(
+                f"totemd did not answer the handshake within {HELLO_S:g} s; check its log, and restart it if it hangs"
+            )
         if not self._protocol.may_post:
-            raise ProtocolError("the daemon is older than totemd-files: restart the daemon")
+            raise ProtocolError("the running totemd is an older version than totemd-files requires: restart totemd")
 
     def _check(self) -> None:
         if self.failure is not None:

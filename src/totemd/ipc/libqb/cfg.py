@@ -177,7 +177,7 @@ class CfgFront:
         if length > len(value):
             raise ServiceError(
                 Code.INVALID_PARAM,
-                f"the reason for killing node {nodeid} is too long: {length} bytes, limit {len(value)}",
+                f"cannot kill node {nodeid}: the reason text has {length} bytes, expected at most {len(value)}",
             )
         reason = value[:length].partition(b"\0")[0].decode("utf-8", "replace")
         self._cfg.kill_node(nodeid, reason)

@@ -80,7 +80,11 @@ class Prover:
         """
         value = open_box(self._identity, question.public_key, question.box, _CHALLENGE_CONTEXT + self._binding)
         if len(value) != PROOF_SIZE:
-            raise BadPacket("bad join message", f"invalid key challenge: {len(value)} bytes, expected {PROOF_SIZE}")
+            raise BadPacket(
+                "bad join message",
+                text=f"the cluster member sent an invalid authentication challenge: "
+                f"it has {len(value)} bytes, expected {PROOF_SIZE}",
+            )
         self._member_key = question.public_key
         return Proof(value)
 

@@ -142,7 +142,7 @@ class ChangeStore:
     def _retry_on_error(self, error: str | None) -> None:
         if error is not None:
             if not self._write_error:
-                self._host.log("err", f"the configuration state cannot be stored, retrying: {error}")
+                self._host.log("err", f"the state of the replicated configuration cannot be stored, retrying: {error}")
             self._write_error = error
             self._host.set_timer(_STORE, STORE_AGAIN_S, self.store_all)
         elif self._write_error and not self._storing:

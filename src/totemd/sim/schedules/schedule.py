@@ -311,7 +311,7 @@ class _Reader:
 
     def action(self, at_s: float, verb: str, words: list[str]) -> Action:
         if verb not in ARGUMENTS:
-            raise self.error(f"unknown verb {verb!r} in the schedule: expected one of {', '.join(ARGUMENTS)}")
+            raise self.error(f"unknown action {verb!r} in the fault schedule: expected one of {', '.join(ARGUMENTS)}")
         with_node, count = ARGUMENTS[verb]
         if len(words) != count + with_node:
             raise self.error(f"wrong number of arguments for {verb}: expected {count + with_node}, got {len(words)}")

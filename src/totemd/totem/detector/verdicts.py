@@ -65,7 +65,10 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
     answering = evidence.responsive(core, peers)
     lost = [nodeid for nodeid in peers if nodeid not in answering]
     if lost and loses_quorum_by(core, now):
-        core.log("warning", f"this node is isolated: the quorum lease has lapsed, no answer from node {_listed(lost)}")
+        core.log(
+            "warning",
+            f"this node is isolated: the quorum lease has lapsed because node {_listed(lost)} did not answer in time",
+        )
         gather.give_up(core, Cause(CauseKind.ISOLATED, tuple(lost)), unilateral=True)
         return inf
     again = min([until for until in _contacts(core).values() if until > now], default=inf)
@@ -75,7 +78,11 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
     down_at = {nodeid: _down_at(core, nodeid, answering) for nodeid in silent}
     down = [nodeid for nodeid in silent if down_at[nodeid] <= now]
     if down:
-        core.log("warning", f"node {_listed(down)} is down: not heard for {now - detector.progress_at:.1f} s")
+        core.log(
+            "warning",
+            f"node {_listed(down)} is down: no member has heard from it, "
+            f"and the ring has been stalled for {now - detector.progress_at:.1f} s",
+        )
         give_up(core, Cause(CauseKind.SILENT, tuple(down)))
         return now
     if core.membership.state is State.GATHER and _settle_dispute(core, peers, answering):
@@ -143,7 +150,7 @@ def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) ->
         core.log(
             "notice",
             f"node {accuser} has declared node {_listed(accused)} failed; "
-            f"forming a ring without node {_listed(cause.nodes)}",
+            f"to resolve the disagreement, this node is forming a ring without node {_listed(cause.nodes)}",
         )
         gather.give_up(core, cause, unilateral=False)
         return True
