@@ -99,5 +99,5 @@ def test_an_unsupported_field_type_is_reported_even_if_the_key_is_absent():
     class Unsupported:
         nodes: frozenset[int] = frozenset()
 
-    with pytest.raises(TypeError, match=r"cannot decode Unsupported\.nodes"):
+    with pytest.raises(TypeError, match=r"cannot decode the reply field Unsupported\.nodes"):
         decode(Unsupported, {})

@@ -54,14 +54,20 @@ def test_a_hash_alone_is_warned_of(load_conf, conf):
 @pytest.mark.parametrize(
     ("interface", "times", "told"),
     [
-        ("knet_ping_timeout: 5", (0.912, 0.06), {"knet_ping_timeout": "5 ms is too short; 60 ms is used"}),
-        ("knet_ping_interval: 1", (0.03, 1.825), {"knet_ping_interval": "1 ms is too short; 30 ms is used"}),
+        ("knet_ping_timeout: 5", (0.912, 0.06), {"knet_ping_timeout": "5 ms is too short; using the minimum of 60 ms"}),
+        (
+            "knet_ping_interval: 1",
+            (0.03, 1.825),
+            {"knet_ping_interval": "1 ms is too short; using the minimum of 30 ms"},
+        ),
         (
             "knet_pong_count: 4000",
             (0.03, 0.06),
             {
-                "knet_ping_interval": "0 ms, derived from token and knet_pong_count, is too short; 30 ms is used",
-                "knet_ping_timeout": "0 ms, derived from token and knet_pong_count, is too short; 60 ms is used",
+                "knet_ping_interval": "the default of 0 ms, derived from token and knet_pong_count, is too short; "
+                "using the minimum of 30 ms",
+                "knet_ping_timeout": "the default of 0 ms, derived from token and knet_pong_count, is too short; "
+                "using the minimum of 60 ms",
             },
         ),
     ],
@@ -78,7 +84,7 @@ def test_extreme_ping_timers_are_clamped(load_conf, conf, interface, times, told
 
 ERRORS = [
     ("crypto_cipher: aes256", "totem.crypto_cipher", "needs a hash", {"totem": "crypto_cipher: aes256"}),
-    ("crypto_cipher: chacha20", "totem.crypto_cipher", "which knet does not", {"totem": "crypto_cipher: chacha20"}),
+    ("crypto_cipher: chacha20", "totem.crypto_cipher", "knet does not support", {"totem": "crypto_cipher: chacha20"}),
     ("knet_transport: sctp", "totem.interface.0.knet_transport", "write udp", {"interface": "knet_transport: sctp"}),
     ("nozzle {", "nozzle", "remove this section", {"rest": "nozzle {\nname: noz0\n}"}),
     ("knet_mtu: 100", "totem.knet_mtu", "576 to 65535", {"totem": "knet_mtu: 100"}),

@@ -52,7 +52,7 @@ def test_a_schedule_round_trips_through_text(seed: int, faults: str, nodes: int)
 @pytest.mark.parametrize(
     ("line", "word"),
     [
-        ("at 1 explode 2", "unknown verb 'explode'"),
+        ("at 1 explode 2", "unknown action 'explode'"),
         ("at 1 crash 2", "arguments for crash: expected 2, got 1"),
         ("at x start 1", "invalid number 'x'"),
         ("at 1 start 9", "there are only 3 nodes"),

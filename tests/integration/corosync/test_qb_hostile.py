@@ -98,7 +98,7 @@ def test_socket_names_in_use_are_left_alone(make_lab: LabMaker) -> None:
         assert holder.stdout.readline() == "bound\n"
         lab.start()
         lab.wait_formed()
-        assert 'the socket "@quorum" is taken' in node.log_text()
+        assert 'the socket "@quorum" is already in use' in node.log_text()
         sockets = run(node.place, ["cat", "/proc/net/unix"]).stdout
         assert "@cpg" not in sockets
     finally:
