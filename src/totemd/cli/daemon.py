@@ -246,8 +246,8 @@ def _check_not_removed(committed: "Change", state_dir: Path) -> None:
     if identity is not None and all(listed) and identity.uuid.hex() not in listed:
         raise Removed(
             f"this host was taken out of the cluster {document.table('totem').text('cluster_name')}: version "
-            f"{committed.version} of its configuration does not list it. To rejoin as a new node, run totemctl "
-            "cluster join --replace, with a ticket (totemctl cluster invite on a member)"
+            f"{committed.version} of the cluster's configuration does not list this host. To rejoin as a new node, "
+            "get a ticket with totemctl cluster invite on a member, then run totemctl cluster join --replace here"
         )
 
 

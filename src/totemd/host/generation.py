@@ -39,7 +39,7 @@ class Generation:
             os.close(descriptor)
         magic, size, _, flags = _HEAD.unpack_from(page)
         if magic != _MAGIC or size < _HEAD.size:
-            raise ValueError(f"{device} is not a vmclock device")
+            raise ValueError(f"{device} is not a vmclock device: its header has the wrong magic number or size")
         has_generation = flags & _HAS_GENERATION and size >= _GENERATION_AT + _WORD
         self._words = memoryview(page).cast("Q")
         self._at = (_GENERATION_AT if has_generation else _MARKER_AT) // _WORD

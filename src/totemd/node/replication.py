@@ -127,13 +127,13 @@ class Replication:
         if self._context.nodeid not in change.boxes or self._open_box is None:
             raise BadPacket(
                 "no box",
-                f"cannot read the new cluster key: the configuration change has none for node {self._context.nodeid}, "
-                "or this node has no private key to decrypt it",
+                text="cannot read the new cluster key: either the configuration change has no encrypted copy "
+                f"for node {self._context.nodeid}, or this node has no private key to decrypt it",
             )
         key_ring = self._open_box(change)
         if key_ring is not None and self._parse_keys(key_ring) is None:
             # Storing an invalid key ring would keep the daemon from starting.
-            raise BadPacket("bad key ring", "the new cluster keys in a configuration change are malformed")
+            raise BadPacket("bad key ring", text="the new cluster keys in a configuration change are malformed")
         return key_ring
 
     def has_keys(self, key_ring: bytes) -> bool:

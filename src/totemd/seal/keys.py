@@ -89,7 +89,7 @@ class KeyRing:
             raise OperatorError("line 1: unsupported key file version; expected 'totemd-keys 1'")
         if not SECRET_SIZE_MIN <= len(data) <= SECRET_SIZE_MAX:
             raise OperatorError(
-                f"a key has {SECRET_SIZE_MIN} to {SECRET_SIZE_MAX} bytes, this file has {len(data)}; "
+                f"a key must have {SECRET_SIZE_MIN} to {SECRET_SIZE_MAX} bytes, but this file has {len(data)}; "
                 "create a valid key file with 'totemctl cluster keygen FILE'"
             )
         return cls(Key.of(data))
@@ -177,7 +177,7 @@ def _secret(word: bytes, number: int) -> bytes:
         raise OperatorError(f"line {number}: the key is not valid base64") from None
     if not SECRET_SIZE_MIN <= len(secret) <= SECRET_SIZE_MAX:
         raise OperatorError(
-            f"line {number}: a key has {SECRET_SIZE_MIN} to {SECRET_SIZE_MAX} bytes, not {len(secret)}; "
+            f"line {number}: a key must have {SECRET_SIZE_MIN} to {SECRET_SIZE_MAX} bytes, not {len(secret)}; "
             "correct or remove this line of the key file"
         )
     return secret

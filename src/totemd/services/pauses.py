@@ -62,11 +62,10 @@ class Pauses:
         ServiceError: NOT_SUPPORTED (not all members support pauses), TRY_AGAIN (the announcement cannot be sent now).
         """
         if not self._ring.notices_silence:
-            text = (
-                "not all members of this ring support announced pauses (corosync and older versions of totemd do not)"
-            )
             raise ServiceError(
-                Code.NOT_SUPPORTED, f"cannot announce a pause: {text}, or this node is alone in the ring"
+                Code.NOT_SUPPORTED,
+                "cannot announce a pause: either this node is alone in the ring, or "
+                "not all members of this ring support announced pauses (corosync and older versions of totemd do not)",
             )
         header = encode_service_header(ServiceId.NODELISTS, PAUSE_FUNCTION, SERVICE_HEADER_SIZE + _SECONDS.size)
         if self._host.sync_in_progress or not self._host.multicast(header + _SECONDS.pack(seconds), safe=True):

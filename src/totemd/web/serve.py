@@ -88,7 +88,7 @@ def _listen(address: str, port: int) -> socket.socket:
     except OSError as error:
         listening.close()
         raise CommandError(
-            f"cannot listen on {address}, port {port}: {error.strerror}; choose another with --port"
+            f"cannot listen on {address}, port {port}: {error.strerror}; choose another port with --port"
         ) from None
     return listening
 

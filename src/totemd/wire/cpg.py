@@ -191,7 +191,7 @@ def decode_join_list(data: bytes) -> JoinList:
         raise BadPacket("cpg join list truncated", f"the message has {len(data)} bytes, but its header declares {size}")
     body = memoryview(data)[_JOIN_LIST_HEADER.size : size]
     if len(body) % _JOIN_LIST_ENTRY.size:
-        raise BadPacket("cpg join list size", f"a join list of {size} bytes ends in the middle of an entry")
+        raise BadPacket("cpg join list size", text=f"a CPG join list of {size} bytes ends in the middle of an entry")
     return JoinList(
         tuple(JoinListEntry(pid, _name(length, name)) for pid, length, name in _JOIN_LIST_ENTRY.iter_unpack(body))
     )
@@ -210,7 +210,8 @@ def decode_down_list(data: bytes) -> DownList:
     _, _, old_members, count = _DOWN_LIST_HEADER.unpack_from(data)
     if count > PROCESSOR_COUNT_MAX:
         raise BadPacket(
-            "cpg down list count", f"the message lists {count} nodes, expected at most {PROCESSOR_COUNT_MAX}"
+            "cpg down list count",
+            text=f"a CPG list of departed nodes has {count} entries, expected at most {PROCESSOR_COUNT_MAX}",
         )
     left = Struct(f"<{count}I").unpack_from(data, _DOWN_LIST_HEADER.size)
     return DownList(old_members, left)
@@ -309,7 +310,7 @@ def decode_partial_mcast(data: bytes) -> PartialMcast:
             "cpg partial mcast truncated", f"the message has {len(data)} bytes, but its header declares {end}"
         )
     if not CpgFragment.FIRST <= kind <= CpgFragment.LAST:
-        raise BadPacket("cpg partial mcast kind", f"invalid fragment type {kind}, expected 1 to 3")
+        raise BadPacket("cpg partial mcast kind", text=f"invalid CPG message fragment type {kind}, expected 1 to 3")
     return PartialMcast(_name(length, name), pid, kind, total, nodeid, cookie, data[PARTIAL_MCAST_OVERHEAD:end])
 
 

@@ -36,14 +36,14 @@ def decode_piece(message: bytes) -> Piece:
     if len(message) < _HEAD_SIZE:
         raise BadPacket(
             "transfer: piece truncated",
-            f"a message with a data chunk has {len(message)} bytes, expected at least {_HEAD_SIZE}",
+            text=f"truncated data transfer message: {len(message)} bytes, expected at least {_HEAD_SIZE}",
         )
     digest, offset, size = _PIECE.unpack_from(message, SERVICE_HEADER_SIZE)
     data = message[_HEAD_SIZE:]
     if size > TRANSFER_BYTES_MAX or offset + len(data) > size or not data:
         raise BadPacket(
             "transfer: piece beyond the contents",
-            f"invalid chunk of {len(data)} bytes at offset {offset} of a {size}-byte transfer: "
+            text=f"invalid chunk of {len(data)} bytes at offset {offset} of a {size}-byte transfer: "
             f"expected a non-empty chunk inside a transfer of at most {TRANSFER_BYTES_MAX} bytes",
         )
     return Piece(digest, offset, size, data)

@@ -30,8 +30,8 @@ def mcast_addr(arguments: Namespace) -> int:
             print(f"{name}: {ipv4}  {ipv6}" if len(found) > 1 else f"{ipv4}\n{ipv6}")
     for name in collisions:
         print(
-            f"totemctl: the clusters {arguments.name!r} and {name!r} have the same address for multicast: on one "
-            "network they receive each other's packets. Give one of them another name, or set mcastaddr in its "
+            f"totemctl: the clusters {arguments.name!r} and {name!r} have the same multicast address, so they "
+            "would receive each other's packets on a shared network. Rename one cluster, or set mcastaddr in its "
             "configuration",
             file=sys.stderr,
         )

@@ -80,8 +80,13 @@ def _wait_with_daemon(arguments: Namespace, deadline: float | None, say: Callabl
             if status.quorate and not status.syncing:
                 return True
             votes = status.votes
-            needed = f"{votes.quorum} are needed" if not lease_text(status) else f"but {lease_text(status)}"
-            say(f"waiting for quorum: {votes.total} of {votes.expected} votes are present, {needed}")
+            if lease_problem := lease_text(status):
+                say(f"waiting for quorum: {votes.total} of {votes.expected} votes are present, but {lease_problem}")
+            else:
+                say(
+                    f"waiting for quorum: {votes.total} of {votes.expected} votes are present, "
+                    f"{votes.quorum} are needed"
+                )
             while True:
                 left_s = _left(deadline, REMIND_S)
                 if left_s == 0.0:

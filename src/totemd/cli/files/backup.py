@@ -228,8 +228,8 @@ def import_(arguments: Namespace) -> int:
         has_secrets = any(item.kind != DIRECTORY or len(item.names) > 1 for item in private)
         if has_secrets and not is_encrypted and not arguments.without_private:
             raise CommandError(
-                f"{source} has secrets in {PRIVATE}/, but this cluster is unencrypted: set totem.secauth, or "
-                "crypto_cipher on knet. To skip the secrets, use --without-private"
+                f"{source} has secrets in {PRIVATE}/, but this cluster is unencrypted: enable encryption "
+                "(totem.secauth, or crypto_cipher on knet), or skip the secrets with --without-private"
             )
         if arguments.without_private or not is_encrypted:
             items = [item for item in items if item.names[:1] != (PRIVATE,)]

@@ -139,4 +139,4 @@ def _service_error(error: OSError) -> ServiceError:
         code = Code.ACCESS
     elif isinstance(error, FileNotFoundError | IsADirectoryError) or error.errno in _NOT_A_FILE:
         code = Code.INVALID_PARAM
-    return ServiceError(code, f"the zero-copy buffer cannot be used: {error.strerror}")
+    return ServiceError(code, f"cannot use the client's zero-copy buffer file: {error.strerror}")

@@ -304,8 +304,8 @@ class ClusterFront:
                     await changed.wait()
         if self.configuration.node(plan.nodeid) is not None:
             raise OperatorError(
-                f"{plan.name} has no votes left and was told to stop, but is still a member; power off the host, and "
-                "it will be removed as soon as it is gone"
+                f"{plan.name} is still a member, although its votes were removed and it was told to stop; "
+                "power off the host: the removal completes when the node leaves the ring"
             )
         return self._removal_reply(plan, Outcome(True, self._changes.current().version))
 

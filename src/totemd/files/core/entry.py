@@ -109,7 +109,7 @@ def entry_from(fields: object) -> Entry:
     )
     if not is_valid or kind not in (FILE, DIRECTORY, LINK) or not 0 <= mode <= MODE_MAX:
         raise BadPacket(
-            "files entry", text=f"id, parent, kind, version, mtime or mode of entry {ident} is out of range"
+            "files entry", text=f"file entry {ident} has an invalid id, parent, kind, version, mtime or mode"
         )
     if ident != ROOT:
         try:

@@ -270,8 +270,8 @@ class State:
                 ):
                     raise FileError(
                         "invalid",
-                        f"invalid limits: expected 1 to {maxima[0]} bytes per file, {maxima[1]} bytes in total and "
-                        f"{maxima[2]} entries",
+                        f"invalid file system limits: each must be at least 1, and the maximums are {maxima[0]} bytes "
+                        f"per file, {maxima[1]} bytes in total and {maxima[2]} entries",
                     )
                 self.tree.limits = wanted
         return 0

@@ -416,7 +416,7 @@ class SharedFile:
         if draft.refusal is not None:
             raise OSError(
                 draft.refusal.errno,
-                f"cannot commit the file: its content is incomplete after a failed write: {draft.refusal.strerror}",
+                f"cannot save the file, because an earlier write to it failed: {draft.refusal.strerror}",
             )
         deadline = time.monotonic() + CHANGE_S
         while not self._try_commit(draft):

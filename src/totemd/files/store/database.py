@@ -147,8 +147,14 @@ class Database:
         self.has_digests = found == str(FORMAT).encode()
         """Whether the database's checksums can be verified; False for the old format, which used another algorithm."""
         if not self.has_digests and found != str(FORMAT_BEFORE).encode():
-            format_ = "no format" if found is None else f"format {found.decode(errors='replace')}"
-            raise MachineError(f"the database {path} has {format_}; this version of totemd supports format {FORMAT}")
+            if found is None:
+                raise MachineError(
+                    f"the database {path} has no format number; this version of totemd supports format {FORMAT}"
+                )
+            found_format = found.decode(errors="replace")
+            raise MachineError(
+                f"the database {path} has format {found_format}; this version of totemd supports format {FORMAT}"
+            )
 
     def failure(self, error: Exception) -> MachineError:
         """Convert an error that makes the replica unusable into a MachineError for the operator."""
@@ -207,7 +213,7 @@ class Database:
                 state.load(int(self._fact("version") or b"0"), items, buckets)
             digest = self._fact("digest")
             if self.has_digests and digest is not None and digest != state.digest():
-                raise BadPacket("digest", "the data does not match its checksum: the database is corrupt")
+                raise BadPacket("digest", text="the database is corrupt: its data does not match its checksum")
             self._history = History(self._connection, time.time_ns())
             promised = int(self._fact("promised") or b"0")
             return Loaded(state, database_id, self._fact("store") or b"", promised, self._history.change_times())

@@ -223,8 +223,8 @@ class FileStore:
                 lost.append(path)
                 self.log(
                     "error",
-                    f"{path} was changed only on this node, and cannot be saved in {target}: {error.strerror}. "
-                    "The change is lost, because the cluster's version replaces it",
+                    f"cannot save a copy of {path} in {target}: {error.strerror}. "
+                    "The cluster's version replaces the file, so the changes made only on this node are lost",
                 )
             else:
                 saved.append(path)

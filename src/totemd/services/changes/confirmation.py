@@ -112,7 +112,9 @@ class Confirmation:
         if isinstance(message, Confirm):
             self._store.confirm()
             self._host.log(
-                "info", f"configuration version {message.version} is confirmed: the ring has kept quorum with it"
+                "info",
+                f"configuration version {message.version} is confirmed: the ring kept quorum, "
+                "so there will be no automatic rollback",
             )
         elif self._store.meaning(ledger.previous) is not None:
             self._revert()

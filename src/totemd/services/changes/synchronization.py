@@ -161,8 +161,8 @@ class Synchronization:
         if conclusion.conflict:
             self._host.log(
                 "err",
-                f"the members had different contents for configuration version {conclusion.version}, created in "
-                "partitions that both had quorum; all members now use one of them: check the history "
+                "partitions that both had quorum each created a different configuration version "
+                f"{conclusion.version}; only one was kept, and all members now use it. Check for lost changes "
                 "(totemctl cluster config history)",
             )
         if self._store.gone:

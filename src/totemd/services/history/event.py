@@ -115,7 +115,9 @@ def _check(time: Any, kind: Any, nodes: Any, text: Any, details: Any) -> None:
         and _is_json_compatible(details, DEPTH_MAX)
     )
     if not good:
-        raise BadPacket("bad event of the history", text=f"an event of kind {str(kind)[:50]!r} has an invalid field")
+        raise BadPacket(
+            "bad event of the history", text=f"a cluster history event of kind {str(kind)[:50]!r} has an invalid field"
+        )
 
 
 def _is_json_compatible(value: Any, depth: int) -> bool:

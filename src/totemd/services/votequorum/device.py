@@ -134,7 +134,8 @@ class QuorumDevice:
         self._require_registered()
         if ring != self.ring:
             raise ServiceError(
-                Code.MESSAGE_ERROR, f"the quorum device polled for ring {ring}, but the current ring is {self.ring}"
+                Code.MESSAGE_ERROR,
+                f"the quorum device reported its vote for ring {ring}, but the current ring is {self.ring}",
             )
         self._require_name(name)
         self.holds_sync = False
@@ -160,7 +161,9 @@ class QuorumDevice:
             if not any(voter.flags & NODE_QDEVICE_REGISTERED for voter in self._owner.electorate.present()):
                 self.name = b""
         elif request.operation != QDEVICE_REGISTER:
-            self._host.log("warning", f"node {sender} asks for unknown quorum device operation {request.operation}")
+            self._host.log(
+                "warning", f"ignoring a message from node {sender}: unknown quorum device operation {request.operation}"
+            )
         elif sender != self._host.nodeid:
             self.name = self.name or request.name
         else:
@@ -181,7 +184,9 @@ class QuorumDevice:
         self.holds_sync = self._flags & both == both
         if self.holds_sync:
             timeout_s = self._owner.electorate.settings.device_sync_timeout_s
-            self._host.log("info", f"waiting {timeout_s:g} s at most for the quorum device to poll for ring {ring}")
+            self._host.log(
+                "info", f"waiting up to {timeout_s:g} s for the quorum device to report its vote for ring {ring}"
+            )
             self._host.set_timer(TIMER, timeout_s, self._timed_out)
 
     def _own_registration_delivered(self, name: bytes) -> None:
