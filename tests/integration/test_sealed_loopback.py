@@ -95,7 +95,10 @@ def test_only_an_unencrypted_ring_logs_a_warning_once(make_loopback_lab: LabMake
 
 @pytest.mark.parametrize(
     ("data", "words"),
-    [(None, "there is no key file {}; 'totemctl cluster keygen FILE'"), (b"short", "{}: a key has 32 to 4096 bytes")],
+    [
+        (None, "there is no key file {}; 'totemctl cluster keygen FILE'"),
+        (b"short", "{}: a key must have 32 to 4096 bytes"),
+    ],
 )
 def test_a_key_that_cannot_be_used(make_loopback_lab: LabMaker, tmp_path: Path, data: bytes | None, words: str) -> None:
     key = tmp_path / "key"

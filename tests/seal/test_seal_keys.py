@@ -56,7 +56,7 @@ NINE = b"".join(b"retired %s\n" % base64.b64encode(bytes(40 + number)) for numbe
 @pytest.mark.parametrize(
     ("data", "words"),
     [
-        (b"", "32 to 4096 bytes, this file has 0"),
+        (b"", "32 to 4096 bytes, but this file has 0"),
         (bytes(31), "keygen"),
         (bytes(SECRET_SIZE_MAX + 1), "this file has 4097"),
         (b"totemd-keys 1\n", "exactly one key must be marked 'sending', this file has 0"),
@@ -64,7 +64,7 @@ NINE = b"".join(b"retired %s\n" % base64.b64encode(bytes(40 + number)) for numbe
         (GOOD.replace(b"accepted", b"sending"), "this file has 2"),
         (GOOD.replace(b"accepted", b"trusted"), "line 3: expected 'sending', 'accepted' or 'retired'"),
         (GOOD.replace(b"AAAA", b"A*AA"), "line 2: the key is not valid base64"),
-        (b"totemd-keys 1\nsending AAAA\n", "line 2: a key has 32 to 4096 bytes, not 3"),
+        (b"totemd-keys 1\nsending AAAA\n", "line 2: a key must have 32 to 4096 bytes, not 3"),
         (GOOD + SENDING.replace(b"sending", b"retired"), "line 4: this key appears twice in the file"),
         (b"totemd-keys 1\n" + b"#" * 65536, "larger than"),
         (b"totemd-keys 1\n" + NINE, "line 10: there are more than 8 keys"),

@@ -455,7 +455,7 @@ def test_names_that_collide(capsys: pytest.CaptureFixture[str], tmp_path: Path) 
     configuration.write_text("totem {\n cluster_name: ba\n}\n")
     where = ("--config", str(configuration))
     assert ctl.main(["cluster", "mcast-addr", "ac", *where]) == 1
-    assert "'ac' and 'ba' have the same address" in capsys.readouterr().err
+    assert "'ac' and 'ba' have the same multicast address" in capsys.readouterr().err
     assert ctl.main(["cluster", "mcast-addr", "sea", "cloud", *where, "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["collisions"] == []
     assert ctl.main(["cluster", "mcast-addr", "ba", *where]) == 0

@@ -332,7 +332,7 @@ def test_limits(told, files, capsys):
     assert told("limits", "--total", "1K", "--entries", "3") == {"file_bytes": 2**20, "total_bytes": 1024, "entries": 3}
     with pytest.raises(Refused, match="bytes, but the limit is 1024"):
         files.put("/a", bytes(1025))
-    assert "expected 1 to" in failed(capsys, "limits", "--file", "2M")[1]
+    assert "the maximums are" in failed(capsys, "limits", "--file", "2M")[1]
     files.put("/a", bytes(1000))
     assert "below the current usage: 1000 bytes in 3 entries" in failed(capsys, "limits", "--total", "999")[1]
 

@@ -59,7 +59,7 @@ def test_a_guessable_key_is_rejected(tmp_path: Path, data: bytes) -> None:
 def test_invalid_key_size_is_rejected(tmp_path: Path, size: int) -> None:
     path = tmp_path / "key"
     path.write_bytes(b"x" * size)
-    with pytest.raises(ConfigError, match=rf"^{path}: a key has 32 to 4096 bytes"):
+    with pytest.raises(ConfigError, match=rf"^{path}: a key must have 32 to 4096 bytes"):
         read_keys(path)
 
 
