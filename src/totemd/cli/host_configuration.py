@@ -51,9 +51,9 @@ def read_configuration(
     try:
         text = read_text(file) if text is None else text
     except OSError as error:
-        steps = f". {FIRST_STEPS}" if isinstance(error, FileNotFoundError) else ""
+        setup_hint = f". {FIRST_STEPS}" if isinstance(error, FileNotFoundError) else ""
         raise MachineError(
-            f"cannot read the configuration {path}: {error.strerror}; choose one with -c FILE{steps}"
+            f"cannot read the configuration {path}: {error.strerror}; choose one with -c FILE{setup_hint}"
         ) from error
     from totemd.host.addresses import machine_addresses
 

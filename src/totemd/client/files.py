@@ -366,7 +366,9 @@ def change(
     """
     if len(steps) > FILES_STEPS_MAX:
         raise Refused(
-            "too_big", f"an atomic file change may have at most {FILES_STEPS_MAX} steps, not {len(steps)}: split it"
+            "too_big",
+            f"an atomic file change may have at most {FILES_STEPS_MAX} steps, not {len(steps)}: "
+            "split it into several smaller changes",
         )
     wanted = {"steps": [dict(step) for step in steps], "timeout_s": timeout_s, "caller": list(caller) or None}
     return Request("files_change", wanted, _version)

@@ -89,7 +89,7 @@ def nodeid_of(address: str, clear_high_bit: bool) -> NodeId:
     """
     parsed = ip_address(address)
     if parsed.version != 4:
-        raise ValueError("an IPv6 address is too long to serve as a node id")
+        raise ValueError("a node id cannot be derived from an IPv6 address")
     return int(parsed) & 0x7FFFFFFF if clear_high_bit else int(parsed)
 
 

@@ -34,7 +34,7 @@ def read_seal(document: Document) -> SealSettings | None:
         return None
     keyfile = totem.text("keyfile") or DEFAULT_KEYFILE
     if not keyfile.startswith("/"):
-        raise totem.error("keyfile", f'found "{keyfile}"; give a path that begins with /')
+        raise totem.error("keyfile", f'found "{keyfile}"; the key file needs an absolute path, one that begins with /')
     return SealSettings(suite=str(suite), keyfile=keyfile)
 
 

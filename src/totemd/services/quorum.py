@@ -109,7 +109,10 @@ class Quorum:
         # A subscribed listener gets EXIST whatever it requests, but is still sent the current state if it asks for
         # that.
         if model not in (MODEL_NOTIFICATION, MODEL_MEMBERSHIP):
-            raise ServiceError(Code.INVALID_PARAM, f"invalid quorum tracking model {model}: expected 0 or 1")
+            raise ServiceError(
+                Code.INVALID_PARAM,
+                f"invalid quorum tracking model {model}: expected 0 (QUORUM_MODEL_V0) or 1 (QUORUM_MODEL_V1)",
+            )
         if current:
             if model == MODEL_MEMBERSHIP:
                 listener.push(self.membership)

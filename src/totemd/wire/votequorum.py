@@ -170,10 +170,11 @@ def _header(function: int, body: Struct) -> bytes:
     return encode_service_header(SERVICE_VOTEQUORUM, function, SERVICE_HEADER_SIZE + body.size)
 
 
-def _check(message: bytes, body: Struct, what: str) -> None:
+def _check(message: bytes, body: Struct, message_type: str) -> None:
     if len(message) < SERVICE_HEADER_SIZE + body.size:
         raise BadPacket(
-            f"votequorum {what} truncated", f"{len(message)} bytes, expected at least {SERVICE_HEADER_SIZE + body.size}"
+            f"votequorum {message_type} truncated",
+            f"{len(message)} bytes, expected at least {SERVICE_HEADER_SIZE + body.size}",
         )
 
 

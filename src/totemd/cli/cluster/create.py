@@ -99,7 +99,9 @@ def _own_addresses(arguments: Namespace) -> list[str]:
         if found.count(address) > 1:
             raise CommandError(f"{address} is given twice; each link needs its own address")
         if (":" in address) != (":" in found[0]):
-            raise CommandError(f"{found[0]} and {address} have different IP versions; all links must use the same")
+            raise CommandError(
+                f"{found[0]} and {address} have different IP versions; all links must use the same IP version"
+            )
     return found
 
 
@@ -128,7 +130,10 @@ def _own_address(given: str | None) -> str:
     if len(found) == 1:
         return found[0]
     if not found:
-        raise CommandError("this host has only a loopback address; configure another, or use --address A")
+        raise CommandError(
+            "this host has only a loopback address; assign a network address to an interface, "
+            "or specify an address with --address A"
+        )
     raise CommandError(
         f"this host has several addresses: {', '.join(found)}; use --address A to choose the one that other nodes "
         "should use"

@@ -166,7 +166,7 @@ Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""
         help="UDP port for the doctor's test packets (default: the ring's port + 10)",
     )
     doctor.add_argument(
-        "--node", metavar="NODE", help="which node in the nodelist this host is; needed only if that cannot be detected"
+        "--node", metavar="NODE", help="this host's node in the nodelist (default: detect it automatically)"
     )
     doctor.add_argument("--keyfile", metavar="FILE", help=_KEYFILE)
     add_file_options(doctor)

@@ -119,7 +119,7 @@ def check_address(configuration: Configuration) -> Iterator[Finding]:
         return
     if interface is None:
         remedy = "assign it to an interface (ip address add), or correct ring0_addr"
-        yield problem("address", f"no interface on this host has {address}", remedy)
+        yield problem("address", f"no interface on this host has this node's ring address {address}", remedy)
         return
     if interface.flags & IFF_LOOPBACK and len(configuration.nodes) > 1:
         text = f"{address} is on {interface.name}: only nodes on this host can be reached"
@@ -134,7 +134,11 @@ def _check_interface(configuration: Configuration, interface: Interface) -> Iter
     if not interface.flags & IFF_UP:
         yield problem("interface", f"{name} is down", f"ip link set {name} up")
     elif not interface.flags & IFF_RUNNING:
-        yield problem("interface", f"{name} is up but has no carrier", "check the cable, switch or bond")
+        yield problem(
+            "interface",
+            f"interface {name} is up but has no carrier",
+            "check the interface's cable, switch port or bonding setup",
+        )
     else:
         yield ok("interface", f"{name} is up")
     transport = configuration.transport
@@ -143,7 +147,7 @@ def _check_interface(configuration: Configuration, interface: Interface) -> Iter
             yield ok("interface", f"{name} supports multicast")
         else:
             remedy = f"ip link set {name} multicast on, or transport: udpu"
-            yield problem("interface", f"{name} does not support multicast", remedy)
+            yield problem("interface", f"interface {name} does not support multicast", remedy)
         yield from _check_bridge(name, ipv6=transport.ipv6)
     yield _check_mtu(configuration, interface)
 
@@ -175,11 +179,10 @@ def _check_bridge(interface: str, *, ipv6: bool = False) -> Iterator[Finding]:
         yield advice(
             "igmp", f"the bridge {bridge} uses snooping but is not a querier: {snooping_warning(ipv6=ipv6)}", remedy
         )
+    elif found[1]:
+        yield ok("igmp", f"the bridge {bridge} is a querier for multicast groups")
     else:
-        yield ok(
-            "igmp",
-            f"the bridge {bridge} {'is a querier for multicast groups' if found[1] else 'does not snoop multicast'}",
-        )
+        yield ok("igmp", f"the bridge {bridge} does not snoop multicast")
 
 
 def full_datagram_bytes(configuration: Configuration) -> int:
@@ -246,7 +249,7 @@ def check_ports(configuration: Configuration, status: Status | None, *, refused:
         if free is None:
             yield unknown("ports", f"UDP {port} on {transport.local_address} cannot be tested")
         elif free == (status is None):
-            yield ok("ports", f"UDP {port} is {'free' if free else 'used by the daemon'}")
+            yield ok("ports", f"UDP {port} is free" if free else f"UDP {port} is used by the daemon")
         elif refused:
             text = f"UDP {port} on {transport.local_address} is in use by a process that this user cannot see"
             yield unknown("ports", text, "run as root")
@@ -291,14 +294,16 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
 
 def check_key(configuration: Configuration) -> Iterator[Finding]:
     """Check that the ring's packets are encrypted or authenticated, and that only its owner can access the key file."""
-    how = protection(configuration)
+    protection_mode = protection(configuration)
     settings = configuration.seal or configuration.transport.knet
-    if settings is None or how == "open":
+    if settings is None or protection_mode == "open":
         text = "packets are unencrypted: anyone on the network can read them, and join or stop the cluster"
         yield advice("key", text, "totem { crypto_cipher: aes256 } and one key file for all (totemctl cluster keygen)")
         return
     if settings.keyfile is None:
-        yield ok("key", f"packets are {how}; the key is in {configuration.file}")
+        yield ok(
+            "key", f"packets are {protection_mode}; the key is stored in the configuration file {configuration.file}"
+        )
         return
     path = Path(settings.keyfile)
     try:
@@ -312,15 +317,15 @@ def check_key(configuration: Configuration) -> Iterator[Finding]:
         )
         return
     if stat.S_IMODE(status.st_mode) & 0o077:
-        yield problem("key", f"{path} is accessible to users other than its owner", f"chmod 600 {path}")
+        yield problem("key", f"the key file {path} is accessible to users other than its owner", f"chmod 600 {path}")
     elif not os.access(path, os.R_OK):
         yield unknown("key", f"{path} cannot be read by this user", "run as root")
     else:
-        yield _check_key_content(path, configuration, how)
+        yield _check_key_content(path, configuration, protection_mode)
 
 
-def _check_key_content(path: Path, configuration: Configuration, how: str) -> Finding:
-    knet, which = configuration.transport.knet, ""
+def _check_key_content(path: Path, configuration: Configuration, protection_mode: str) -> Finding:
+    knet, key_details = configuration.transport.knet, ""
     try:
         if knet is not None:
             from totemd.daemon.net.knet import read_protection
@@ -330,11 +335,11 @@ def _check_key_content(path: Path, configuration: Configuration, how: str) -> Fi
             from totemd.daemon.net.encryption import read_keys
 
             keys, _ = read_keys(path)
-            which = f", key {keys.sending.ident.hex()}"
-            which += f", and {len(keys.accepted)} more are accepted" if keys.accepted else ""
+            key_details = f", key {keys.sending.ident.hex()}"
+            key_details += f", and {len(keys.accepted)} more are accepted" if keys.accepted else ""
     except TotemdError as error:
         return problem("key", str(error), "copy the key file from another node, or join the cluster again")
-    return ok("key", f"packets are {how}{which}; the key file {path} is readable only by its owner")
+    return ok("key", f"packets are {protection_mode}{key_details}; the key file {path} is readable only by its owner")
 
 
 def check_disk(directory: Path) -> Iterator[Finding]:
@@ -396,7 +401,7 @@ def check_daemon(configuration: Configuration, status: Status | None, reason: st
             "file with totemctl cluster config apply or totemctl reload",
         )
     elif status.quorate:
-        yield ok("daemon", f"running with quorum: {status.votes.total} of {status.votes.expected} votes")
+        yield ok("daemon", f"running with quorum: {status.votes.total} of {status.votes.expected} votes are present")
     elif lease := lease_text(status):
         yield problem("daemon", f"running without quorum: {lease}", "wait, then check again")
     else:

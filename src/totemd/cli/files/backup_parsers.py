@@ -110,7 +110,9 @@ examples:
         help="replace existing top-level files and directories that also occur in the imported source",
     )
     import_.add_argument(
-        "--without-private", action="store_true", help="do not import the secret files that would go under /private"
+        "--without-private",
+        action="store_true",
+        help="skip the secret files, which are otherwise imported into /private",
     )
     import_.add_argument(
         "source",

@@ -118,7 +118,7 @@ examples:
         "--since",
         metavar="V",
         type=number(0, "version", _VERSION_MAX),
-        help="first report the changes made since version V of the shared files",
+        help="report the changes made since version V of the shared files, then watch for new ones",
     )
     watch.add_argument(
         "--count",
@@ -314,7 +314,7 @@ examples:
     forget.add_argument(
         "--lost",
         action="store_true",
-        help="stop counting all offline replicas, so that the remaining minority can accept writes again",
+        help="forget every offline replica, so that the online replicas form a majority and accept writes again",
     )
     forget.add_argument("--yes", action="store_true", help="confirm --lost")
-    forget.add_argument("node", metavar="NODE", nargs="?", help="node id or name")
+    forget.add_argument("node", metavar="NODE", nargs="?", help="id or name of the node whose replica to forget")

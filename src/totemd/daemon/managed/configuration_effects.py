@@ -89,7 +89,9 @@ class ConfigurationWriter:
                 self._pending += 1
         except trio.WouldBlock:
             self._log(
-                "err", "the disk is not responding; this node dropped a configuration change because its queue is full"
+                "err",
+                "this node dropped a configuration change: the disk is not responding, "
+                "and the queue of pending disk operations is full",
             )
             if isinstance(effect, StoreChange):
                 # Report the failure from another task, because the node must not be re-entered while it emits.
@@ -165,7 +167,7 @@ class ConfigurationWriter:
             backup = await trio.to_thread.run_sync(self._files.write, wanted.text, wanted.key_ring)
         except (MachineError, OSError) as error:
             if failed is None:
-                self._log("err", f"{error}; retrying until the write succeeds")
+                self._log("err", f"saving the configuration failed: {error}; retrying until the write succeeds")
             self._delay_s = RETRY_S if failed is None else min(2 * self._delay_s, RETRY_MAX_S)
             self._failed_write = wanted
             return str(error)

@@ -53,16 +53,24 @@ def read_protection(settings: KnetSettings) -> Protection:
 
 
 def _read_key(path: Path) -> bytes:
-    make = "copy it from another node; for a new ring corosync-keygen makes one"
     try:
         with path.open("rb") as file:
             if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                raise MachineError(f"the key file {path} is not a regular file; {make}")
+                raise MachineError(
+                    f"the key file {path} is not a regular file; "
+                    "copy it from another node or, for a new cluster, create it with corosync-keygen"
+                )
             return file.read(KEY_SIZE_MAX + 1)
     except FileNotFoundError:
-        raise MachineError(f"the ring is encrypted, but there is no key file {path}; {make}") from None
+        raise MachineError(
+            f"the ring is encrypted, but there is no key file {path}; "
+            "copy it from another node or, for a new cluster, create it with corosync-keygen"
+        ) from None
     except OSError as error:
-        raise MachineError(f"cannot read the key file {path}: {error.strerror}; {make}") from error
+        raise MachineError(
+            f"cannot read the key file {path}: {error.strerror}; "
+            "copy it from another node or, for a new cluster, create it with corosync-keygen"
+        ) from error
 
 
 def with_key(configuration: Configuration) -> Configuration:

@@ -97,7 +97,7 @@ class Threads:
         """Raise OSError (ENOTCONN) if the FUSE server is shutting down."""
         # Data written now would be neither committed nor saved locally.
         if self._ended.is_set():
-            raise OSError(errno.ENOTCONN, "the mount is stopping")
+            raise OSError(errno.ENOTCONN, "the shared file system is being unmounted")
 
     def _serve(self, request: bytes) -> None:
         kind, number, inode, uid, gid, pid = REQUEST.unpack_from(request)

@@ -229,7 +229,11 @@ class Disk:
                 break
             except OSError as error:
                 if not self.error:
-                    log("error", f"cannot write to disk: {error}; the other replicas continue, and this one will retry")
+                    log(
+                        "error",
+                        f"cannot write the shared files to disk: {error}; this node will retry, "
+                        "and the other nodes keep saving their own replicas",
+                    )
                 self.error = str(error)
             await trio.sleep(AGAIN_S)
             more, self._next = self._next, Unwritten()

@@ -72,13 +72,13 @@ class DryRuns:
             if len(message.data) > TEXT_MAX_BYTES:
                 raise BadPacket(
                     "changes text too long",
-                    text=f"the configuration sent for a dry run has {len(message.data)} bytes, at "
+                    text=f"the configuration sent for a dry run has {len(message.data)} bytes, expected at "
                     f"most {TEXT_MAX_BYTES}",
                 )
             text = message.data.decode()
         except UnicodeDecodeError:
             raise BadPacket(
-                "changes text is not UTF-8", text="the configuration sent for a dry run cannot be decoded"
+                "changes text is not UTF-8", text="the configuration sent for a dry run is not valid UTF-8"
             ) from None
         if self._running_checks >= DRY_RUNS_MAX:
             self._send(
