@@ -50,9 +50,9 @@ async def run_here(alert: Mapping[str, Any], only: str | None, directory: Path) 
     if only is not None:
         found = tuple(program for program in found if program.name == only)
         if not found:
-            raise OperatorError(f"no alert handler {only} in {directory}")
+            raise OperatorError(f"there is no alert handler named {only} in {directory}")
         if found[0].problem:
-            raise OperatorError(f"alert handler {only} is not run: {found[0].problem}")
+            raise OperatorError(f"cannot run alert handler {only}: {found[0].problem}")
     ready = [program for program in found if not program.problem]
     return await run_all(ready, json.dumps(alert).encode() + b"\n")
 

@@ -25,7 +25,10 @@ def read_logging(document: Document) -> LoggingSettings:
     default = _destinations(logging, LogDestinations(to_stderr=True, to_syslog=True, to_logfile=False, logfile=None))
     if default.to_logfile and not default.logfile:
         document.warn(
-            logging.warning("logfile", "missing although to_logfile is set, so no log file is written; give a path")
+            logging.warning(
+                "logfile",
+                "to_logfile is enabled but logfile is missing, so no log file is written; set logfile to a path",
+            )
         )
     subsystems, places = [], []
     for path, table in document.tables.items():
@@ -103,7 +106,7 @@ def read_system(document: Document) -> SystemSettings:
     system = document.table("system")
     state_dir = system.text("state_dir")
     if state_dir is not None and not state_dir.startswith("/"):
-        raise system.error("state_dir", f'found "{state_dir}"; give a path that begins with /')
+        raise system.error("state_dir", f'found "{state_dir}", but the state directory must be an absolute path')
     return SystemSettings(
         state_dir=state_dir,
         qb_ipc=system.flag("qb_ipc", True),

@@ -49,7 +49,8 @@ class StateDirectory:
             (seq,) = _RING_SEQ.unpack(data)
             if seq >= RING_SEQ_MAX:
                 raise MachineError(
-                    f"{self._ring_file} holds the impossible ring number {seq}; remove the file and start again"
+                    f"{self._ring_file} is corrupt: ring sequence number {seq} must be below {RING_SEQ_MAX}; "
+                    "remove the file and start again"
                 )
         self.store_ring_seq(stored_at_start(seq))
         return int(seq)
@@ -63,7 +64,7 @@ class StateDirectory:
             if _is_full(error) and self._overwrite_ring_seq(data):
                 return
             raise MachineError(
-                f"{error}; the ring number must be durable before the node may take part in a ring"
+                f"{error}; this node cannot join a ring until it has saved the ring sequence number to disk"
             ) from error
 
     def _overwrite_ring_seq(self, data: bytes) -> bool:

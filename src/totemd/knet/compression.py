@@ -186,7 +186,8 @@ class Expander:
             name = MODELS[model] if model < len(MODELS) else str(model)
             raise BadPacket(
                 f"compressed by {name}, which this node cannot read",
-                "install that compression library here, or change the sender's knet_compression_model",
+                text=f"this node cannot read a packet compressed by {name}: install that compression library "
+                "on this node, or change the sender's knet_compression_model",
             )
         try:
             return compression.expand(data)

@@ -144,7 +144,10 @@ def decode(secret: bytes, sender: NodeId, data: bytes) -> Message | None:
         type_name = fields.pop("do")
         if not hmac.compare_digest(mac, _mac(secret, sender, body)):
             if type_name == _TYPE_NAMES[LeaderAnnouncement]:
-                raise WrongCode(f"node {sender} is running totemctl cluster adopt with a different code")
+                raise WrongCode(
+                    f"node {sender} is running totemctl cluster adopt with a different code (shared secret) "
+                    "than the one given on this node"
+                )
             return None
         return _READERS[type_name](fields)
     except (BadPacket, WrongCode):
@@ -162,7 +165,8 @@ def _octets(value: object, least: int, most: int) -> bytes:
     if type(value) is not bytes or not least <= len(value) <= most:
         raise BadPacket(
             "bad adoption message",
-            f"totemctl cluster adopt received an invalid value: expected a binary field of {least} to {most} bytes",
+            text="invalid field in a message from totemctl cluster adopt on another node: "
+            f"expected {least} to {most} bytes of binary data",
         )
     return value
 
@@ -171,7 +175,8 @@ def _text(value: object, most: int = _TEXT_MAX) -> str:
     if type(value) is not str or len(value) > most:
         raise BadPacket(
             "bad adoption message",
-            f"totemctl cluster adopt received an invalid value: expected a text field of up to {most} characters",
+            text="invalid field in a message from totemctl cluster adopt on another node: "
+            f"expected a string of at most {most} characters",
         )
     return value
 

@@ -203,7 +203,10 @@ class ReceiveFastPath:
         core = self._ring.core
         for datagram in datagrams:
             if not take_next(core, known.sender, datagram, now):
-                raise AssertionError("the fast path delivered a message out of sequence")
+                raise AssertionError(
+                    f"internal error: a message from node {known.sender} was delivered to clients directly "
+                    "(fast path), but it is not next in the ring's sequence"
+                )
         self._count(len(datagrams), now, sum([known.messages_in(datagram) for datagram in datagrams]))
 
     def _count(self, packets: int, now: float, messages: int) -> None:

@@ -172,7 +172,7 @@ def _decode_ruling(data: bytes) -> Ruling:
     if code != 0 and code not in REASON_OF_CODE:
         raise BadPacket(
             "ruling for an unknown reason",
-            f"a peer rejected this node's handshake with the unknown rejection code {code}",
+            text=f"a peer rejected this node's handshake for an unknown reason (unrecognized rejection code {code})",
         )
     text = _text(data, _RULING.size, length)
     remedy_at = _RULING.size + length + 2
@@ -209,7 +209,9 @@ def _text(data: bytes, start: int, length: int) -> str:
     try:
         return data[start : start + length].decode()
     except UnicodeDecodeError:
-        raise BadPacket("text of a control message is not UTF-8") from None
+        raise BadPacket(
+            "text of a control message is not UTF-8", text="a text field in the peer's handshake is not UTF-8"
+        ) from None
 
 
 def _cut(text: str, size: int) -> bytes:

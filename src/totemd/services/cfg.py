@@ -222,7 +222,9 @@ class Cfg:
     def reply_to_shutdown(self, listener: Listener, *, agreed: bool) -> None:
         """Record a client's first answer to a shutdown request. ServiceError: ACCESS (the client was not asked)."""
         if self._vote is None or id(listener) not in self._vote.answers:
-            raise ServiceError(Code.ACCESS, "no shutdown request is waiting for this client's reply")
+            raise ServiceError(
+                Code.ACCESS, "unexpected reply: this client has no pending request to approve a shutdown"
+            )
         self._answer(listener, agreed=agreed)
 
     def disconnect(self, listener: Listener) -> None:

@@ -164,7 +164,9 @@ class Maker:
 
 
 def _no_credentials() -> Credentials:
-    raise AssertionError("simulator bug: the attacker was asked for credentials, but it never performs a handshake")
+    raise AssertionError(
+        "simulator bug: handshake credentials were requested from the simulated attacker, which has none"
+    )
 
 
 def _tag(data: bytes) -> bytes:

@@ -43,7 +43,8 @@ def decode_heard(data: bytes) -> tuple[int, tuple[NodeId, ...]]:
     if len(data) < 2 or len(data) != heard_size(data):
         raise BadPacket(
             "heard nodes truncated",
-            text=f"the list of reachable nodes in a merge detect has an invalid size of {len(data)} bytes",
+            text=f"invalid merge detect message: its list of reachable nodes has {len(data)} bytes, "
+            "which does not match the list's node count",
         )
     flags, _, *nodes = Struct(f"<BB{data[1]}I").unpack(data)
     return flags, tuple(nodes)

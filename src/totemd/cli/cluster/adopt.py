@@ -175,9 +175,9 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
         old, now = (read_configuration(arguments.config, files.nodeid, text=text) for text in (before, committed.text))
         if not can_go_back(now, old):
             raise CommandError(
-                "cannot undo: nodes, votes or quorum options have changed since totemctl cluster adopt, so reverted "
-                "and unreverted nodes could both have quorum. Revert those changes first with totemctl cluster config "
-                "edit or totemctl cluster remove"
+                "cannot undo: nodes, votes or quorum options have changed since totemctl cluster adopt. Nodes with "
+                "the old configuration and nodes with the current one could form two quorate partitions. "
+                "Revert those changes first with totemctl cluster config edit or totemctl cluster remove"
             )
     check_pacemaker()
     question = "This node will leave the managed cluster and return to its previous ring. Continue? [y/N] "

@@ -189,11 +189,13 @@ def check_network(
             "if another doctor is running here, use the same --port P on all nodes",
         )
         return
-    for text in refused:
+    for packets_and_error in refused:
         remedy = (
-            "raise the MTU along the path, or lower totem.netmtu" if "bytes" in text else "check routes and firewall"
+            "raise the MTU along the path, or lower totem.netmtu"
+            if "bytes" in packets_and_error
+            else "check routes and firewall"
         )
-        yield problem("network", f"this host cannot send {text}", remedy)
+        yield problem("network", f"this host cannot send {packets_and_error}", remedy)
     multicast = configuration.transport.kind is TransportKind.UDP
     alone = [peer.address for peer in exchange.peers.values() if not peer.here]
     echoes = echo(configuration.transport.local_address, alone, exchange.full_bytes) if alone else {}

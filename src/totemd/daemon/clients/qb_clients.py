@@ -302,19 +302,23 @@ def open_qb_sockets(node: Node, settings: SystemSettings) -> QbSockets | None:
         node.log(
             "warning",
             "IPC",
-            f"libqb clients cannot connect, only totemd's native clients can: {error}",
+            f"libqb clients cannot connect: {error}. Clients of totemd's own API are not affected",
         )
         return None
     if SOCKET_FILES_MARKER.exists():
-        where = " and ".join(map(str, DIRECTORIES))
-        text = f"corosync's client libraries are also served on socket files in {where}"
-        text += f", because {SOCKET_FILES_MARKER} exists"
+        directories = " and ".join(map(str, DIRECTORIES))
         node.log(
-            "info", "IPC", f"{text}; under systemd, these socket files require PrivateTmp=no and ReadWritePaths=/run"
+            "info",
+            "IPC",
+            f"corosync's client libraries are also served on socket files in {directories}, because "
+            f"{SOCKET_FILES_MARKER} exists; under systemd, these socket files require PrivateTmp=no and "
+            "ReadWritePaths=/run",
         )
         for problem in sockets.make_files(DIRECTORIES):
             node.log("warning", "IPC", f"libqb clients that use socket files cannot connect: {problem}")
     removed = sweep(frozenset(QB_SERVICES))
     if removed:
-        node.log("info", "IPC", f"removed the shared memory of {removed} connections left behind by dead daemons")
+        node.log(
+            "info", "IPC", f"cleaned up /dev/shm: removed {removed} stale libqb client directories of earlier daemons"
+        )
     return sockets

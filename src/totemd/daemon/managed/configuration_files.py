@@ -108,7 +108,7 @@ def adopted(text: str, version: int, cluster_id: bytes) -> Change:
     try:
         change.encode()
     except ValueError as error:
-        raise OperatorError(f"the configuration cannot be replicated: {error}") from None
+        raise OperatorError(f"corosync.conf cannot be replicated to the other nodes: {error}") from None
     return change
 
 

@@ -79,7 +79,7 @@ class MtuExclusion:
         context.log(
             "err",
             "TOTEM",
-            f"this node is excluded from the ring: {self._problem}, and other nodes' large packets are lost",
+            f"this node is excluded from the ring because large packets do not reach it: {self._problem}",
         )
         context.log("err", "TOTEM", f"to do: {self._remedy}")
         self._until = context.now + self._wait_s
@@ -108,7 +108,7 @@ class MtuExclusion:
         context.log(
             "notice",
             "TOTEM",
-            f"looking for the other nodes again: {cause} (this node had left the ring because of its small MTU)",
+            f"this node left the ring because its MTU was too small, and is now trying to rejoin: {cause}",
         )
         self._ring.gather_again(cause, context.now)
 

@@ -112,13 +112,16 @@ class Ledger:
     @staticmethod
     def decode(data: bytes) -> "Ledger":
         """Parse the output of `Ledger.encode`. Raise BadPacket if `data` is invalid."""
-        if len(data) > 3 * CHANGE_SIZE_MAX + 64 * 1024:
-            raise _bad(f"the record of configuration versions is too long: {len(data)} bytes")
+        size_max = 3 * CHANGE_SIZE_MAX + 64 * 1024
+        if len(data) > size_max:
+            raise _bad(
+                f"the record of configuration versions is too long: {len(data)} bytes, expected at most {size_max}"
+            )
         match _unpacked(data):
             case [1, bytes(current), bytes() | None as previous, bool(confirmed), bool(reverted), int(highest), last]:
                 pass
             case _:
-                raise _bad("the record of configuration versions has unexpected fields")
+                raise _bad("cannot decode the record of configuration versions: it is corrupt or in an unknown format")
         if not 0 <= highest <= VERSION_MAX or (reverted and previous is None):
             raise _bad(
                 f"the record of configuration versions is corrupt: its highest version ({highest}) is out of range, "
@@ -245,7 +248,7 @@ def decode_entries(data: bytes) -> list[HistoryEntry]:
     """Decode history entries. Raise BadPacket if `data` is invalid."""
     fields = _unpacked(data)
     if not isinstance(fields, list) or not all(isinstance(entry, bytes) for entry in fields):
-        raise _bad("the configuration history is not a list of entries")
+        raise _bad("the history of configuration changes is corrupt: expected a list of binary entries")
     return [HistoryEntry.decode(entry) for entry in fields]
 
 
@@ -264,7 +267,10 @@ def decode_record(data: bytes) -> tuple[Ledger, list[HistoryEntry]]:
         case [bytes(ledger), bytes(entries)]:
             return replace(Ledger.decode(ledger), accepted=None), decode_entries(entries)
         case _:
-            raise _bad("invalid data from another node: expected its configuration versions and their history")
+            raise _bad(
+                "cannot decode the cluster configuration sent by another node: expected two binary fields, "
+                "the configuration versions and the change history"
+            )
 
 
 def _unpacked(data: bytes) -> Any:

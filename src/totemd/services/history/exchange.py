@@ -146,7 +146,8 @@ class Exchange:
         fields = unpacked(message[SERVICE_HEADER_SIZE:])
         if type(fields) is not list or len(fields) < 4:
             raise BadPacket(
-                "bad message about the history", text="a history replication message is not a list of at least 4 fields"
+                "bad message about the history",
+                text=f"invalid event history message from node {sender}: expected a list of at least 4 fields",
             )
         # Ignore messages from an earlier ring. They are sent again if needed.
         if RingId(*map(_number, fields[:2])) == self._ring and sender in self._members:
@@ -170,7 +171,8 @@ class Exchange:
         if type(members) is not list or type(lasts) is not dict or len(lasts) > PROCESSOR_COUNT_MAX:
             raise BadPacket(
                 "bad message about the history",
-                text="invalid STATE message: expected a list of members and their latest event numbers",
+                text="invalid event history message (STATE): expected a list of ring members "
+                "and a map of each node's latest event number",
             )
         found = {_number(node): _number(last) for node, last in lasts.items()}
         for member in members:
@@ -181,12 +183,16 @@ class Exchange:
     def _receive_events(self, node: Any, after: Any, items: Any) -> None:
         if type(items) is not list or not items:
             raise BadPacket(
-                "bad message about the history", text="invalid EVENTS message: expected a non-empty list of events"
+                "bad message about the history",
+                text="invalid event history message (EVENTS): expected a non-empty list of events",
             )
         entries = [entry_of(_number(node), item) for item in items]
         numbers = [_number(after), *(entry.number for entry in entries)]
         if any(former >= number for former, number in pairwise(numbers)):
-            raise BadPacket("bad message about the history", text=f"the events of node {node} are out of order")
+            raise BadPacket(
+                "bad message about the history",
+                text=f"invalid event history message: the event numbers of node {node} are not in ascending order",
+            )
         last = entries[-1].number
         for lasts in self._distinct():
             if after <= lasts.get(node, 0) < last:
@@ -259,6 +265,6 @@ def _number(value: Any) -> int:
     if type(value) is not int or not 0 <= value < 2**63:
         raise BadPacket(
             "bad message about the history",
-            text="invalid node id or sequence number: expected a non-negative 63-bit integer",
+            text="invalid event history message: node ids and sequence numbers must be integers from 0 to 2^63 - 1",
         )
     return value
