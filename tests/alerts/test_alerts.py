@@ -152,7 +152,7 @@ def test_handlers_run_in_a_socket_activated_service(directory, tmp_path):
                 nursery.start_soon(trio.serve_listeners, serve, [trio.SocketListener(listener)])
                 (outcome,) = await delivery.hand_over({"sentence": "é"}, None, path)
                 assert json.loads(outcome.output) == {"sentence": "é"}
-                with pytest.raises(OperatorError, match="no alert handler bad"):
+                with pytest.raises(OperatorError, match="no alert handler named bad"):
                     await delivery.hand_over({}, "bad", path)
                 nursery.cancel_scope.cancel()
         with pytest.raises(MachineError, match="systemctl enable"):

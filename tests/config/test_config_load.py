@@ -306,7 +306,7 @@ ERRORS = [
     ),
     ("debug: very", "logging.debug", "on, off or trace", {"rest": "logging {\ndebug: very\n}"}),
     ("logger_subsys {", "logging.logger_subsys", "subsys", {"rest": "logging {\nlogger_subsys {\n}\n}"}),
-    ("state_dir: here", "system.state_dir", "begins with /", {"rest": "system {\nstate_dir: here\n}"}),
+    ("state_dir: here", "system.state_dir", "absolute path", {"rest": "system {\nstate_dir: here\n}"}),
     ("user: root", "uidgid.user", "only uid and gid", {"rest": "uidgid {\nuser: root\n}"}),
     ("uid: nobody9", "uidgid.uid", 'no user "nobody9"', {"rest": "uidgid {\nuid: nobody9\n}"}),
     ("gid: 4294967295", "uidgid.gid", "below", {"rest": "uidgid {\ngid: 4294967295\n}"}),
@@ -402,7 +402,7 @@ WARNINGS = [
         "counts as no",
         {"totem": "transport: udpu\nclear_node_high_bit: new"},
     ),
-    ("logging {", "logging.logfile", "give a path", {"rest": "logging {\nto_logfile: yes\n}"}),
+    ("logging {", "logging.logfile", "set logfile to a path", {"rest": "logging {\nto_logfile: yes\n}"}),
     (
         "id: 1",
         "nodelist.node.0.id",

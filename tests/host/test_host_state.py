@@ -148,7 +148,7 @@ def test_damaged_file_is_not_mistaken_for_a_first_start(tmp_path: Path, content:
 @pytest.mark.parametrize("seq", [1 << 62, (1 << 64) - 1])
 def test_impossible_number_is_refused(tmp_path: Path, seq: int) -> None:
     (tmp_path / "ringid_1").write_bytes(struct.pack("=Q", seq))
-    with pytest.raises(MachineError, match=f"impossible ring number {seq}"):
+    with pytest.raises(MachineError, match=f"ring sequence number {seq} must be below"):
         StateDirectory(tmp_path, 1).load_ring_seq()
 
 
