@@ -176,14 +176,14 @@ class Document:
         if section.path == "nodelist.node":
             if len(self.nodes) == PROCESSOR_COUNT_MAX:
                 raise self.tables["nodelist"].error(
-                    "", f"the nodelist has more than {PROCESSOR_COUNT_MAX} nodes, which is the limit for a ring"
+                    "", f"the nodelist has too many nodes: a ring cannot have more than {PROCESSOR_COUNT_MAX} nodes"
                 )
             self.nodes.append(Table(self.file, f"nodelist.node.{len(self.nodes)}", section.line))
             return self.nodes[-1]
         if section.path == "removed.node":
             if len(self.removed) == REMOVED_NODES_MAX:
                 raise Table(self.file, "removed", section.line).error(
-                    "", f"more than {REMOVED_NODES_MAX} removed nodes are listed, which is the limit"
+                    "", f"this section cannot list more than {REMOVED_NODES_MAX} removed nodes"
                 )
             self.removed.append(Table(self.file, f"removed.node.{len(self.removed)}", section.line))
             return self.removed[-1]

@@ -22,7 +22,7 @@ def check_version(document: Document) -> None:
     """Raise ConfigError if `totem.version` is missing. The schema checks its value."""
     totem = document.table("totem")
     if "version" not in totem.values:
-        raise totem.error("version", "missing; write version: 2 in section totem")
+        raise totem.error("version", 'missing; add the required line "version: 2" to section totem')
 
 
 def transport_kind(document: Document) -> TransportKind:
@@ -137,13 +137,13 @@ def _check_links(document: Document) -> None:
     for path, table in document.tables.items():
         if path.startswith("totem.interface.") and path != "totem.interface.0" and "linknumber" in table.values:
             number = table.number("linknumber")
-            raise table.error("linknumber", f"found {number}; transports udp and udpu support only one link, number 0")
+            raise table.error("linknumber", f"found link {number}, but transports udp and udpu support only link 0")
 
 
 def _check_udpu(document: Document, interface: Table) -> None:
     ttl = interface.number("ttl")
     if ttl not in (None, 1):
-        raise interface.error("ttl", f"found {ttl}; ttl is for transport udp only, remove it")
+        raise interface.error("ttl", f"a ttl of {ttl} is supported with transport udp only; remove this setting")
     for key in ("mcastaddr", "broadcast"):
         if key in interface.values and interface.text(key) != "no":
             document.warn(interface.warning(key, "ignored: transport udpu uses unicast only; remove this setting"))

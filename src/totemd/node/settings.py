@@ -130,7 +130,7 @@ class LiveSettings:
         for key, value in values.items():
             if self._cmap.find(f"runtime.config.totem.{key}") is not None:
                 self._cmap.publish(f"runtime.config.totem.{key}", CmapEntry(CmapType.U32, value))
-        context.log("notice", "CONFIG", f"totem timeouts changed: token {values['token']} ms")
+        context.log("notice", "CONFIG", f"totem timeouts changed: the token timeout is now {values['token']} ms")
 
     def _apply_quorum(self) -> None:
         context = self._context
@@ -164,7 +164,9 @@ class LiveSettings:
             self._votequorum.cancel_wait_for_all()
         except ServiceError as error:
             self._context.log(
-                "err", "VOTEQ", f"wait_for_all was not cancelled: {error}; set {CANCEL_WAIT_FOR_ALL} again"
+                "err",
+                "VOTEQ",
+                f"wait_for_all was not cancelled: {error}; to retry, set the cmap key {CANCEL_WAIT_FOR_ALL} again",
             )
 
     def _force_gather(self) -> None:
@@ -179,7 +181,9 @@ class LiveSettings:
         try:
             settings = logging_of(dict(self._cmap.walk("logging.")))
         except ConfigError as error:
-            context.log("err", "CONFIG", f"{error}; the logging settings are unchanged")
+            context.log(
+                "err", "CONFIG", f"invalid logging setting in the cmap: {error}; the logging settings are unchanged"
+            )
             return
         if settings != context.configuration.logging:
             context.configuration = replace(context.configuration, logging=settings)

@@ -206,8 +206,8 @@ class SyncEngine:
     def _start(self, change: RingMembership) -> None:
         if self._nodeid not in change.members:
             raise ValueError(
-                f"cannot synchronize services: ring {change.ring} lacks this node ({self._nodeid}): "
-                f"its members are {change.members}"
+                f"cannot synchronize services: this node ({self._nodeid}) is not in ring {change.ring}, "
+                f"whose members are {change.members}"
             )
         self.stats.started += 1
         self._ring = change.ring

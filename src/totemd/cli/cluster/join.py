@@ -392,7 +392,7 @@ def _receive_exactly(connection: ssl.SSLSocket, size: int) -> bytes:
     while len(data) < size:
         part = connection.recv(min(65536, size - len(data)))
         if not part:
-            raise ConnectionResetError(104, "closed by the peer")
+            raise ConnectionResetError(104, "the peer closed the connection before sending a complete message")
         data += part
     return bytes(data)
 

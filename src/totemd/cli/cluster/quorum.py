@@ -41,7 +41,7 @@ def expected(arguments: Namespace) -> int:
     for line in _explain(status, nodes, votes, configured, seconds):
         print(line)
     if arguments.yes:
-        print(f"Done: all present members expect {counted(votes, 'vote')} for {_duration(seconds)} at most.")
+        print(f"Done: expected votes are set to {votes} on all current members for up to {_duration(seconds)}.")
     else:
         wanted = "" if seconds == FORCED_S else f" --for {seconds}"
         print(f"Nothing was changed. To proceed: totemctl cluster expected {votes}{wanted} --yes")

@@ -36,7 +36,7 @@ def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
     """Yield findings about disk errors, writability, replicas and limits from the status that totemd-files reports."""
     if status["disk_error"]:
         text = f"this node's disk cannot store changes; the other replicas continue: {printable(status['disk_error'])}"
-        yield problem("files", text, "free up space or check the kernel log: df -h, dmesg")
+        yield problem("files", text, "check for a full disk (df -h) or disk errors (dmesg)")
     absent = [printable(copy["name"]) for copy in status["copies"] if not copy["here"]]
     start_hint = f"start these nodes, or totemd-files on them: {', '.join(absent)}"
     if status["reason"]:
@@ -51,14 +51,17 @@ def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
 
 def _check_replicas(count: int, absent: int, start_hint: str) -> Finding:
     """Report how many more replicas can fail before the shared files lose their majority and become read-only."""
-    text = f"{count - absent} of {_replicas(count)}" if absent else _replicas(count)
+    present_replicas = f"{count - absent} of {_replicas(count)}" if absent else _replicas(count)
     may_fail = count - absent - count // 2 - 1
     if may_fail > 0:
         return ok(
-            "files", f"the shared files are writable; {text}, of which {may_fail} may fail without blocking writes"
+            "files",
+            f"the shared files are writable; {present_replicas}, of which {may_fail} may fail without blocking writes",
         )
     remedy = start_hint if absent else "run replicas on three nodes: systemctl enable --now totemd-files"
-    return advice("files", f"the shared files are writable; {text}, but read-only if one more fails", remedy)
+    return advice(
+        "files", f"the shared files are writable; {present_replicas}, but read-only if one more fails", remedy
+    )
 
 
 def _replicas(count: int) -> str:

@@ -180,8 +180,8 @@ def _forget_lost(arguments: Namespace) -> int:
         names = ", ".join(map(printable, lost))
         damaged = [replica["name"] for replica in status["copies"] if replica.get("damaged")]
         if status["reason"] not in ("no_majority", "damaged"):
-            why = printable(status["text"]) or "the shared files are writable"
-            raise CommandError(f"--lost applies only when missing replicas block writes, which is not the case: {why}")
+            state = printable(status["text"]) or "the shared files are writable"
+            raise CommandError(f"--lost applies only when missing replicas block writes. Current state: {state}")
         if arguments.yes:
             files.go_on()
     sentences = []

@@ -54,8 +54,7 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
     in_the_way = sorted(one for one in non_empty & wanted.keys() if wanted[one].kind != DIRECTORY)
     if in_the_way:
         raise CommandError(
-            "nothing was changed because files cannot replace the non-empty directories that are in the way: remove "
-            f"{listed(in_the_way)}"
+            f"nothing was changed because a file cannot replace a non-empty directory; remove {listed(in_the_way)}"
         )
     (Usage.of(wanted.values()) - Usage.of(present[one] for one in wanted if one in present)).check(status)
     uploader.write(wanted, present)
@@ -119,9 +118,9 @@ class _TreeUpload:
         """
         self._replaces = bool(replaces)
         if self._conflicts and not replaces and not (self._leftovers and self._matches_source()):
-            hint = "" if replaces is None else " (use --replace to overwrite)"
+            replace_hint = "" if replaces is None else " (use --replace to overwrite)"
             raise CommandError(
-                f"nothing was changed because these paths already exist: {listed(self._conflicts)}{hint}"
+                f"nothing was changed because these paths already exist: {listed(self._conflicts)}{replace_hint}"
             )
         if not replaces and _has_other_entries(self._listing, self._wanted):
             self._wanted.pop("/", None)
@@ -205,7 +204,7 @@ class _TreeUpload:
 
     def _warn_not_atomic(self, reason: str) -> None:
         self._uploader.progress.note(
-            f"{reason}, so the upload is not atomic: other clients will see the entries arrive in parts"
+            f"the upload is not atomic, so other clients may see it partly done. Reason: {reason}"
         )
 
     def _begin(self, staging_paths: Collection[str]) -> None:

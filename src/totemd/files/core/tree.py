@@ -323,7 +323,7 @@ class Tree:
             if (found is None or found.kind != DIRECTORY) and (ident in self._children or ident == ROOT):
                 raise BadPacket(
                     "files tree",
-                    text=f"the file tree needs a directory with id {ident}, but contains no such directory",
+                    text=f"entry {ident} is the root or a parent of other entries, but is missing or not a directory",
                 )
         reachable = {ROOT}
         for entry in new:
@@ -428,8 +428,10 @@ class Tree:
                 code = "is_a_directory" if existing.kind == DIRECTORY else "not_a_directory"
                 raise FileError(
                     code,
-                    f"cannot move {self.path_of(found)}: the destination "
-                    f"{self.path_of(existing)} is {'a' if existing.kind == DIRECTORY else 'not a'} directory",
+                    f"cannot move {self.path_of(found)}: the destination {self.path_of(existing)} is a directory"
+                    if existing.kind == DIRECTORY
+                    else f"cannot move {self.path_of(found)}: the destination {self.path_of(existing)} "
+                    "is not a directory",
                 )
             self.remove(existing.ident, version, time_ns)
         if (self.names_of(found)[0] == PRIVATE) != (names[0] == PRIVATE):

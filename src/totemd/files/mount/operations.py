@@ -427,7 +427,7 @@ class Operations:
     def symlink(self, directory: Inode, name: str, to: str) -> Inode:
         """Create a symbolic link."""
         if not is_safe_link(split(self._path(directory, name)), _check_utf8(to)):
-            raise OSError(errno.EPERM, "only relative links that stay inside the shared files are supported")
+            raise OSError(errno.EPERM, "a symbolic link's target must be a relative path inside the shared files")
         return self._make(directory, name, "link", MODE_MAX, {"do": "link", "to": to})
 
     def remove(self, directory: Inode, name: str, *, is_directory: bool) -> None:

@@ -166,8 +166,8 @@ class CpgFront:
         if len(fragment) < size or kind is None:
             raise ServiceError(
                 Code.INVALID_PARAM,
-                f"invalid cpg message fragment: its type is {part} (must be 1 to 3), "
-                f"and {len(fragment)} of its {size} declared bytes are present",
+                f"invalid cpg message fragment: got type {part} with {len(fragment)} bytes of data, "
+                f"expected type 1 to 3 with {size} bytes",
             )
         self._cpg.partial_multicast(self, fragment, kind, total, safe=guarantee == _SAFE)
         return response(answer)

@@ -70,7 +70,7 @@ class Session(Client):
         if refusal is not None:
             self._fail("access", refusal)
         elif not services.has_room_for(reader=self.reads_only):
-            self._fail("no_resources", f"too many connections of read-only users: the limit is {READERS_MAX}")
+            self._fail("no_resources", f"too many connections from read-only users: the limit is {READERS_MAX}")
         elif self.reads_only:
             services.readers[self] = None
 
@@ -243,7 +243,7 @@ class Session(Client):
         if given is None:
             given = {}
         elif type(given) is not dict:
-            raise BadRequest(f'{request.name}: "with" is {shown(given)}; it must be a map of arguments')
+            raise BadRequest(f'{request.name}: the field "with" must be a map of arguments, got {shown(given)}')
         checked = check_arguments(request.name, request.arguments, given)
         if request.administrative:
             self.services.access.check_administers(self.credentials)

@@ -71,17 +71,17 @@ def plan_link(configuration: Configuration, given: Mapping[str, str]) -> NewLink
 def _checked(configuration: Configuration, given: str, others: Mapping[NodeId, str]) -> str:
     parsed = numeric(given)
     if parsed is None or parsed.is_unspecified or parsed.is_multicast:
-        raise OperatorError(f'"{given[:80]}" is not the IP address of a host; names are not resolved')
+        raise OperatorError(f'"{given[:80]}" is not the IP address of a host; host names are not resolved')
     address, first = str(parsed), configuration.local.address
     if (":" in address) != (":" in first):
-        raise OperatorError(f"{address} and {first} have different IP versions; all links must use the same")
+        raise OperatorError(f"{address} and {first} have different IP versions; all links must use the same IP version")
     if is_loopback(address) != is_loopback(first):
         raise OperatorError(
             f"{address if is_loopback(address) else first} is a loopback address, but the other addresses are not; "
             "a cluster's links cannot mix loopback and other addresses"
         )
     if any(same_address(address, other) for other in others.values()):
-        raise OperatorError(f"{address} is given to two nodes; each needs its own")
+        raise OperatorError(f"{address} is given to two nodes; each node needs its own address")
     for node in configuration.nodes:
         for number, known in node.links:
             if same_address(known, address):
@@ -97,7 +97,7 @@ def check_removable(configuration: Configuration, number: int) -> None:
         raise OperatorError(f"there is no link {number}; existing links: {_listed(numbers)}")
     if len(numbers) == 1:
         raise OperatorError(
-            f"link {number} is the only one and cannot be removed; add another first (totemctl cluster link add)"
+            f"cannot remove link {number}: it is the only link; add another first (totemctl cluster link add)"
         )
     if number == 0:
         raise OperatorError(

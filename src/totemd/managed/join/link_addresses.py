@@ -26,10 +26,9 @@ def choose_links(order: ProbeOrder, given: Sequence[str], machine: Sequence[tupl
         members = {member.address for member in further.members}
         own = [address for address, prefix in machine if _shares_subnet(address, prefix, members)]
         if len(own) != 1:
-            which = "several addresses" if own else "no address"
             raise OperatorError(
-                f"this host has {which} in the members' subnet of link {further.link}; give its address on each link, "
-                f"in order, with --link A --link A ...: {_describe_links(networks, machine)}"
+                f"this host has {len(own)} addresses in the members' subnet of link {further.link}, expected exactly "
+                f"one; give --link ADDRESS once per link, in link order: {_describe_links(networks, machine)}"
             )
         found.append((further.link, own[0]))
     return tuple(found)

@@ -166,8 +166,8 @@ def _checked_float(entry: CmapEntry) -> CmapEntry:
     return CmapEntry(entry.type, number)
 
 
-def _invalid_value(entry: CmapEntry, wanted: str) -> ServiceError:
-    return ServiceError(Code.INVALID_PARAM, f"invalid value of type {entry.type.name}: {wanted}")
+def _invalid_value(entry: CmapEntry, requirement: str) -> ServiceError:
+    return ServiceError(Code.INVALID_PARAM, f"invalid value of type {entry.type.name}: {requirement}")
 
 
 def _range(kind: CmapType) -> tuple[int, int]:

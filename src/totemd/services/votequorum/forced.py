@@ -126,8 +126,11 @@ class ForcedExpectation:
         """
         self._end(f"they were set to {votes}")
         if (forced := self.reported) is not None:
-            text = f"expected votes forced to {forced.votes} instead of {forced.configured}, without a time limit"
-            self._host.log("warning", f"{text}; nodes outside this partition may also have quorum")
+            self._host.log(
+                "warning",
+                f"expected votes forced to {forced.votes} instead of {forced.configured}, without a time limit; "
+                "nodes outside this partition may also have quorum",
+            )
 
     def forced(self, sender: NodeId, votes: int, seconds: int) -> None:
         """Start the expiry timer for an operator's override of the expected votes, received from node `sender`.
@@ -209,7 +212,7 @@ class ForcedExpectation:
     def _end_if_quorate(self, electorate: Electorate) -> None:
         total = sum(voter.votes for voter in electorate.present())
         if total >= electorate.settings.expected_votes // 2 + 1:
-            self._host.log("notice", "a node has come back, so quorum no longer needs the forced expected votes")
+            self._host.log("notice", "a node has rejoined, so this partition has quorum without forced expected votes")
             self._end_in(0)
 
     def _end_in(self, seconds: float) -> None:
