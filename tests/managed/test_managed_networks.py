@@ -118,8 +118,8 @@ def test_the_only_address_in_the_members_subnet_is_taken():
 @pytest.mark.parametrize(
     ("given", "machine", "told"),
     [
-        ((), [*MACHINE, ("198.51.100.10", 24)], "several addresses in the members' subnet of link 1"),
-        ((), MACHINE[:2], "no address in the members' subnet of link 1"),
+        ((), [*MACHINE, ("198.51.100.10", 24)], "2 addresses in the members' subnet of link 1"),
+        ((), MACHINE[:2], "0 addresses in the members' subnet of link 1"),
         (("198.51.100.9", "203.0.113.9"), MACHINE, "3 addresses given"),
     ],
 )
@@ -178,7 +178,7 @@ def test_a_cluster_has_up_to_eight_networks():
 
 @pytest.mark.parametrize(
     ("links", "number", "told"),
-    [((), 0, "is the only one"), ((FIRST,), 0, "link 0 cannot be removed"), ((FIRST,), 4, "there is no link 4")],
+    [((), 0, "only link"), ((FIRST,), 0, "link 0 cannot be removed"), ((FIRST,), 4, "there is no link 4")],
 )
 def test_links_that_cannot_be_removed(links, number, told):
     with pytest.raises(OperatorError, match=told):

@@ -365,7 +365,7 @@ def test_malformed_messages_are_counted() -> None:
 
 def test_configuration_without_this_node_raises_value_error() -> None:
     bench = Bench()
-    with pytest.raises(ValueError, match="lacks this node"):
+    with pytest.raises(ValueError, match="is not in ring"):
         bench.engine.membership_changed(regular(RING, (2, 3)))
 
 

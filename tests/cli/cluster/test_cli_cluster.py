@@ -260,7 +260,7 @@ def test_expected_with_a_yes(run: Run, daemon: FakeDaemon, capsys: pytest.Captur
     daemon.on("force_expected", {})
     assert run("expected", "1", "--yes", "--for", "90") == 0
     assert ("force_expected", {"votes": 1, "seconds": 90, "yes": True}) in daemon.seen
-    assert "Done: all present members expect 1 vote for 90 s at most." in capsys.readouterr().out
+    assert "Done: expected votes are set to 1 on all current members for up to 90 s." in capsys.readouterr().out
     assert run("expected", "2", "--json") == 0
     found = json.loads(capsys.readouterr().out)
     assert found["done"] is False

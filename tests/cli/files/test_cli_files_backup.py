@@ -266,7 +266,7 @@ def test_put_r_keeps_everything_in_a_new_and_in_an_existing_directory(store, dir
     found = tree_of(files)
     assert found == EMPTY | other | tree | {"/new": TOP._replace(mtime_ns=found["/new"].mtime_ns)}
     set_tree(files, before := {**EMPTY, "/new": TOP, "/new/link": TOP, "/new/link/x": FILE})
-    assert "in the way: remove /new/link" in totemctl(socket, "put", "-r", "/new", top)[1]["error"]
+    assert "directory; remove /new/link" in totemctl(socket, "put", "-r", "/new", top)[1]["error"]
     assert tree_of(files) == before
 
 

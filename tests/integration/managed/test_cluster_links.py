@@ -50,7 +50,7 @@ def test_links_are_added_and_removed_while_the_cluster_runs(machines: Machines) 
     assert hake.ask("link", "remove", "1")["number"] == 1
     settled(members)
     assert all_up(tope, 1, 3)
-    assert "is the only one" in hake.run("link", "remove", "0", status=1)
+    assert "is the only link" in hake.run("link", "remove", "0", status=1)
 
     # An address that a machine lacks: each pair that does not work is named, and nothing changes.
     words = [f"{machine.name}={further(machine)}" for machine in members]

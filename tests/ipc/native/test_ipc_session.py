@@ -90,7 +90,7 @@ def test_a_request_without_an_id_is_no_frame(ident: object) -> None:
         ({"do": 5}, "unknown request the number 5"),
         ({"do": {}}, "unknown request a map of 0 entries"),
         ({}, 'the request has no "do" key: set it to a request name, for example "ping"'),
-        ({"do": "ping", "with": "x"}, 'ping: "with" is "x"; it must be a map of arguments'),
+        ({"do": "ping", "with": "x"}, 'ping: the field "with" must be a map of arguments, got "x"'),
         ({"do": "ping", "args": {}}, 'ping: unknown key "args" in the request; expected "id", "do" or "with"'),
         ({"do": "ping", "with": {"x": 1}}, 'ping: unknown argument "x"; it takes none'),
         (
