@@ -186,13 +186,17 @@ class ClientProtocol:
             return Reply(frame["id"], frame.get("ok"), error)
         if "error" in frame:
             raise CutOff(str(_error(frame["error"])))
-        raise ProtocolError(f"{self.end.called} sent a frame of an unknown kind, with the keys {sorted(frame)}")
+        raise ProtocolError(
+            f"{self.end.called} sent a frame that is not a reply, an event or an error; its keys are {sorted(frame)}"
+        )
 
     def _read_welcome(self, frame: dict[str, Any]) -> Welcome:
         if "error" in frame:
             error = _error(frame["error"])
             if error.code == "protocol":
-                raise ProtocolError(f"{self.end.called} does not speak protocol {PROTOCOL_VERSION}: {error.message}")
+                raise ProtocolError(
+                    f"{self.end.called} does not support client protocol version {PROTOCOL_VERSION}: {error.message}"
+                )
             raise error
         if frame.get("event") == "closing":
             self._read_event(frame, 0)

@@ -22,10 +22,13 @@ _BYTE_ORDER_MARKS: Final = (
 
 def decode(data: bytes, file: str) -> str:
     """Decode the contents of `file` and strip any byte-order mark. Raise ConfigError for UTF-16 and UTF-32."""
-    wide = _wide_encoding(data)
-    if wide:
-        remedy = f"save it as UTF-8, or convert it: iconv -f {wide} -t UTF-8 {file} > new.conf"
-        raise ConfigError(f"this is {wide}, not UTF-8, so totemd cannot read the file; {remedy}", file=file)
+    encoding = _wide_encoding(data)
+    if encoding:
+        raise ConfigError(
+            f"the file is encoded in {encoding}, not UTF-8; "
+            f"save it as UTF-8, or convert it: iconv -f {encoding} -t UTF-8 {file} > new.conf",
+            file=file,
+        )
     # A power failure may leave a trailing block of NULs.
     return data.removeprefix(codecs.BOM_UTF8).rstrip(b"\0").decode("utf-8", "surrogateescape")
 

@@ -63,7 +63,7 @@ def _read_node(document: Document, position: int, ip_version: IpVersion, resolve
     _check_links(document, table)
     written = table.text("ring0_addr")
     if not written:
-        raise table.error("ring0_addr", "missing; give the node's IP address or a name that resolves to it")
+        raise table.error("ring0_addr", "missing; set this key to the node's IP address or a resolvable host name")
     address = _resolved(table, "ring0_addr", written, ip_version, resolve)
     nodeid = table.number("nodeid")
     if not nodeid:
@@ -76,7 +76,7 @@ def _read_managed_node(document: Document, position: int, ip_version: IpVersion,
     # In such a cluster, nodes may have several links even with udp and udpu.
     table = document.nodes[position]
     if not table.text("ring0_addr"):
-        raise table.error("ring0_addr", "missing; give the node's IP address or a name that resolves to it")
+        raise table.error("ring0_addr", "missing; set this key to the node's IP address or a resolvable host name")
     written, links = _addresses(table, ip_version, resolve)
     return _entry(
         table, position, table.number("nodeid") or _derived_nodeid(document, table, links[0][1]), written, links
@@ -87,11 +87,14 @@ def _read_knet_node(document: Document, position: int, ip_version: IpVersion, re
     table = document.nodes[position]
     written, links = _addresses(table, ip_version, resolve)
     if not links:
-        raise table.error("ring0_addr", "missing; give the node's IP address or a name that resolves to it")
+        raise table.error("ring0_addr", "missing; set this key to the node's IP address or a resolvable host name")
     nodeid = table.number("nodeid")
-    if not nodeid or nodeid > NODEID_MAX:
-        found = f"found {nodeid}" if nodeid else "missing"
-        raise table.error("nodeid", f"{found}; transport knet needs a nodeid for each node, from 1 to {NODEID_MAX}")
+    if not nodeid:
+        raise table.error("nodeid", f"missing; transport knet needs a nodeid for each node, from 1 to {NODEID_MAX}")
+    if nodeid > NODEID_MAX:
+        raise table.error(
+            "nodeid", f"found {nodeid}; transport knet needs a nodeid for each node, from 1 to {NODEID_MAX}"
+        )
     return _entry(table, position, nodeid, written, links)
 
 
@@ -140,8 +143,11 @@ def _check_links(document: Document, table: Table) -> None:
     for key in table.values:
         if link_number(key):
             transport = document.table("totem").text("transport")
-            remedy = "remove this and keep ring0_addr" if "ring0_addr" in table.values else "rename this to ring0_addr"
-            raise table.error(key, f"transport {transport} supports only one link, number 0; {remedy}")
+            if "ring0_addr" in table.values:
+                raise table.error(
+                    key, f"transport {transport} supports only one link, number 0; remove this and keep ring0_addr"
+                )
+            raise table.error(key, f"transport {transport} supports only one link, number 0; rename this to ring0_addr")
 
 
 def _resolved(table: Table, key: str, written: str, ip_version: IpVersion, resolve: Resolve) -> str:
@@ -175,11 +181,11 @@ def _looked_up(table: Table, key: str, name: str, ip_version: IpVersion, resolve
         ) from None
     address = choose(found, ip_version)
     if address is None:
-        got = f"only {shown(found)}" if found else "no address"
+        addresses = f"only {shown(found)}" if found else "no address"
         raise table.error(
             key,
-            f'node {node}: the name "{name}" has {got}, but needs an address matching totem.ip_version {ip_version};'
-            " change ip_version or give a numeric address",
+            f'node {node}: the name "{name}" resolves to {addresses}, but needs an address matching '
+            f"totem.ip_version {ip_version}; change ip_version or give a numeric address",
         )
     return address
 
@@ -212,16 +218,19 @@ def _check_same_links(document: Document, nodes: Sequence[NodeEntry]) -> None:
             differing = min(set(found) ^ set(numbers))
             has, lacks = (node, first) if differing in found else (first, node)
             key = f"ring{differing}_addr"
-            text = f"node {has.name or has.nodeid} has {key}, but node {lacks.name or lacks.nodeid} does not"
-            raise table.error(key if key in table.values else "", f"{text}; every node needs an address on each link")
+            raise table.error(
+                key if key in table.values else "",
+                f"node {has.name or has.nodeid} has {key}, but node {lacks.name or lacks.nodeid} does not; "
+                "every node needs an address on each link",
+            )
         if len(found) > 1 and not node.name:
             raise table.error("name", "missing; with more than one link every node needs a name")
         for (number, address), (_, other) in zip(node.links, first.links, strict=True):
             if (":" in address) != (":" in other):
-                text = f"{address} and {other} (node {first.name or first.nodeid}) are of different IP versions"
                 raise table.error(
                     f"ring{number}_addr",
-                    f"{text}; all nodes must use the same IP version on a link: give numeric addresses",
+                    f"{address} and {other} (node {first.name or first.nodeid}) are of different IP versions; "
+                    "all nodes must use the same IP version on a link: give numeric addresses",
                 )
 
 
@@ -279,10 +288,10 @@ def find_local(
     else:
         chosen = _by_address(document, nodes, local_addresses, hostname)
     if not _is_here(chosen, local_addresses):
-        where = "--node" if override is not None else f"the host name {hostname}"
+        option_or_hostname = "--node" if override is not None else f"the host name {hostname}"
         error = document.nodes[chosen.position].error(
             "ring0_addr",
-            f"this is node {describe(chosen)} according to {where}, but no interface has the address "
+            f"{option_or_hostname} selects node {describe(chosen)}, but no interface has the address "
             f"{chosen.address}; this host has {shown(local_addresses)}",
         )
         raise AddressAway(error, chosen.address)
@@ -302,10 +311,11 @@ def _by_address(
     named = _by_hostname(nodes, hostname)
     if len(candidates) == 1:
         if named and candidates[0] not in named:
-            text = f'its address belongs to this host, but the host name "{hostname}" matches node {describe(named[0])}'
             document.warn(
                 document.nodes[candidates[0].position].warning(
-                    "ring0_addr", f"{text}; the address takes precedence over the host name in identifying this node"
+                    "ring0_addr",
+                    f'this address belongs to this host, but the host name "{hostname}" matches node '
+                    f"{describe(named[0])}; totemd identifies the local node by the address and ignores the host name",
                 )
             )
         return candidates[0]
@@ -317,7 +327,7 @@ def _by_address(
         raise nodelist.error(
             "",
             f"{len(candidates)} nodes have an address of this host ({shown(map(describe, candidates))}); "
-            "say which one this daemon is with --node NAME, NODEID or ADDRESS",
+            "select the local node with --node NAME, NODEID or ADDRESS",
         )
     raise nodelist.error(
         "",

@@ -90,13 +90,15 @@ def _tables_of(name: str, text: str) -> list[Table]:
 
 
 def _number(table: Table, key: str, text: str, resolve: ResolveId) -> int:
-    kind = "user" if key == "uid" else "group"
+    user_or_group = "user" if key == "uid" else "group"
     if text.isascii() and text.isdecimal() and len(text) <= 10:
         number = int(text)
         if number >= 2**32 - 1:
-            raise table.error(key, f"found {text}; a {kind} id must be below {2**32 - 1}")
+            raise table.error(key, f"{number} is too large; a {user_or_group} id must be below {2**32 - 1}")
         return number
     try:
         return resolve(text)
     except (LookupError, OSError, ValueError):
-        raise table.error(key, f'there is no {kind} "{text}"; create it or give another name or number') from None
+        raise table.error(
+            key, f'there is no {user_or_group} "{text}"; create it or give another name or a numeric id'
+        ) from None

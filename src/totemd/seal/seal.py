@@ -197,7 +197,9 @@ class Seal:
             return None
         if peer is not None and session is not None and session is peer.full:
             if now < peer.shunned_until_s:
-                raise BadPacket("sender refuses this node", "its packets are ignored because it rejected our handshake")
+                raise BadPacket(
+                    "sender refuses this node", text="packet ignored because its sender rejected this node's handshake"
+                )
             prefix = data[:PREFIX_SIZE]
             self._openers[prefix] = Opener(header.sender, aead, session.window)
             return header.sender, plain

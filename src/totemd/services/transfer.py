@@ -57,7 +57,7 @@ class Transfer:
         """Multicast `contents`. Raise ValueError if it exceeds TRANSFER_BYTES_MAX bytes."""
         if len(contents) > TRANSFER_BYTES_MAX:
             raise ValueError(
-                f"cannot send the state: {len(contents)} bytes exceed the transfer limit of {TRANSFER_BYTES_MAX}"
+                f"state transfer too large: {len(contents)} bytes exceed the limit of {TRANSFER_BYTES_MAX} bytes"
             )
         self._sending, self._digest, self._sent, self._in_flight = contents, self.digest(contents), 0, 0
         self._send_chunks()

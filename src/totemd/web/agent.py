@@ -87,7 +87,8 @@ class Agent:
                             return str(answer["text"])
             except trio.TooSlowError:
                 raise ConnectionLost(
-                    "totemctl web login --act does not answer: check whether it is suspended"
+                    "the `totemctl web login --act` process, which runs the web UI's commands, does not answer: "
+                    "check whether it is suspended"
                 ) from None
             except (trio.BrokenResourceError, trio.ClosedResourceError, trio.EndOfChannel):
                 raise ConnectionLost(

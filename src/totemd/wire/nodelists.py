@@ -115,7 +115,8 @@ def decode_nodelist(data: bytes) -> Nodelist:
     if len(data) < _HEAD.size or data[0] != FORMAT:
         raise BadPacket(
             "nodelist of an unknown form",
-            f"a peer's nodelist ({len(data)} bytes) must have format version {FORMAT} and at least {_HEAD.size} bytes",
+            text=f"cannot decode a peer's nodelist of {len(data)} bytes: "
+            f"expected format version {FORMAT} and at least {_HEAD.size} bytes",
         )
     _, flags, transport, count, ring, version, digest = _HEAD.unpack_from(data)
     if not 1 <= count <= PROCESSOR_COUNT_MAX:

@@ -250,8 +250,8 @@ class AdoptionLeader(_Participant):
             message = self.read(event)
         except WrongCode:
             raise CommandError(
-                f"{self.machine.name_of(event.nodeid)} is already leading an adoption: run totemctl cluster adopt "
-                "here with the code printed on that node"
+                f"{self.machine.name_of(event.nodeid)} is already leading the conversion to a managed cluster: "
+                "run totemctl cluster adopt here with the code printed on that node"
             ) from None
         if message is None:
             return False

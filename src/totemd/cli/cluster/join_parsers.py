@@ -55,8 +55,8 @@ examples:
         "--token-ms",
         metavar="M",
         type=number(100, "timeout"),
-        help="set totem.token, in ms. It also determines how long a node may be unreachable before it counts as "
-        "failed; without this option, a node counts as failed after 1 s (5 s in virtual machines)",
+        help="token timeout (totem.token) in ms, which also determines when an unreachable node is declared failed "
+        "(default: declare it failed after 1 s, or 5 s in virtual machines)",
     )
     create.add_argument("--transport", choices=("udp", "udpu"), default="udp", help="multicast (udp) or unicast (udpu)")
     create.add_argument("--dry-run", action="store_true", help="print the configuration and write nothing")

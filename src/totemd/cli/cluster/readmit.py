@@ -18,8 +18,8 @@ def readmit(arguments: Namespace) -> int:
         label = render.node_label(node.nodeid, names)
         if status.excluded_by:
             raise CommandError(
-                f"{with_names(exclusion_text(status), names)}: run totemctl cluster readmit on a node that imposed "
-                "the quarantine"
+                f"cannot run this command on a quarantined node ({with_names(exclusion_text(status), names)}): "
+                "run totemctl cluster readmit on a node that imposed the quarantine"
             )
         if any(member.nodeid == node.nodeid for member in status.members):
             raise CommandError(f"node {label} is not quarantined: it is a member of this node's ring")

@@ -198,8 +198,8 @@ class Managed:
         found = self._files.look()
         if found.edited:
             raise OperatorError(
-                f"{found.path} {found.problem}, so nothing is reloaded: to apply the file to the cluster, run totemctl "
-                "cluster config apply"
+                f"cannot reload a configuration file that was changed locally ({found.path} {found.problem}); "
+                "to apply the file to the cluster, run totemctl cluster config apply"
             )
         assert self._files.committed is not None, "opened"
         return self._files.committed.text
@@ -218,6 +218,6 @@ def check_identity(configuration: Configuration, identity: Identity | None) -> N
         )
     if identity.uuid.hex() != local.uuid:
         raise OperatorError(
-            f"this host is not {name} of the configuration: the uuid in its state directory differs from the one "
+            f"this host cannot run as {name}: the node uuid in its state directory differs from the one "
             "in the nodelist. If the disk is a copy of another node's, join this host as a new node"
         )

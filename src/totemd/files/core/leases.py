@@ -234,8 +234,7 @@ def _decode_countdowns(data: bytes, now: float) -> tuple[bytes, list[Countdown]]
         case _:
             raise BadPacket(
                 "lock countdowns",
-                f"malformed message with the remaining lease times of locks: "
-                f"expected an id and a list of up to {SHARED_MAX} leases",
+                text=f"malformed lock lease message: expected an id and a list of up to {SHARED_MAX} leases",
             )
 
 
@@ -244,4 +243,7 @@ def _decode_countdown(row: object, now: float) -> Countdown:
         case [str(name), int(token), int(renewals), int(left_ms)] if 0 <= left_ms <= 2 * LEASE_MS[1]:
             return Countdown(now + left_ms / 1000, Expire(name, token, renewals), False)
         case _:
-            raise BadPacket("lock countdowns", "malformed lease: expected lock name, token, renewals and remaining ms")
+            raise BadPacket(
+                "lock countdowns",
+                text="malformed lock lease: expected lock name, fencing token, renewal count and remaining time in ms",
+            )

@@ -363,10 +363,11 @@ class Replica:
         """
         self.now = now
         if self.reason not in ("no_majority", "damaged"):
-            why = REASONS.get(self.reason, "a majority of the replicas is present")
+            current_state = REASONS.get(self.reason, "a majority of the replicas is present")
             raise FileError(
                 "invalid",
-                f"refusing to declare replicas lost, because writes are not blocked by missing replicas: {why}",
+                "replicas can be declared lost only while missing or damaged replicas block writes; "
+                f"current state: {current_state}",
             )
         self._end_round("comparing")
         self._accepts_loss = True

@@ -70,7 +70,7 @@ def user_name(uid: int) -> str:
         return "root" if uid == ROOT else pwd.getpwuid(uid).pw_name
     except KeyError:
         raise OSError(
-            errno.EINVAL, f"no user has uid {uid} on this host, and shared files store their owner by name"
+            errno.EINVAL, f"uid {uid} has no user name on this host; the replicated file system stores owners by name"
         ) from None
 
 
@@ -80,5 +80,5 @@ def group_name(gid: int) -> str:
         return "root" if gid == ROOT else grp.getgrgid(gid).gr_name
     except KeyError:
         raise OSError(
-            errno.EINVAL, f"no group has gid {gid} on this host, and shared files store their group by name"
+            errno.EINVAL, f"gid {gid} has no group name on this host; the replicated file system stores groups by name"
         ) from None

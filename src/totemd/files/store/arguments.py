@@ -114,15 +114,17 @@ def step_from(given: object, number: int) -> Step:
     `number` is the operation's position in the request, for error messages.
     """
     if not isinstance(given, dict):
-        raise BadRequest(f"step {number} is {shown(given)}; it must be a map that describes one file operation")
+        raise BadRequest(
+            f"step {number} of the request must be a map that describes one file operation, got {shown(given)}"
+        )
     named = dict(given)
     what = named.pop("do", None)
     specification = STEP_ARGUMENTS.get(what) if type(what) is str else None
     if specification is None:
-        words = ", ".join(STEP_ARGUMENTS)
+        operations = ", ".join(STEP_ARGUMENTS)
         raise BadRequest(
-            f'step {number}: "do" is {shown(what)}{suggestion(what, STEP_ARGUMENTS)}; it must be one of {words}'
-            " (the kinds of file operation)"
+            f"step {number}: unknown file operation {shown(what)}{suggestion(what, STEP_ARGUMENTS)}; "
+            f'the "do" field must be one of {operations}'
         )
     return _build_step(what, check_arguments(f"step {number} ({what})", specification, named))
 

@@ -89,7 +89,8 @@ class HistoryRequests(Handler):
             if trio.current_time() > deadline:
                 raise FileError(
                     "busy",
-                    "cannot read the file history: the latest changes are not on this node's disk; try another node",
+                    "cannot read the file history: timed out waiting for this node to write the latest changes "
+                    "to disk; try another node",
                 )
             await trio.sleep(0.01)
 

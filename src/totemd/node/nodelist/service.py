@@ -25,7 +25,7 @@ class NodelistService:
         if handler is None:
             raise BadPacket(
                 "nodelists function unknown",
-                f"node {sender} sent the unknown message type {function} to the nodelists service",
+                text=f"node {sender} sent the unknown message type {function} to the nodelists service",
             )
         handler(sender, message)
 
