@@ -270,4 +270,5 @@ def test_readmit_errors(run, daemon, line, code, status, text):
 def test_readmit_on_the_excluded_node_says_where_to_run_it(run, lossy):
     status, _, err = run("cluster readmit n3", node_of(lossy, 3))
     advice = "run totemctl cluster readmit on a node that imposed the quarantine"
-    assert (status, err) == (1, f"totemctl: n3 (3) is quarantined by n1 (1), n2 (2): {advice}\n")
+    cause = "n3 (3) is quarantined by n1 (1), n2 (2)"
+    assert (status, err) == (1, f"totemctl: cannot run this command on a quarantined node ({cause}): {advice}\n")

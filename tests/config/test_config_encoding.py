@@ -59,7 +59,7 @@ def test_a_clusters_name_keeps_its_bytes_in_the_multicast_address(load_conf: Loa
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 def test_wide_encodings_are_named(conf: Conf, encoding: str) -> None:
-    with pytest.raises(ConfigError, match=rf"^f: this is {encoding.upper()[:6]}, not UTF-8.*iconv -f"):
+    with pytest.raises(ConfigError, match=rf"^f: the file is encoded in {encoding.upper()[:6]}, not UTF-8.*iconv -f"):
         decode(conf().encode(encoding), "f")
 
 

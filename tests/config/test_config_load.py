@@ -351,7 +351,7 @@ def test_read_only_users_and_groups(load_conf: Load, conf: Conf) -> None:
     assert loaded.access == AccessSettings((5,), (), (189, 1001), (190,))
     assert [(warning.key, warning.text.split("; ")[0]) for warning in loaded.warnings] == [
         ("readers.uid", 'this entry grants no access: there is no user "prometheus"'),
-        ("readers.gid", "this entry grants no access: found 4294967295"),
+        ("readers.gid", "this entry grants no access: 4294967295 is too large"),
     ]
     assert loaded.entries["readers.uid"] == CmapEntry(CmapType.STRING, "hacluster 1001 prometheus")
 

@@ -33,8 +33,8 @@ BAD_LISTS = [
         'node lost: the name "gamma" does not resolve (Name or service not known)',
         _node("10.0.0.1", 1) + _node("gamma", 2, "lost"),
     ),
-    ("nodelist.node.0.ring0_addr", "has no address", _node("empty", 1)),
-    ("nodelist.node.0.ring0_addr", "has only fd00::6", _node("six", 1)),
+    ("nodelist.node.0.ring0_addr", "resolves to no address", _node("empty", 1)),
+    ("nodelist.node.0.ring0_addr", "resolves to only fd00::6", _node("six", 1)),
     ("nodelist.node.0.ring0_addr", "write ip_version: ipv6", _node("fd00::1", 1)),
     ("nodelist.node.0.ring1_addr", "supports only one link", _node("10.0.0.1", 1, more="ring1_addr: 10.1.0.1")),
     ("nodelist.node.0.quorum_votes", "(0..4294967295)", _node("10.0.0.1", 1, more="quorum_votes: many")),
@@ -130,7 +130,7 @@ def test_node_option_with_an_unknown_node(load_conf: Load, conf: Conf) -> None:
 
 
 def test_node_option_must_name_this_host(load_conf: Load, conf: Conf) -> None:
-    with pytest.raises(ConfigError, match=r"according to --node, but no interface has the address 10\.0\.0\.3"):
+    with pytest.raises(ConfigError, match=r"--node selects node .*, but no interface has the address 10\.0\.0\.3"):
         load_conf(conf(), node="n3")
 
 

@@ -185,7 +185,7 @@ def test_a_manual_edit_is_reported_ignored_and_can_be_proposed(
     node.config.write_text(edited)
     wait(lambda: node.json("cluster", "config", "show")["edited"], "the edit to be seen")
     assert "differs from version" in node.logged()
-    with node.client() as client, pytest.raises(Refused, match="nothing is reloaded"):
+    with node.client() as client, pytest.raises(Refused, match="cannot reload a configuration file"):
         client.reload()
     assert node.ctl("cluster", "config", "diff", check=1).stdout.count("token:") == 2
     node.kill()
