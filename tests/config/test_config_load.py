@@ -289,7 +289,7 @@ ERRORS = [
     ("mcastport: 65536", "totem.interface.0.mcastport", "(0..65535)", {"interface": "mcastport: 65536"}),
     ("ttl: 256", "totem.interface.0.ttl", "(0..255)", {"interface": "ttl: 256"}),
     ("ttl: 2", "totem.interface.0.ttl", "udp only", {"totem": "transport: udpu", "interface": "ttl: 2"}),
-    ("linknumber: 1", "totem.interface.1.linknumber", "one link", {"interface": "linknumber: 1"}),
+    ("linknumber: 1", "totem.interface.1.linknumber", "only link 0", {"interface": "linknumber: 1"}),
     ("provider: fancy", "quorum.provider", "expected corosync_votequorum", {"quorum": "provider: fancy"}),
     ("to_syslog: 1", "logging.to_syslog", "yes, no, on or off", {"rest": "logging {\nto_syslog: 1\n}"}),
     (

@@ -164,7 +164,7 @@ def test_a_removed_node_gets_a_clear_error(load_conf: Load, conf: Conf, name: st
 
 
 def test_tombstones_are_bounded(load_conf: Load, conf: Conf) -> None:
-    with pytest.raises(ConfigError, match=r"removed: more than 1000 removed nodes"):
+    with pytest.raises(ConfigError, match=r"removed: this section cannot list more than 1000 removed nodes"):
         load_conf(conf(rest=tomb(*(f"nodeid: {number}" for number in range(10, 1011)))))
 
 

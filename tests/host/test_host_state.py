@@ -112,7 +112,7 @@ def test_disk_error_names_the_file_and_what_is_wrong(
         state.store_ring_seq(NEW)
     assert str(state.path / "ringid_1") in str(caught.value)
     assert os.strerror(number) in str(caught.value)
-    assert "ring number" in str(caught.value)
+    assert "ring sequence number" in str(caught.value)
 
 
 def test_write_that_is_cut_short_is_an_error(state: StateDirectory, monkeypatch: pytest.MonkeyPatch) -> None:
