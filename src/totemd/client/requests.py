@@ -71,14 +71,14 @@ def metrics() -> Request[tuple[Metric, ...]]:
 
 
 def flight_record() -> Request[dict[str, Any]]:
-    """Return per-second statistics of the token's visits to this node over the last ten minutes, oldest first."""
+    """Return this node's token statistics for each second of the last ten minutes, oldest first."""
     return Request("flight_record", {}, records.as_map)
 
 
 def renew_session() -> Request[None]:
-    """Start a new encryption session on this node.
+    """Make this node start a new encryption session for its ring traffic.
 
-    Use this after cloning its virtual machine or restoring it from a memory snapshot.
+    Use this after cloning its virtual machine or restoring a memory snapshot, since both copy the old session.
     """
     return Request("renew_session", {}, records.nothing)
 
@@ -98,8 +98,9 @@ def expected(votes: int) -> Request[None]:
 
 
 def force_expected(votes: int, seconds: int, *, yes: bool) -> Request[None]:
-    """Override the expected votes on all members for `seconds`. Pass `yes` to confirm a value below the configured
-    one.
+    """Override expected_votes on all members for `seconds`.
+
+    If `votes` is lower than the configured value, `yes` must be true as a confirmation.
     """
     return Request("force_expected", {"votes": votes, "seconds": seconds, "yes": yes}, records.nothing)
 
@@ -142,7 +143,10 @@ def cpg_post(group: str | bytes, data: bytes, *, safe: bool) -> Request[None]:
 
 
 def cpg_whisper(group: str | bytes, data: bytes, nodeid: NodeId) -> Request[None]:
-    """Send `data` to the group's members on node `nodeid` as an unordered unicast, without a reply. It may be lost."""
+    """Send `data` only to the members of `group` that run on node `nodeid`.
+
+    Unlike a multicast, the message is not ordered and may be lost. The daemon sends no reply.
+    """
     return Request("cpg_multicast", {**cpg_post(group, data, safe=False).arguments, "only": nodeid}, records.nothing)
 
 
@@ -157,7 +161,7 @@ def cpg_groups() -> Request[tuple[GroupInfo, ...]]:
 
 
 def _of_map(arguments: dict[str, object], map_name: str) -> dict[str, object]:
-    """Add the name of the selected map, such as "stats", to a cmap request's `arguments`."""
+    """Return the `arguments` of a cmap request, extended to say which map it addresses ("icmap" or "stats")."""
     # The name of the default map, "icmap", is left out, because older daemons do not accept the argument.
     return arguments if map_name == "icmap" else {**arguments, "map": map_name}
 
@@ -226,12 +230,12 @@ def presence_watch(timeout_s: float) -> Request[None]:
 
 
 def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]]:
-    """Send the daemon a heartbeat, and ask whether a majority of the nodes still counts this node as a member.
+    """Ask whether a majority of the nodes still counts this node as a member.
 
-    totemd-files sends this to reset the watchdog that it started with `presence_watch`.
+    The request is also the heartbeat that `presence_watch` demands; totemd-files uses it that way.
 
-    Returns (term, nodes). `term` identifies the current unbroken period of confirmed membership, and is 0 if membership
-    cannot be confirmed now. `nodes` are the nodes that currently confirm it.
+    Returns (term, nodes). `nodes` are the nodes that confirm the membership now. `term` is a number that stays the same
+    as long as the confirmation never lapses. It is 0 while the membership is unconfirmed.
     """
     # A node confirms the membership by granting this node a quorum lease.
 
@@ -269,7 +273,10 @@ def cluster_invite(ttl_s: int, node_name: str | None = None, votes: int = 1) -> 
 
 
 def cluster_tickets() -> Request[dict[str, Any]]:
-    """List the join tickets that this node has issued and who used them. Returns a map with `tickets`."""
+    """List the tickets that this node has issued, and who used them. Returns a map with `tickets`.
+
+    A ticket is a credential that lets one new node join the cluster.
+    """
     return Request("cluster_tickets", {}, records.as_map)
 
 
@@ -279,25 +286,32 @@ def cluster_revoke(ticket: str) -> Request[dict[str, Any]]:
 
 
 def cluster_remove(node: str, *, force: bool = False) -> Request[dict[str, Any]]:
-    """Permanently remove another node, given by name or id. Returns a map with `nodeid`, `name` and `version`."""
+    """Permanently remove another node, given by name or id, from the cluster.
+
+    Returns a map with its `nodeid` and `name`, and the new configuration `version`.
+    """
     return Request("cluster_remove", {"node": node, "force": force}, records.as_map)
 
 
 def cluster_leave() -> Request[dict[str, Any]]:
-    """Permanently remove this node and stop its daemon. Returns a map with `nodeid`, `name` and `version`."""
+    """Permanently remove this node from the cluster and stop its daemon.
+
+    Returns a map with its `nodeid` and `name`, and the new configuration `version`.
+    """
     return Request("cluster_leave", {}, records.as_map)
 
 
 def cluster_add_link(addresses: Mapping[str, str], *, force: bool = False) -> Request[dict[str, Any]]:
-    """Add a link after the nodes have tested it. `addresses` maps each node's name or id to its new address.
+    """Add a redundant network link to the cluster, after the nodes have tested it.
 
-    Returns a map with `number`, `version` and `problems`.
+    `addresses` maps each node's name or id to its address on the new link. Returns a map with the link's `number`, the
+    new configuration `version`, and `problems`.
     """
     return Request("cluster_add_link", {"addresses": addresses, "force": force}, records.as_map)
 
 
 def cluster_remove_link(number: int, *, force: bool = False) -> Request[dict[str, Any]]:
-    """Remove link `number` from all nodes. Returns a map with `number` and `version`."""
+    """Remove network link `number` from all nodes. Returns a map with `number` and the new configuration `version`."""
     return Request("cluster_remove_link", {"number": number, "force": force}, records.as_map)
 
 

@@ -40,7 +40,10 @@ class Batching:
         """The time at which the next batch of messages must be read from the socket; inf while batching is off."""
 
     def look(self, now: float, *, busy: bool) -> None:
-        """Enable batched reading of ring messages while several members send (`busy`) and CPU time is short."""
+        """Turn batching on or off. It is on while the host is short of CPU time and the ring is `busy`.
+
+        `busy` means that several members are sending.
+        """
         if busy and now >= self._sampled_at + SAMPLE_INTERVAL_S:
             waited_s = self._waited_s()
             if waited_s - self._waited_before_s > CONTENTION_THRESHOLD * (now - self._sampled_at):

@@ -37,9 +37,9 @@ PORT_S = 0.1
 
 
 def wait(channel: socket) -> bytes:
-    """Block until the daemon exits, and return the last message received from it.
+    """Block until the daemon exits, and return the last message that it wrote to `channel` (empty if none).
 
-    That message holds the packet that tells the other nodes about the crash, and their addresses.
+    The message holds a ready-made crash notice and the addresses to send it to.
     """
     will = b""
     while message := channel.recv(MESSAGE_MAX):

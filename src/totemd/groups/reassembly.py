@@ -1,11 +1,11 @@
-"""The receiving half of the groups layer, which reassembles messages (protocol/, chapter "Groups").
+"""Reassembles messages from received fragments, like corosync's totempg (protocol/, chapter "Groups").
 
-A sender's packets arrive in order, so each sender has at most one partial message. But a membership change can fall
-between its fragments, and synchronization messages are then sent first, from their own queue. So there are two sets of
-partial messages, and `transitional` says which is in use.
+A sender's packets arrive in order, so one buffer per sender is normally enough. But a membership change can interrupt a
+message, and the sender then sends its service synchronization messages before the remaining fragments. Those messages
+therefore get a second set of buffers, which is in use while `transitional` is true.
 
-A joining node may first receive the middle of a message. It drops only the fragments whose start it missed: messages
-packed after them are whole, and the other members deliver them.
+A node that has just joined may have missed the start of a message. It drops the rest of that message. It still delivers
+any whole messages that follow in the same packet, because the other members deliver them too.
 """
 
 from collections.abc import Iterable
@@ -17,7 +17,7 @@ from totemd.limits import PROCESSOR_COUNT_MAX, REASSEMBLY_SIZE_MAX
 from totemd.wire.groups import PART_OVERHEAD, continued_as, decode_group_packet
 
 SHORT_BYTES: Final = 512
-"""Size in bytes below which a received fragment is joined with the next one, to save per-object memory overhead."""
+"""A stored fragment shorter than this gets the next one appended to it. Many tiny objects would waste memory."""
 
 
 @dataclass(slots=True)
@@ -27,7 +27,7 @@ class ReassemblyStats:
     unknown_tails: int = 0
     """The number of fragments dropped because this node did not receive the start of their message."""
     unfinished: int = 0
-    """Partial messages dropped because the sender's next packet did not continue them."""
+    """The number of partly received messages that were dropped because their next fragment was missing."""
     too_long: int = 0
     """Messages dropped because they exceeded the size limit."""
     too_many_senders: int = 0
@@ -73,7 +73,7 @@ class Reassembly:
 
     @property
     def transitional(self) -> bool:
-        """Whether incoming fragments go to the separate set of buffers that is used during service synchronization."""
+        """Whether the buffers for service synchronization messages are in use, instead of the regular buffers."""
         return self.current is self._transitional
 
     def switch(self, *, transitional: bool) -> None:
@@ -96,8 +96,9 @@ class Reassembly:
         return sum(one.size for part in (self._regular, self._transitional) for one in part.values())
 
     def take_middle(self, sender: NodeId, payload: bytes) -> bool:
-        """Store a packet if it holds just the expected middle fragment of a message, and return whether it was
-        stored.
+        """Try to append a packet to the partly received message of `sender`, and return whether that succeeded.
+
+        The packet must hold only the next fragment, and that fragment must not end the message.
         """
         # This is a fast path. Any other packet changes nothing here.
         waiting = self.current.get(sender)

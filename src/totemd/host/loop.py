@@ -15,7 +15,10 @@ import trio
 from totemd.host.portability import Wakeup
 
 FALLBACK_POLL_S: Final = 0.005
-"""The interval for polling trio for IO if the daemon's event loop cannot watch trio's epoll descriptor."""
+"""The longest that the daemon's loop runs before letting trio check for IO.
+
+It applies only if the loop cannot watch trio's epoll descriptor.
+"""
 
 
 class EventDriver(Protocol):
@@ -36,7 +39,7 @@ class Loop(trio.abc.Instrument):
     """
 
     def __init__(self, driver: EventDriver, epoll: select.epoll) -> None:
-        """Create the trio instrument that runs the event loop `driver`, which waits on `epoll`, while trio is idle."""
+        """`driver` is the event loop to run while trio is idle, and `epoll` is the object on which it waits."""
         self._driver = driver
         self._epoll = epoll
         self._wakeup: Wakeup
@@ -103,7 +106,9 @@ class Loop(trio.abc.Instrument):
 
 
 def watching_epoll(descriptor: int) -> int:
-    """Search /proc for the epoll instance that watches `descriptor`. Return the epoll's own descriptor, or -1."""
+    """Return the file descriptor of this process's epoll in which `descriptor` is registered; -1 if /proc shows
+    none.
+    """
     try:
         entries = list(Path("/proc/self/fdinfo").iterdir())
     except OSError:

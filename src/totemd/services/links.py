@@ -18,7 +18,7 @@ class PeerLink:
     number: int
     # With the transports udp and udpu, this is the remote node's address, not the local one.
     source: str
-    """The address that corosync-cfgtool shows as the link's source."""
+    """The source address shown by corosync-cfgtool. With knet it is this node's; `OneLink` gives the other node's."""
     destination: str
     connected: bool
     mtu_bytes: int

@@ -19,7 +19,9 @@ class QuarantiningRing(Protocol):
         """Return whether the node is temporarily excluded from the ring because of its bad links."""
 
     def readmit(self, nodeid: NodeId, now: float) -> None:
-        """End the waiting time of a quarantined node, so that it may try to rejoin now."""
+        """Let a node that is temporarily excluded for bad links try to rejoin now, instead of after its waiting
+        time.
+        """
 
 
 class Readmissions:
@@ -49,7 +51,7 @@ class Readmissions:
             )
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """Handle a delivered readmission request: let the temporarily excluded node that it names try to rejoin now."""
+        """Handle a multicast in which an operator lets a node that was excluded for bad links try to rejoin now."""
         if len(message) < SERVICE_HEADER_SIZE + _NODEID.size:
             raise BadPacket("readmission truncated", f"{len(message)} bytes")
         (nodeid,) = _NODEID.unpack_from(message, SERVICE_HEADER_SIZE)

@@ -35,7 +35,7 @@ from totemd.totem.core import RING_SEQ_MARGIN, State
 # Each simulation picks one. With a small value, the reserve runs out and new rings must wait for a disk write, which is
 # rare with the production value.
 MARGINS: Final = 0, 8, RING_SEQ_MARGIN
-"""A daemon reserves ring sequence numbers on disk in advance. A simulation picks how many from these values."""
+"""The choices for how many ring sequence numbers a simulated daemon reserves on disk ahead of use."""
 
 # Unlike faults, these actions also run during the final recovery.
 WORKLOAD: Final = frozenset(
@@ -72,28 +72,35 @@ class Cluster(Simulation):
         verbs = {action.verb for action in schedule.actions}
         self.files = ConfigFiles(schedule)
         self.lives: dict[NodeId, Incarnation] = {}
-        """The latest incarnation of each node's daemon, running or not."""
+        """The most recently started daemon of each node, even if it has exited. A "life" is one run of a daemon."""
         self.arbiter = Arbiter(self, self.lives) if configured_votes(schedule) else None
         self.network = Network(schedule.seed, schedule.nodes, schedule.path)
         self.impairments = Impairments(schedule.seed)
         self.links: Links | None = None
-        """The knet links; None if the transport is udp."""
+        """The simulation of the knet links between all nodes; None if the cluster does not use knet."""
         if schedule.links:
             strict = verbs <= WORKLOAD | {*LINK_VERBS, "start", "crash"}
             self.links = Links(self, self.lives, self.network, partial(self.arrivals, unicast=True), strict=strict)
         self.health = HealthLog(self, self.lives, self.networks, self.impairments, self.links)
         self.witness = FileChecker(self) if verbs & {"work", "hold"} else None
-        """The checker of the replicated file system's guarantees; None if this simulation uses no files or locks."""
+        """Checks that the replicated file system keeps its guarantees. None if the simulation uses no files or
+        locks.
+        """
         self.guests = 0
         """The number of short-lived clients that have been started so far, used to give each its own pid."""
         self.ring_seq_margin = Random(f"{schedule.seed} margin").choice(MARGINS)
         self.seals = Seals(self, self.lives, self.files) if self.configuration(1).seal else None
-        """The simulated ring's keys, attacker and encryption checks; None if the ring is unencrypted or uses knet."""
+        """Manages the simulation's encryption keys, plays an attacker, and checks the encrypted ("sealed") traffic.
+
+        None if the ring is unencrypted or uses knet.
+        """
         self._addresses = {nodeid: address(nodeid) for nodeid in self.hosts}
         self._life_count = 0
         self._has_kills = "kill" in verbs
         self._lost_leaves: set[tuple[NodeId, NodeId]] = set()
-        """The (sender, receiver) pairs for which the simulator drops the first leave message of the stopping sender."""
+        """Pending faults, as (sender, receiver). When the sender shuts down, one leave message to the receiver is
+        lost.
+        """
         if self.links is not None:
             self.links.changed()
 
@@ -113,13 +120,13 @@ class Cluster(Simulation):
 
     @property
     def apart(self) -> frozenset[NodeId]:
-        """The nodes that are not required to join the final ring, because the nodes' configured nodelists disagree."""
+        """The nodes that may still be outside the ring when the simulation ends, because the nodelists differ."""
         return self.files.apart
 
     # Daemons
 
     def new_process(self, life: Incarnation) -> Process:
-        """Create the test client that sends and records process group messages on the daemon `life`."""
+        """Create a simulated CPG client for the daemon `life`. It sends messages and records what it receives."""
         return Process(life)
 
     def start_daemon(self, host: Host) -> None:
@@ -152,7 +159,7 @@ class Cluster(Simulation):
         return running(self.lives)
 
     def knet_life(self, nodeid: NodeId) -> KnetIncarnation | None:
-        """Return the running daemon of a node; None if it is down or the transport is not knet."""
+        """Return the simulated daemon of node `nodeid` if it is running and uses knet, otherwise None."""
         life = self.lives.get(nodeid)
         return life if isinstance(life, KnetIncarnation) and life.alive else None
 
@@ -187,8 +194,7 @@ class Cluster(Simulation):
         return () if delay_s is None else tuple(arrival + delay_s for arrival in arrivals)
 
     def drops_leave(self, host: Host, target: NodeId) -> bool:
-        """Return whether to drop this packet because the schedule wants `target` to miss the
-        sender's first leave message."""
+        """Return whether to drop the leave message that `host` is sending to `target`. Each such fault fires once."""
         if self._lost_leaves and (host.nodeid, target) in self._lost_leaves and self.lives[host.nodeid].node.ended:
             self._lost_leaves.remove((host.nodeid, target))
             return True
@@ -230,7 +236,9 @@ class Cluster(Simulation):
     # Queries
 
     def whole(self) -> bool:
-        """Return whether all running nodes are in one synchronized ring."""
+        """Return whether the running nodes, except those in `apart`, form one ring and have synchronized their
+        services.
+        """
         apart = self.apart
         living = [life for life in self.living if life.nodeid not in apart]
         members = tuple(life.nodeid for life in living)
@@ -245,10 +253,10 @@ class Cluster(Simulation):
         )
 
     def settled(self) -> bool:
-        """Return whether all running nodes are in one synchronized ring and idle.
+        """Return whether the running nodes form one ring, have synchronized their services, and have no work left.
 
-        All processes must have completed their joins and leaves and received their own messages, and no override of the
-        expected votes may be in effect.
+        Every CPG client must have completed its joins and leaves and received its own messages. No override of
+        expected_votes may be in effect. Nodes in `apart` are ignored.
         """
         apart = self.apart
         living = [life for life in self.living if life.nodeid not in apart]

@@ -8,7 +8,11 @@ from totemd.record import record
 
 @record
 class Put:
-    """Create or replace a file. With `if_version`, the file must have that version; 0 means that it must not exist."""
+    """Create or replace a file.
+
+    If `if_version` is set, the step fails unless it equals the file's current version number. Use 0 to require that the
+    file does not exist.
+    """
 
     target: str | int
     data: bytes
@@ -36,7 +40,7 @@ class MakeLink:
 
 @record
 class Remove:
-    """Remove a file, link or directory. If `whole` is true, a directory is removed with its contents."""
+    """Remove a file, symbolic link or directory. With `whole`, a directory is removed recursively."""
 
     target: str | int
     whole: bool = False
@@ -63,7 +67,7 @@ class SetRights:
     mtime_ns: int | None = None
     # Older releases of totemd-files forbid such changes, and cannot decode this field.
     in_private: bool = False
-    """Whether this operation may change permissions inside /private, the root-only directory."""
+    """Whether the step is also allowed on entries under /private, the root-only part of the shared files."""
 
 
 Step: TypeAlias = Put | MakeDirectory | MakeLink | Remove | Rename | SetRights

@@ -1,9 +1,10 @@
-"""The inode table of the FUSE mount. Each inode stands for one file, directory or link, regardless of renames.
+"""The inode table of the FUSE mount. An inode stands for a file, directory or symbolic link, even across renames.
 
-A file gets a new inode, with the same `st_ino`, when another node resizes it or rewrites it while it is being read
-here. Processes that have the file open keep the old, *retired* inode.
+One file can have several inodes, all with the same `st_ino`. It gets a new one when another node resizes it, or when
+another node rewrites it while a local process is reading it. Processes that have the file open keep the old inode,
+which is called *retired*.
 
-The reason is that the kernel has one size and one page cache per inode. If the size shrank, the kernel would zero
+This is needed because the kernel has one size and one page cache per inode. If the size shrank, the kernel would zero
 cached pages that a reader is still using through mmap(2) or sendfile(2).
 """
 
@@ -26,14 +27,14 @@ class Inode:
         self.number = number
         self.ident = entry.ident
         self.entry = entry
-        """The file's last known metadata. It stays available if the file is removed while it is open."""
+        """The file's last known metadata. It is kept for open handles after the file has been deleted."""
         # With buffered writes, the buffer's size is reported instead.
         self.size = entry.size
-        """The file size to report to the kernel while the file has no buffered writes."""
+        """The file size reported to the kernel, not counting writes that this mount is still buffering."""
         self.is_resized = False
         """Whether another node has changed the file's size, so that the kernel's cached size may be out of date."""
         self.frozen_until = 0.0
-        """The time until which the size reported to the kernel stays fixed, even if another node changes the file."""
+        """Until this monotonic time, `size` does not follow changes that other nodes make to the file."""
         self.newest = entry.version
         """The highest version number of this file, directory or link that the FUSE mount has seen."""
         self.has_changed = False
@@ -42,9 +43,12 @@ class Inode:
         """The FUSE lookup count: the number of references to this inode that the kernel holds."""
         self.looked_at = 0.0
         self.pinned: Snapshot | None = None
-        """The snapshot of the file that open handles are reading, or None. stat(2) reports its size and mtime."""
+        """A snapshot of the file that open handles are still reading, or None.
+
+        While it is set, stat(2) reports the snapshot's size and mtime instead of the latest ones.
+        """
         self.pins = 0
-        """The number of open handles that need stat(2) to keep describing the file version that they are reading."""
+        """The number of open handles that rely on the snapshot in `pinned`. At zero, `pinned` is cleared."""
 
     def update(self, entry: Stat) -> None:
         """Update the inode with the file's current metadata from the totemd-files server."""
@@ -67,7 +71,7 @@ class Inodes:
         return len(self._by_number)
 
     def get(self, number: int) -> Inode:
-        """Return the inode with this number. Raise OSError if the kernel has forgotten it."""
+        """Return the inode with this FUSE inode number. Raise OSError (ESTALE) if it is not in the table."""
         found = self._by_number.get(number)
         if found is None:
             raise OSError(errno.ESTALE, f"unknown inode {number}")
@@ -97,7 +101,10 @@ class Inodes:
             del self._by_ident[inode.ident]
 
     def resize(self, inode: Inode, size: int) -> None:
-        """Update an inode's size after another node has changed it. Later lookups of the file then get a new inode."""
+        """Record the size that another node has given the file.
+
+        If the size differs, only handles that are already open keep `inode`. The next lookup creates a new one.
+        """
         if size != inode.size:
             inode.size, inode.is_resized = size, True
             self.retire(inode)

@@ -148,9 +148,10 @@ def about_local_files(directory: Path) -> str:
 
 
 def _live_source(directory: Path) -> str | None:
-    """Unmount any dead totemd FUSE mounts at `directory`, and return the remaining mount's device name, or None.
+    """Return the device name of the mount at `directory`, or None if nothing is mounted.
 
-    Raise OperatorError if the remaining mount does not belong to totemd.
+    Stale mounts of the shared files, whose FUSE server is gone, are unmounted first. Raise OperatorError if the mount
+    is not totemd's, or if the caller is not root.
     """
     # totemd mounts either the shared files or the tmpfs that write-protects the directory.
     if os.geteuid() != 0:

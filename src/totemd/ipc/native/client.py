@@ -31,10 +31,10 @@ class Subscription(Protocol):
 
 
 class ShutdownCaller:
-    """The object that identifies a client to the cfg service when that client requests a shutdown."""
+    """Stands in for a client when it asks the cfg service to shut down the daemon. Only its identity matters."""
 
     def push(self, event: object) -> None:
-        """Ignore an event from the cfg service."""
+        """Discard the event. This object only identifies who requested a shutdown."""
         # The service's events ask for consent to a shutdown. A client that only requests a shutdown is never asked.
 
 
@@ -44,7 +44,7 @@ class Client:
     def __init__(
         self, credentials: Credentials, backlog: Backlog, with_output: dict["Client", None], reads_only: bool
     ) -> None:
-        """Create the state of a new client. `with_output` is the daemon's set of clients that have output to write."""
+        """`with_output` is shared by all clients. A client adds itself to it when it has output to be written."""
         self.credentials = credentials
         self.reads_only = reads_only
         self._with_output = with_output
@@ -153,7 +153,9 @@ class Client:
             )
 
     def end_group(self, ident: int, group: bytes, endpoint: Listener) -> None:
-        """Remove the client's subscription to a process group that it has left, freeing the subscription id `ident`."""
+        """Forget that the client is in `group`, after it has left. The id of its join request, `ident`, becomes
+        reusable.
+        """
         self.subscriptions.pop(ident, None)
         if self.groups.get(group) is endpoint:
             del self.groups[group]

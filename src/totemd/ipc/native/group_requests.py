@@ -50,9 +50,9 @@ def _multicast(services: Services, client: Client, ident: int, given: Arguments)
 
 
 def multicast_fast_path(services: Services, client: Client, frame: Frame) -> bool:
-    """Try to handle a cpg_multicast request without the slower general validation. Return whether it was handled.
+    """Handle a typical cpg_multicast request directly, bypassing the slower generic argument checks.
 
-    After False, nothing has been done, and the caller must validate and handle the request normally.
+    Return True if it was handled. Otherwise nothing has changed, and the caller must dispatch it like any request.
     """
     given = frame.get("with")
     if type(given) is not dict or len(frame) != 3:
@@ -108,7 +108,10 @@ def multicast_batch(services: Services, client: Client, frames: Sequence[Frame])
 
 
 def _can_batch(frame: Frame, given: Frame) -> bool:
-    """Return whether a request is a valid multicast that uses agreed order and asks for no reply ("quiet")."""
+    """Return whether the request `frame`, with the arguments `given`, can be queued as part of a batch.
+
+    It must be a valid cpg_multicast in agreed order that wants no reply on success.
+    """
     ident, data = frame.get("id"), given.get("data")
     return (
         len(frame) == 3

@@ -11,13 +11,14 @@ if TYPE_CHECKING:
 
 
 class ClusterKeys:
-    """The interface for reading and rotating the cluster's encryption keys. This base class has no keys and does
-    nothing, for rings that do not use totemd's own encryption.
+    """The interface for reading and rotating the cluster's encryption keys.
+
+    This base class has no keys and does nothing. It serves rings that are unencrypted or leave encryption to knet.
     """
 
     def secrets(self) -> list[bytes]:
-        """Return the raw bytes of every encryption key that this node accepts, starting with the key that it sends
-        with.
+        """Return the raw bytes of all keys that this node can decrypt with. The key that it encrypts with comes
+        first.
         """
         return []
 
@@ -26,7 +27,10 @@ class ClusterKeys:
         return b""
 
     def file_after_change(self, received: bytes) -> bytes:
-        """Return the new content of this node's key file, given the keys `received` in a key rotation."""
+        """Return what to write to this node's key file during a key rotation.
+
+        With totemd's own encryption, that is the keys that the node now holds. Otherwise it is `received`, unchanged.
+        """
         return received
 
     def accepts_several(self) -> bool:
@@ -43,7 +47,7 @@ class ClusterKeys:
     def switch_to(self, key: "Key") -> bool:
         """Encrypt outgoing packets with `key` from now on.
 
-        Return True if old keys are still accepted on incoming packets. Calling `retire_old` ends that.
+        Return True if incoming packets may still use old keys. They are accepted until `retire_old` is called.
         """
         return False
 

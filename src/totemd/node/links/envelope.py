@@ -58,7 +58,7 @@ class Envelope:
         """Whether the transport itself splits packets that exceed the MTU."""
         self.keys = ClusterKeys()
         self.refusals: dict[NodeId, Verdict] = {}
-        """The latest rejection (reason and remedy) received from each node that does not admit this node."""
+        """Why other nodes refuse to admit this one: the latest reason and suggested fix, by the refusing node's id."""
 
     # Setup
 
@@ -67,19 +67,21 @@ class Envelope:
         return replace(totem, netmtu_bytes=totem.netmtu_bytes - self.overhead_bytes)
 
     def network(self, single_link: Network) -> Network:
-        """Return the provider of the link status that corosync-cfgtool shows.
+        """Return the object from which the cfg service reads link status for corosync-cfgtool.
 
-        A transport without link status of its own returns the fallback provider `single_link`.
+        That is `single_link` unless the transport tracks link status itself.
         """
         return single_link
 
     def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
-        """Give the transport references to the ring, the multicast layer and the cfg service."""
+        """Connect the transport to the layers above it: the ring, `groups` (corosync's totempg) and the cfg service."""
         # The transport needs them to change encryption keys. They are created after it, so the constructor cannot take
         # them.
 
     def publish_defaults(self, cmap: Cmap, token_ms: int) -> None:
-        """Publish default knet settings in the cmap, as corosync does even on other transports."""
+        """Write the default values of the knet options to the cmap. corosync does this whichever transport is in
+        use.
+        """
         publish_knet_defaults(cmap, token_ms)
 
     def add_statistics(self, statistics: Statistics) -> None:
@@ -120,28 +122,29 @@ class Envelope:
         """Update the transport's peers from the nodelist in `configuration`."""
 
     def set_configuration_digest(self, digest: bytes) -> None:
-        """Set the hash of the replicated configuration, which nodes compare in the encryption handshake to detect
-        conflicts.
+        """Give the transport the hash of the cluster-wide corosync.conf.
+
+        Nodes exchange this hash in the encryption handshake, to detect that their copies conflict.
         """
 
     def version_changed(self) -> None:
         """Tell the transport that a new version of the cluster's replicated configuration is active."""
 
     def key_found(self, settings: KnetSettings, now: float) -> list[Datagram]:
-        """Apply a knet key that was reread from disk. Transports other than knet do nothing.
+        """Apply the knet encryption settings that were reread from disk because datagrams failed to decrypt.
 
-        Return the buffered datagrams that could not be decrypted without this key.
+        Return those of the failed datagrams that can now be decrypted. Transports other than knet do nothing.
         """
         return []
 
     # Status
 
     def monitored_links(self) -> MonitoredLinks | None:
-        """Return the status of this node's links; None if the transport does not ping its links."""
+        """Return an object for querying which links are up; None if the transport does not monitor its links."""
         return None
 
     def reaches(self, nodeid: NodeId, link_numbers: Collection[int]) -> bool:
-        """Return whether a member is reachable over at least one of the links in `link_numbers`."""
+        """Return whether ring member `nodeid` is reachable over any of the links in `link_numbers`."""
         # An unencrypted ring uses only its first link and does not monitor it, so every member counts as reachable.
         return True
 
@@ -153,9 +156,7 @@ class Envelope:
 
 
 class OneLink(Protocol):
-    """The interface through which the socket code encrypts and decrypts packets on udp and udpu, where each packet
-    is one datagram.
-    """
+    """Converts between ring packets and datagrams, one to one, encrypting them if configured. Used for udp and udpu."""
 
     def open(self, data: bytes, source: str, now: float, /) -> Datagram | None:
         """Decrypt a datagram if the ring is encrypted, and return the ring packet and its sender. Return None if it

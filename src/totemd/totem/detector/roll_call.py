@@ -1,7 +1,7 @@
-"""Periodic reachability reports, which find broken links in a working ring (protocol/, "Partial connectivity").
+"""Finds pairs of members that cannot reach each other in a working ring (protocol/, "Partial connectivity").
 
-Members take turns to multicast the list of members that they hear. A ring can work despite a broken link that the token
-does not use. The link still matters: after a membership change, the token may need it.
+The members take turns to multicast a report of whose packets they receive. The token only tests the paths between ring
+neighbors, so a fault on another path can go unnoticed. After a membership change, the token may need that path.
 """
 
 from math import inf
@@ -12,11 +12,11 @@ from totemd.totem.detector.blame import Cut
 
 # Because members take turns, the total packet rate does not grow with the ring.
 INTERVAL_PER_MEMBER_S: Final = 10.0
-"""Seconds between one member's turn and the next member's to multicast the list of nodes that it can hear."""
+"""The time between two reachability reports in the ring. Members take turns, so each of N reports every N intervals."""
 
 # Three reports plus a margin: random packet loss is unlikely to hit that many in a row.
 UNHEARD_AFTER: Final = 3.5
-"""How long a member may go unheard before it counts as unreachable, in intervals between its periodic multicasts."""
+"""A member counts as unreachable after being silent for this many times the interval between its own reports."""
 
 
 class RollCall:
