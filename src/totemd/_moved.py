@@ -775,9 +775,9 @@ RENAMED = {
     "wire.nodelists": {"REMEMBERED": "DECODE_CACHE_SIZE"},
     "wire.packets": {"Whisper": "UnorderedUnicast", "encode_whisper": "encode_unordered_unicast"},
 }
-"""For each module, a map from the old names of renamed objects to their current names.
+"""The renamed objects, as {module: {old name: current name}}.
 
-A key of the form "Class.old_name" stands for a renamed member; the class is given by its current name.
+The old name of a class member is written as "CurrentClassName.old_name".
 """
 
 _PREFIX = "totemd."

@@ -5,12 +5,17 @@ from totemd.managed.editing.nodelist import JOINING_VOTES, LEAVING
 
 
 def joining_votes(configuration: Configuration, node: NodeEntry) -> int | None:
-    """Return the votes that a joining node will get after it first enters the ring; None if it is not joining."""
+    """Return the quorum votes that a newly added node will get once it has entered the ring. Return None if the
+    nodelist does not mark the node as joining.
+    """
     entry = configuration.entries.get(f"nodelist.node.{node.position}.{JOINING_VOTES}")
     return entry.value if entry is not None and isinstance(entry.value, int) else None
 
 
 def is_leaving(configuration: Configuration, node: NodeEntry) -> bool:
-    """Return whether a node is marked as leaving: it has no votes, and is removed once it has left the ring."""
+    """Return whether the nodelist marks a node for removal from the cluster.
+
+    Such a node has no quorum votes. Its entry is deleted once it has left the ring.
+    """
     entry = configuration.entries.get(f"nodelist.node.{node.position}.{LEAVING}")
     return entry is not None and entry.value == "yes"

@@ -79,9 +79,9 @@ class Response:
 
 @record
 class Ruling:
-    """The handshake message that tells a peer daemon whether it was admitted or rejected.
+    """The result of a handshake: the sender admits or rejects the recipient.
 
-    `session` is the peer daemon's session id. `nonce` is the nonce of the handshake that led to this decision.
+    `session` is the recipient's session id. `nonce` identifies the handshake.
     """
 
     session: bytes
@@ -91,8 +91,8 @@ class Ruling:
 
 @record
 class Body:
-    """A control message with opaque data, through which a node with an outdated configuration fetches the current
-    one.
+    """A wrapper for a message of the protocol by which an outdated node fetches the cluster configuration. This
+    module does not parse `data`.
     """
 
     data: bytes

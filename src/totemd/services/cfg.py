@@ -107,8 +107,8 @@ class Cfg:
     ) -> None:
         """Create the cfg service.
 
-        `network` supplies the link status; without it, no links are reported. `tells(nodeid)` returns whether that
-        member can report the result of a configuration reload.
+        Link status comes from `network`; without it, no links are reported. `tells(nodeid)` must return whether that
+        member is able to tell other nodes if its configuration reload succeeded.
         """
         self._host = host
         self._cmap = cmap
@@ -119,9 +119,11 @@ class Cfg:
         self._cookies = count(1)
         self.rounds = ReloadResults(host, tells)
         self.on_crypto_reconfig: Callable[[NodeId, wire.CryptoReconfig], None] = _ignore_crypto_reconfig
-        """Callback for each delivered CRYPTO_RECONFIG message, by which members coordinate a change of the key."""
+        """Called with the sender and the message when a member announces a step in replacing the encryption key."""
         self._reload_callers: dict[int, ReloadDone] = {}
-        """Callbacks for this node's reload requests that the ring has not delivered yet, by request id (cookie)."""
+        """The result callback of each reload request that this node has multicast but not yet received back, by the
+        request's cookie.
+        """
         self._reloading: list[ReloadDone] | None = None
         """The callbacks that wait for the configuration reload in progress; None if no reload is running."""
         # When the running reload ends, one more reload serves all of these requests.

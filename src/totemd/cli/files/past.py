@@ -50,7 +50,7 @@ class Past:
     read: Callable[[], bytes] = bytes
     # A restore does not need to rewrite such a file.
     content_in: int = 0
-    """The id of a current file whose content is known to equal this old version's, or 0 if there is none."""
+    """The id of an existing file that still has this content; 0 if none is known."""
 
 
 class PastTree:
@@ -62,15 +62,15 @@ class PastTree:
         self.then: Final[dict[str, Past]] = {}
         # A directory is included if it may have held files that the log does not show.
         self.uncertain: Final[dict[str, HistoryGap]] = {}
-        """The paths whose past state is not known for sure, each mapped to the period missing from the undo log."""
+        """The paths that may have changed during a gap in the undo log, each with that gap."""
         self._files = files
         self._path = path
         self._time_ns = time_ns
         self._recorded: list[PastEntry] = []
-        """The files and links whose past content must be read from the undo log, in reverse order of their paths."""
+        """The undo log records that hold the old contents of files and symlinks, in reverse path order."""
         # The index shows which contents will be read next, so that they can be prefetched.
         self._record_index: dict[int, int] = {}
-        """A map from an undo log record's number to its index in the list of old file contents to fetch."""
+        """The position of each undo log record in `_recorded`, by record number."""
         self._contents: dict[int, bytes | None] = {}
         # Take the snapshot first, so that the log covers every change up to the snapshot.
         self._current = _snapshot(files)
@@ -161,7 +161,7 @@ class PastTree:
         return data
 
     def _add_older_versions(self) -> None:
-        """Add old file versions to the tree being restored, for periods when totemd did not yet keep an undo log."""
+        """Fill in the reconstructed tree from file copies saved by older totemd releases, which had no undo log."""
         # Earlier releases saved a file on replacement or removal, but did not record the time of
         # creation. Such a file may not have existed yet at the requested time, so its path is marked as uncertain.
         gaps = [gap for gap in self._gaps if gap.reason == UNRECORDED]
@@ -218,10 +218,11 @@ def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
 
 
 def _read_log(files: Files, time_ns: int) -> tuple[int, Sequence[HistoryGap], dict[int, PastEntry]]:
-    """Read this node's undo log of the shared files back to the time `time_ns`.
+    """Read from this node's undo log what has changed since `time_ns`. Return a tuple of:
 
-    Return three values: the version number that the shared files had at that time, the periods missing from the log,
-    and the earlier state of each file changed since then, by file id.
+    - the value of the file system's change counter at that time
+    - the periods that the log does not cover
+    - the state at that time of each file that has changed since, by file id
     """
     try:
         part = first = files.call(requests.history(time_ns))

@@ -38,7 +38,9 @@ class FileError(CallerError):
 
 
 class OutcomeUnknown(FileError):
-    """It is not known yet whether a file change took effect. `change` is the id with which to query that later."""
+    """A file operation may or may not have taken effect. Pass the id `change` to `totemctl files outcome` to find
+    out.
+    """
 
     def __init__(self, text: str, change: str) -> None:
         super().__init__("open", f"{text} (totemctl files outcome {change})")

@@ -103,7 +103,7 @@ class Locks:
 
     @staticmethod
     def named(items: Iterable[str]) -> list[str]:
-        """Return NAME for each key of the form "lock/NAME" in `items`."""
+        """Extract the lock names from storage keys: "lock/db" gives "db". Keys of other objects are skipped."""
         return [name.removeprefix(STORED) for name in items if name.startswith(STORED)]
 
     def load(self, locks: Mapping[str, Lock]) -> None:
@@ -167,9 +167,8 @@ class Locks:
         return lock if lock is not None and lock.holder == session else None
 
     def forget(self, lives: Collection[bytes]) -> None:
-        """Remove from all lock wait queues the clients whose totemd-files process is gone.
-
-        `lives` are the ids of the totemd-files processes that are still present.
+        """Remove waiting clients from the lock queues, unless they are connected to a totemd-files process whose id
+        is in `lives`.
         """
         for name in sorted(self._locks):
             self._forget(name, lambda waiter: waiter.life not in lives)
@@ -180,9 +179,9 @@ class Locks:
             self._set(name, _with_waiters(lock, tuple(one for one in lock.waiters if not is_gone(one[0]))))
 
     def expire(self, wanted: Expire, version: int) -> None:
-        """Take a lock whose lease has run out from its holder, and grant it to the next waiter, if any.
+        """Apply a request to expire a lock's lease: the next waiter gets the lock, or it becomes free.
 
-        Do nothing if the lock was renewed or got a new holder after the request `wanted` was sent.
+        The request is ignored if the lock has been renewed or has changed hands since the request was sent.
         """
         lock = self._locks.get(wanted.name)
         if lock is not None and (lock.token, lock.renewals) == (wanted.token, wanted.renewals):

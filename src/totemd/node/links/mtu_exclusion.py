@@ -19,7 +19,7 @@ from totemd.totem.ring import Ring
 # Must be above the 10 rotations that a retransmission may take, and below the 30 after which an idle ring holds its
 # token.
 ROTATIONS: Final = 25
-"""The upper limit for totem.fail_recv_const, in token rotations, while this node's interface MTU is too small."""
+"""How many token rotations a node with too small an MTU waits for missing messages. It caps totem.fail_recv_const."""
 
 # The delay doubles after each attempt, because attempts disturb the other nodes.
 RETRY_S: Final = 60.0
@@ -55,10 +55,9 @@ class MtuExclusion:
         self._end(Cause(CauseKind.MTU_CHANGED, (), (name, mtu_bytes)))
 
     def parameters(self, parameters: TotemParameters) -> TotemParameters:
-        """Return the totem parameters to use, given this node's interface MTU.
+        """Return `parameters`, with `fail_recv_const` capped if this node's MTU is too small for the ring's packets.
 
-        If the MTU is too small for the ring's packets, `fail_recv_const` is lowered so that this node leaves the ring
-        sooner when it misses messages.
+        The cap makes this node leave the ring sooner when it misses messages.
         """
         if not self._too_small:
             return parameters
@@ -66,9 +65,8 @@ class MtuExclusion:
         return replace(parameters, fail_recv_const_rotations=rotations)
 
     def ring_formed(self) -> None:
-        """Stop this node's ring traffic for a while if its small MTU has just made it drop out of the ring.
-
-        Call this for every new ring.
+        """Check each new ring for whether this node ended up alone because its MTU is too small. If so, stop sending
+        and receiving ring packets until it is time to retry.
         """
         # After a "failed to receive" error the node is alone in its new ring, and has sent no packet in it yet.
         core = self._ring.core

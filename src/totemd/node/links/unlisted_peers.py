@@ -13,7 +13,7 @@ from totemd.node.nodelist.report import RingWarning
 
 PERIOD_S: Final = 3600.0
 HEARD_S: Final = 60.0
-"""How long the status warning about packets from a foreign sender remains after its last packet."""
+"""How long `totemctl status` keeps warning about a source address after the last datagram from it was dropped."""
 # Drops for further pairs are only counted.
 KNOWN_MAX: Final = 256
 """Maximum number of (source address, reason) pairs for which dropped datagrams are logged per hour."""
@@ -29,7 +29,7 @@ _SHOWN: Final = {
     OTHER_KEY: "packets of another ring",
     OTHER_PROTECTION: "packets that cannot be decrypted",
 }
-"""The reasons for dropping a datagram that cause a warning in `totemctl status`, each with the warning's wording."""
+"""How `totemctl status` describes dropped datagrams, by drop reason. Other reasons cause no warning there."""
 
 
 class _Drops:
@@ -82,7 +82,9 @@ class UnlistedPeers:
         return found
 
     def _is_explained(self, source: str) -> bool:
-        """Return whether the address `source` belongs to a ring member or to a node that has rejected this node."""
+        """Return whether drops from `source` need no warning, because that node is a member or has rejected this
+        one.
+        """
         # Undecryptable packets from such a node need no warning. A rejection already states its reason.
         return any(self._context.in_ring(nodeid) or self._is_rejected_by(nodeid) for nodeid in self._listed([source]))
 

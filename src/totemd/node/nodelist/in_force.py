@@ -55,7 +55,7 @@ timeout.
 """
 
 NOTIFY_INTERVAL_S: Final = 1.0
-"""Minimum interval between packets that send this ring's nodelist to an excluded node."""
+"""Minimum interval between replies that show an unlisted node that it is not on the ring's nodelist."""
 
 # Used to check whether a nodelist still fits into the packet.
 JOIN_OVERHEAD_BYTES: Final = 160
@@ -132,7 +132,7 @@ class Nodelists:
         self._managed = context.configuration.cluster_id is not None
         self._own = announced_nodelist(context.configuration)
         self.in_force = context.configuration
-        """This node's configuration, with its nodelist replaced by the nodes that are currently allowed in the ring."""
+        """The configuration in effect. It equals corosync.conf, except that the nodelist may come from other nodes."""
         self._announced: dict[NodeId, tuple[Nodelist, float]] = {}
         """The latest nodelist that each node sent with a join or merge detect message, and its time of arrival."""
         # Kept to skip decoding when the same list arrives again.
@@ -141,7 +141,7 @@ class Nodelists:
         self._differing: set[NodeId] = set()
         """The nodes that have announced a nodelist or transport different from this node's."""
         self._member_lists: dict[NodeId, Nodelist] = {}
-        """The nodelists that the members have multicast since the last membership change, by node id."""
+        """Each member's own nodelist, if the member has multicast it in the current ring."""
         # Not updated from the joins of quorate nodes, which carry their ring's agreed list instead of their file's.
         self._files: dict[NodeId, Nodelist] = {}
         """The nodelist in each node's corosync.conf, if known."""
@@ -150,11 +150,13 @@ class Nodelists:
         messages without a nodelist.
         """
         self._ring_nodes: tuple[StatedNode, ...] = ()
-        """The nodelist that the current ring has agreed on. It includes listed nodes that are not members now."""
+        """The nodelist that the ring's members have agreed to use, even if their corosync.conf files differ. It also
+        lists absent nodes.
+        """
         self._members: tuple[NodeId, ...] = ()
         # Cleared once this node shares a ring with any of those nodes.
         self._excluded_by: tuple[NodeId, ...] = ()
-        """If the quorate partition's nodelist omits this node, the node ids on that list. Otherwise empty."""
+        """The node ids on a quorate partition's nodelist that omits this node. Empty if no such list is known."""
         self._must_confirm = False
         self._confirmed: dict[NodeId, bytes] = {}
         """The hash of each node's nodelist and quorum options, as last received from that node."""
@@ -294,9 +296,8 @@ class Nodelists:
         self._update_agreement()
 
     def unlisted_votes(self, members: tuple[NodeId, ...]) -> int:
-        """Return the total votes of the nodes that are known to exist but are missing from the local corosync.conf."""
-        # Such nodes are in the ring, or in another member's file. Their votes matter because they could help another
-        # partition reach a majority.
+        """Sum the quorum votes of nodes that the local corosync.conf omits, but that are members or listed by one."""
+        # Their votes matter because they could help another partition reach a majority.
         own = {node.nodeid for node in self._configuration.nodes}
         if self._managed or not own:
             return 0
@@ -321,8 +322,10 @@ class Nodelists:
         return not (self._unsent or self._unsent_ring_list)
 
     def refused(self, nodeid: NodeId) -> None:
-        """Send the ring's nodelist to a node that is not on it, so that the node stops trying to join."""
-        # Called when a packet from that node has been dropped.
+        """Reply to a node whose packet was dropped because it is not on the ring's nodelist.
+
+        The reply contains that list, so that the node stops trying to join.
+        """
         now = self._context.now
         stated = self._announced.get(nodeid)
         if stated is not None and stated[0].transport != self._own.transport:
@@ -378,7 +381,7 @@ class Nodelists:
 
     @property
     def waits_for(self) -> tuple[NodeId, ...]:
-        """The nodes that have yet to confirm that they have the same nodelist and quorum options as this node."""
+        """The nodes from which this node still needs confirmation that they share its nodelist and quorum options."""
         return tuple(node.nodeid for node in self._configuration.nodes if self._must_confirm and not self._agrees(node))
 
     def other_transports(self) -> dict[NodeId, str]:
@@ -392,8 +395,8 @@ class Nodelists:
     # --- internals
 
     def _differ(self) -> bool:
-        """Return whether the ring or any other node uses a nodelist or transport different from this node's
-        corosync.conf.
+        """Return whether the local corosync.conf conflicts with the nodelist in effect, or with the nodelist or
+        transport that another node has announced.
         """
         return self.in_force is not self._configuration or bool(self._differing)
 
@@ -447,7 +450,9 @@ class Nodelists:
             self._answer()
 
     def _adopt_ring_list(self, nodelist: Nodelist) -> None:
-        """Adopt the nodelist that a member proposes for the whole ring. Only the first proposal in a ring counts."""
+        """Accept a member's proposal for the nodelist that all members use, unless this ring has already adopted
+        one.
+        """
         # Proposals arrive in total order, so all members adopt the same one.
         if not self._ring_list_adopted:
             self._ring_list_adopted = True
@@ -460,7 +465,9 @@ class Nodelists:
         return bool(self._ring_nodes) and self._has_quorum()
 
     def _follow_members(self) -> None:
-        """Add or remove nodes in the nodelist that the ring uses, once the members' corosync.conf files agree on it."""
+        """Update the ring's nodelist with the additions and removals on which the members' corosync.conf files
+        agree.
+        """
         # A node is added once all members list it. It is dropped once no other member lists it.
         ring = {node.nodeid: node for node in self._ring_nodes}
         lists = {member: self._member_lists.get(member) for member in self._members}
@@ -482,10 +489,10 @@ class Nodelists:
             self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
     def _can_spare(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
-        """Return whether a node that was deleted from corosync.conf may be dropped from the ring's nodelist now.
+        """Return whether the ring can do without a node that was deleted from corosync.conf.
 
-        An absent node always may. A member may only if the other members all run totemd and hold a majority of the
-        remaining votes.
+        That is always true if the node is not a member. Otherwise the other members must all run totemd, and must hold
+        a majority of the votes that remain after the removal.
         """
         left = {other: node.votes for other, node in ring.items() if other != nodeid}
         if nodeid not in self._members:
@@ -509,9 +516,8 @@ class Nodelists:
             self._ring.show()
 
     def drop_removed_soon(self) -> None:
-        """Schedule a new ring without the members that were removed from the nodelist. A short delay lets all
-        members learn of the removal first.
-        """
+        """Form a new ring after REMOVAL_DELAY_S, without the members that are no longer in the nodelist."""
+        # The delay lets all members learn of the removal first.
         self._context.timers.set(_TAKEN_OUT, self._context.now + REMOVAL_DELAY_S, self._drop_removed)
 
     def _drop_removed(self) -> None:
@@ -568,10 +574,10 @@ class Nodelists:
             self.apply(configuration, before, at_once=at_once)
 
     def apply(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
-        """Put the nodelist of `configuration` into effect in the packet filter, the transport and the ring.
+        """Switch the packet filter, the transport and the ring from the nodelist of `before` to that of
+        `configuration`.
 
-        `before` is the previous configuration. With `at_once`, packets from removed members are dropped immediately.
-        Otherwise they are accepted until the next ring forms.
+        Packets from removed members are accepted until the next ring forms, unless `at_once` is set.
         """
         listed = {node.nodeid for node in configuration.nodes}
         removed = {node.nodeid for node in before.nodes} - listed
@@ -607,9 +613,10 @@ class Nodelists:
         return Nodelist(own.transport, own.version, own.digest, self._ring_nodes, True, ring)
 
     def _refresh_statement(self) -> None:
-        """Update the nodelist that this node appends to its Totem join messages.
+        """Choose the nodelist that this node announces in its Totem join messages.
 
-        That is the ring's agreed list while this node is quorate and on it, and otherwise the list in corosync.conf.
+        A quorate node announces the list that its ring has agreed on, provided that the list includes the node. Any
+        other node announces the list in its corosync.conf.
         """
         self._statement = self._own
         if self._quorate() and self._context.nodeid in _ids(self._ring_nodes):
@@ -660,9 +667,10 @@ class Nodelists:
 
 
 def _stated_nodes(nodes: Iterable[NodeEntry]) -> tuple[StatedNode, ...]:
-    """Convert nodelist entries to the (id, votes, address) records that are sent to peers. Addresses are normalized,
-    so that the records can be compared with received ones.
+    """Convert nodelist entries to the form in which they are sent to other nodes: id, votes and address, sorted by
+    id.
     """
+    # Addresses are normalized, so that the result can be compared with received lists.
     return tuple(
         stated_node(node.nodeid, node.quorum_votes, str(ip_address(node.address.partition("%")[0])))
         for node in sorted(nodes, key=lambda node: node.nodeid)

@@ -43,7 +43,7 @@ class Attempts:
         self._tolerates_disk_failure = False
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """Abandon the running two-phase commit of a configuration change, because a new ring has formed."""
+        """Switch to a newly formed ring, and abandon any two-phase commit that was running in the old one."""
         # The change is not lost: synchronization recovers any change that the previous ring left undecided.
         self._ring, self._members = ring, members
         self._number = 0
@@ -51,17 +51,17 @@ class Attempts:
         self.current = None
 
     def synchronized(self, *, spares: bool) -> None:
-        """Set whether this ring may commit a configuration change that one member cannot write to disk.
+        """Record, after synchronization, whether a member with a failing disk may be left out of a two-phase commit.
 
-        `spares` is True if all members support that.
+        Pass `spares=True` if all members support that.
         """
         self._tolerates_disk_failure = spares
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
-        """Start the two-phase commit of a proposed configuration change.
+        """Start the two-phase commit of a change to the cluster configuration.
 
-        A non-empty `objection` is a reason for this node to vote against the change. Set `firm` if an earlier ring may
-        already have committed the change. Such a change cannot be rejected, so `objection` is ignored.
+        This node refuses the change if `objection` gives a reason, unless `firm` is set. `firm` means that an earlier
+        ring may already have committed the change, so it can no longer be refused.
         """
         self._number += 1
         self.current = Attempt(self._number, change, firm, self._host.now + PREPARE_TIMEOUT_S, self._members)
@@ -102,7 +102,9 @@ class Attempts:
             self.current.reasons[sender] = clipped(message.reason) or "no reason given"
 
     def withdrawn(self, sender: NodeId, message: Withdraw) -> None:
-        """Handle the coordinator's abort of a configuration change: have all members record the change as rejected."""
+        """Handle a WITHDRAW message, by which the coordinator aborts the proposed change. The members then store the
+        change as rejected.
+        """
         # The rejection goes through a two-phase commit of its own.
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
@@ -118,7 +120,7 @@ class Attempts:
         self._accept(self.current)
 
     def unable(self, sender: NodeId, message: Unable) -> None:
-        """Handle a member's report that it cannot write the proposed configuration change to disk."""
+        """Handle an UNABLE message: the sender failed to store the proposed configuration change on its disk."""
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender not in attempt.voters:
             return
@@ -173,10 +175,10 @@ class Attempts:
             self._prepare(self.current, self.current.change)
 
     def committed(self, sender: NodeId, message: Commit) -> Attempt | None:
-        """Handle the COMMIT message for a configuration change, and return the finished two-phase commit.
+        """End the running two-phase commit on the coordinator's COMMIT message, and return its `Attempt`.
 
-        Return None if the message is outdated or not from the coordinator. Raise BadPacket if some participant has not
-        sent PREPARED.
+        Return None if the message is for another attempt or from another node. Raise BadPacket if a participant has not
+        sent PREPARED yet.
         """
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
@@ -269,10 +271,10 @@ class Attempts:
             self._accept(attempt)
 
     def objection(self, meaning: Configuration, members: tuple[NodeId, ...]) -> str:
-        """Return why this node cannot switch to a proposed configuration, or "" if it can.
+        """Return why this node cannot accept the proposed configuration `meaning`, or "" if it can.
 
-        `meaning` is the proposed configuration in parsed form. `members` are the current ring members, which must keep
-        quorum after the switch. If `members` is empty, quorum votes are not checked.
+        One requirement is that the ring's `members` keep quorum under the new configuration. Pass an empty tuple to
+        skip the check of quorum votes.
         """
         objections = [*self._environment.objections(meaning)]
         votes = problem(self._environment.configuration(), meaning, members) if members else None

@@ -21,7 +21,7 @@ KNOWN_MAX: Final = 256
 _TIMER: Final = "repetitions"
 
 Note: TypeAlias = Callable[[int], None]
-"""Callback that writes a repeating event to the history. It gets the number of occurrences since the last write."""
+"""A callback that writes one history entry. Its argument is the number of occurrences that the entry stands for."""
 
 
 class _Repeated:
@@ -42,9 +42,9 @@ class EventRateLimiter:
         self._known: dict[object, _Repeated] = {}
 
     def record_occurrence(self, what: object, note: Note) -> None:
-        """Record an event in the history, subject to rate limiting.
+        """Call `note` to write a history entry, or defer it if the event repeats too often.
 
-        `what` is a key that identifies repeats of the same event. `note` is the callback that writes the history entry.
+        Calls with an equal `what` count as repeats of one event.
         """
         # Frequent repeats are combined into one delayed call of the latest `note`.
         now = self._host.now

@@ -40,7 +40,10 @@ from totemd.totem.api import MembershipKind
 
 @dataclass(slots=True, eq=False)
 class Piece:
-    """The messages that one client received in one ring, during one uninterrupted stay in the process group."""
+    """The part of a ring's lifetime that one client spent in the CPG group, with the messages that it received.
+
+    A client that leaves the group and joins again starts a new piece.
+    """
 
     from_start: bool
     """Whether the process was already in the group when its daemon installed the ring."""
@@ -50,15 +53,19 @@ class Piece:
     transitional: list[Delivered] = field(default_factory=list)
     process: Process | None = None
     ordinal: int = 0
-    """Which of the client's group joins in this ring began this period: 1 for the first, 0 if it had joined earlier."""
+    """How often the client had joined the CPG group in this ring, counting the join that began this piece. 0 if it
+    was already in the group when the ring formed.
+    """
     # The key is (joining process, n) for the n-th join of that process.
     joins: dict[tuple[Process, int], int] = field(default_factory=dict)
-    """For each group join that this client saw, the number of messages that the client had received before it."""
+    """The position of each CPG join in this piece, as the number of messages received before the join."""
     parted: set[Process] = field(default_factory=set)
     """The processes that left the group in this ring."""
 
     def heard_from(self, other: "Piece") -> int | None:
-        """Return how many messages this client had received when another client joined the group; None if unknown."""
+        """Return the index in this piece's messages at which the client of `other` joined the group; None if
+        unknown.
+        """
         # Joins are identified by counting them. If this client may have missed an earlier join of the other client, its
         # count cannot be trusted.
         if other.process is None or other.from_start or (not self.from_start and other.process in self.parted):
@@ -72,38 +79,41 @@ class Piece:
 
 @dataclass(slots=True, eq=False)
 class Span:
-    """The events that one daemon incarnation saw in one ring, from that ring's regular configuration to the next."""
+    """The time that one daemon process spent in one ring, with the events that it recorded until the next ring
+    formed.
+    """
 
     story: "IncarnationLog"
     index: int
     """The position of this ring in the sequence of rings that the daemon went through."""
     configured: Configured | None
-    """The event that installed this ring's regular configuration; None for the time before the first recorded one."""
+    """The event that reported this ring's membership. None if the recording does not show the ring's installation."""
     view: frozenset[Process] | None = None
-    """The process group's members that the daemon's client saw when the ring was installed.
+    """The CPG membership at the start of this ring, as the daemon's test client saw it.
 
-    None if they were not recorded, or if the client was not in the group.
+    None if it was not recorded, or if the client was not in the group.
     """
     seen_to_form: bool = False
-    """Whether the ring was recorded from its start, including the transitional configuration that preceded it."""
+    """Whether the recording shows this ring forming: first the transitional membership, then the regular one."""
     events: list[Event] = field(default_factory=list)
-    """The daemon's events after it installed this ring, up to and including the next regular configuration."""
+    """What the daemon recorded in this ring. If it went on to another ring, the last event is that ring's
+    installation.
+    """
     pieces: list[Piece] = field(default_factory=list)
     transition: Configured | None = None
     following: Configured | None = None
-    """The next regular configuration, which ended this ring for the daemon; None if none followed."""
+    """The event with which the daemon installed its next ring; None if this ring was its last."""
 
     @property
     def last_piece(self) -> Piece | None:
-        """The messages that the client received in this ring since it last joined the process group.
-
-        None if the client was not in the group when the ring ended.
+        """The client's stay in the CPG group that lasted to the end of this ring; None if it was not in the group
+        then.
         """
         return self.pieces[-1] if self.pieces and self.pieces[-1].to_end else None
 
     @property
     def ring(self) -> RingId | None:
-        """The id of the ring; None for the time before the daemon's first recorded configuration."""
+        """The ring id; None if this span precedes the first ring installation in the daemon's recording."""
         return None if self.configured is None else self.configured.ring
 
     def delivered(self) -> Iterator[Delivered]:
@@ -128,7 +138,7 @@ class IncarnationLog:
     process: Process | None = None
     hears: bool = False
     view: frozenset[Process] | None = None
-    """The group members that this daemon's client saw last; None if the client is not in the group."""
+    """The CPG membership last reported to this daemon's test client; None while the client is not in the group."""
     spans: list[Span] = field(default_factory=list)
     events: list[Event] = field(default_factory=list)
     accepted: list[Accepted] = field(default_factory=list)
@@ -159,9 +169,9 @@ class IndexedHistory:
     by_node: dict[NodeId, list[IncarnationLog]]
     # The daemons are listed in the order in which they first appear in the history.
     by_ring: dict[RingId, list[Span]]
-    """For each ring, the events that each member daemon recorded in it."""
+    """The records of each ring: one `Span` for every daemon that installed it."""
     calm: Calm | None
-    """The last `Calm` event, which marks the end of all faults; None if there is none."""
+    """The last event that declared all injected faults to be over, if any."""
     stops: list[Stopping]
     stays: list[LinksStay]
     watches: list[Watched]

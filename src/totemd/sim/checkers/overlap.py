@@ -30,12 +30,17 @@ def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
-    """Return whether the ring of event `claim` excludes the node of event `other`, and is no older than its ring."""
+    """Return whether the node that reported `other` is missing from an equally new or newer ring reported by
+    `claim`.
+    """
     return other.node not in claim.members and claim.ring.seq >= other.ring.seq
 
 
 def _simultaneous_claims(chronicle: IndexedHistory) -> Iterator[tuple[QuorumChanged, QuorumChanged, float]]:
-    """Find daemons that were quorate at the same time. Yield each pair's quorum events and when the overlap ended."""
+    """Yield (event, event, end time) for each period in which two daemons were both quorate.
+
+    The events are their reports of quorum. The end time is infinite if both lasted to the end of the recording.
+    """
     claims: dict[LifeId, QuorumChanged] = {}
     for event in chronicle.history:
         if isinstance(event, QuorumChanged | Ended):

@@ -15,9 +15,7 @@ from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
 
 
 def node_starts(core: Core) -> None:
-    """Initialize the failure detector's timing from the local configuration, for use until the first ring is
-    installed.
-    """
+    """Set the failure detector's timing at startup, when this node is alone and knows only its own corosync.conf."""
     detector = core.detector
     detector.timing = Timing(detector.timing.timeout_s, 1, len(detector.voting.votes()))
 
@@ -42,8 +40,9 @@ def join_received(core: Core, join: Join) -> None:
 
 
 def recovery_begins(core: Core) -> None:
-    """On entering RECOVERY, start renewing the quorum leases with the new ring's token, if all members support
-    leases.
+    """On entering RECOVERY, let the new ring's token renew the quorum lease, if all members support leases.
+
+    The lease is a node's time-limited permission to report itself quorate.
     """
     membership = core.membership
     members = membership.new_memb if membership.recovery.timeouts else ()
@@ -52,9 +51,10 @@ def recovery_begins(core: Core) -> None:
 
 
 def exclude_failed(core: Core) -> dict[NodeId, Departure]:
-    """Quarantine the failed nodes that stalled the old ring, and those that another member keeps in quarantine.
+    """Quarantine failed nodes, which bars them from rejoining the ring for a while.
 
-    Return a map from node id to kind of departure (silent, quarantined and so on), for the membership change report.
+    This applies to nodes that stalled the old ring, and to nodes that another member has quarantined. Return, by node
+    id, the reason for leaving to show in the membership change report.
     """
     membership, detector, now = core.membership, core.detector, core.now
     quarantine = detector.quarantine
@@ -90,7 +90,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
 
 
 def _open_case(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
-    """Quarantine a node, and return the kind of fault that it is quarantined for."""
+    """Create the quarantine record (a "case") that keeps a node from rejoining, and return the diagnosed fault."""
     detector, ring = core.detector, core.membership.new_memb
     # A fault between two excluded nodes is no evidence against either.
     links = {cut: path for cut, path in measured.items() if nodeid in cut and (cut[0] in ring or cut[1] in ring)}
