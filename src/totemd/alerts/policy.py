@@ -1,7 +1,8 @@
 """The rules for which problems cause an alert, when the alert is due, and which node sends it.
 
-The alert monitors on all nodes of a partition derive the same alerts, and the one with the lowest node id sends them.
-If that node disappears, another resends the last minute's alerts, since a duplicate is better than a lost alert.
+Each node's alert monitor watches the cluster and applies these rules. All monitors in a partition arrive at the same
+alerts, but only the one with the lowest node id sends them. If it disappears, another resends the last minute's alerts,
+since a duplicate is better than a lost alert.
 
 The node that sent an alert also sends the matching "resolved" notice, unless it has left. After a network split, the
 alerts from both sides therefore get resolved.
@@ -34,11 +35,11 @@ JOIN_S: Final = 15.0
 """How long a newly started alert monitor watches the cluster before it may send alerts."""
 
 HOLD_DOWN_S: Final = 30.0
-"""How long a problem that occurred for the first time must be gone before its alert is resolved."""
+"""How long a problem must be gone before its alert is resolved. The time doubles whenever the problem returns."""
 # The wait doubles each time the problem recurs. The alert for a flapping problem thus stays open instead of firing
 # again and again.
 HOLD_DOWN_MAX_S: Final = 3600.0
-"""The upper limit on how long a problem must be gone before its alert is resolved."""
+"""The longest delay between the end of a flapping problem and its "resolved" notice."""
 
 REMEMBERED_S: Final = 3600.0
 """How long a problem is remembered after it has ended, so that its return counts as flapping."""
@@ -73,7 +74,7 @@ class Alert:
     ident: str
     """The alert's id, which stays the same when the alert fires, resolves or is resent."""
     state: str
-    """The state: "firing", "resolved", or "passed" if the problem ended before an alert could be sent."""
+    """One of "firing" (the problem began), "resolved" (it ended) and "passed" (it ended before it was reported)."""
     since: float
     found: tuple[Explanation, ...]
     """The descriptions of the problems that this alert reports, most important first."""
@@ -90,7 +91,7 @@ class OpenProblem:
     sentence: str
     nodes: tuple[NodeId, ...]
     teller: NodeId | None = None
-    """The node that sent the alert, or None if unknown."""
+    """The node that told the operator of the problem, and should also send the "resolved" notice; None if unknown."""
     gone_at: float | None = None
 
 
@@ -102,10 +103,10 @@ class EndedProblem:
     # The next alert is resolved only after the problem has been gone for this long. A momentary problem, such as a
     # stall, is not reported again within this time.
     steady_s: float
-    """The hold-down time: how many seconds this problem must stay away before it no longer counts as flapping."""
+    """If the problem returns, how long it must then be gone before its alert is resolved."""
     # Occurrences up to this time are not reported again.
     event_at: float = 0.0
-    """The time of the last reported occurrence of a momentary problem, such as a daemon stall."""
+    """For a momentary problem such as a daemon stall: the timestamp of the newest occurrence that was reported."""
 
 
 _AlertAndSender: TypeAlias = tuple[Alert, NodeId | None]
@@ -218,7 +219,7 @@ class AlertPolicy:
         return {key for trouble in self._open.values() for key in trouble.keys}
 
     def _new(self, found: Iterable[_Problem], now: float) -> list[_Problem]:
-        """Return the unreported problems to combine into one alert, or an empty list if none has lasted long enough."""
+        """Return the new problems to report now, all in one alert. The list is empty until one of them is due."""
         # Once one problem is due, those due within the next few seconds are included, so that related problems share an
         # alert.
         alerted = self._alerted_keys()
@@ -291,10 +292,11 @@ class AlertPolicy:
     # Choosing the sender
 
     def set_monitors(self, nodes: Iterable[NodeId], now: float) -> tuple[Alert, ...]:
-        """Record which nodes in this partition run an alert monitor, and return the alerts that this node must resend.
+        """Record which nodes in this partition can send alerts, and return the recent alerts that this node must
+        resend.
 
-        A recent alert is resent if its sender has disappeared. `nodes` includes this node, or is empty while the
-        monitors are unknown.
+        An alert is resent if the node that was to send it is not in `nodes`. `nodes` includes this node, or is empty
+        while the list is unknown.
         """
         joins, self._monitors = not self._monitors, tuple(sorted(set(nodes)))
         if not self._monitors:
@@ -318,10 +320,9 @@ class AlertPolicy:
         return tuple(to_resend)
 
     def _assign_sender(self, alert: Alert, teller: NodeId | None, now: float) -> bool:
-        """Choose and record the node that sends `alert`, and return whether this node was chosen.
+        """Choose and record the node that sends `alert`, and return whether it is this node.
 
-        The node `teller` is chosen if it runs an alert monitor. Otherwise the monitor with the lowest node id is
-        chosen.
+        `teller` is the preferred sender. If it cannot send alerts, the lowest-numbered node that can is chosen.
         """
         if teller not in self._monitors:
             teller = self._monitors[0] if self._monitors else None

@@ -83,9 +83,10 @@ def _link(document: Document, number: int, token_ms: int, *, ipv6: bool) -> Link
 
 
 def _ping_time(document: Document, section: Table, key: str, derived_ms: int, least_ms: int) -> float:
-    """Read the knet ping interval or timeout named `key`, and return it in seconds.
+    """Read the option `key`, a knet ping interval or timeout, and return it in seconds.
 
-    The default is `derived_ms`. A value below `least_ms` is raised to that minimum, with a warning.
+    If it is unset, use `derived_ms`, which is derived from the token timeout. If it is below `least_ms`, warn and use
+    `least_ms`.
     """
     # A low value is not an error, because corosync accepts any value.
     found = section.number(key) or derived_ms

@@ -89,9 +89,9 @@ def _destinations(table: Table, defaults: LogDestinations) -> LogDestinations:
 
 
 def _levels(table: Table, general: Table) -> tuple[str, str]:
-    """Return two log levels from a logging section: one for syslog and stderr, and one for the log file.
+    """Return (level for syslog and stderr, level for the log file) as set in the logging section `table`.
 
-    Settings that `table` lacks are taken from `general`.
+    The section `general` supplies the defaults.
     """
     if (table.text("debug") or general.text("debug")) in ("on", "trace"):
         return "debug", "debug"

@@ -22,7 +22,7 @@ RECENT_S: Final = 600.0
 # Lowering the expected votes is suggested only for these causes. Otherwise the node may still be running in a quorate
 # partition, and both sides would end up with quorum.
 _MAY_BE_LOST: Final = ("left", "crash", "silence", "unseen")
-"""The causes of a node's absence, such as a crash, after which the node might never return."""
+"""The values of `Explanation.cause` which mean that an absent node may be gone for good."""
 
 STALL_S: Final = 1.0
 """The minimum length of a daemon stall that is reported even if no token was lost."""
@@ -43,7 +43,7 @@ _LOSS: Final = "loss"
 """The value of the `kind` field in the daemon's status warnings about packet loss."""
 
 _LINK: Final = "link down"
-"""The warning kind for a node that is unreachable on one of several links."""
+"""The `kind` of the status warning that says that one of the redundant links to a node is down."""
 
 _CHANGE_KINDS: Final = ("membership", "quorum_gained", "quorum_lost", "configuration", "link_up", "disk_works")
 """The kinds of history event that `totemctl why` may show as the most recent change when nothing is wrong."""
@@ -110,7 +110,7 @@ def current_problems(
 
 
 def _refusals(status: Status) -> Iterator[Explanation]:
-    """Explain why this node is excluded from the other nodes' ring."""
+    """Yield the reasons why this node cannot join the ring: other nodes refuse it, or it has an MTU problem."""
     me = status.nodeid
     reasons = dict.fromkeys((refusal.text, refusal.remedy) for refusal in status.refused_by)
     for text, remedy in reasons:
@@ -145,10 +145,8 @@ def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEve
 
 
 def _excluded(status: Status) -> Explanation:
-    """Build the explanation that other nodes have excluded this node for bad links.
-
-    It tells the user to run `totemctl why` on one of those nodes for details.
-    """
+    """Explain that other nodes keep this node out of their ring because its links are bad."""
+    # Those nodes have the evidence, so the remedy refers the user to one of them.
     there = f"node {status.excluded_by[0]}"
     remedy = (
         f"totemctl why on {there} shows the evidence and the next attempt; after the repair, "
@@ -158,7 +156,7 @@ def _excluded(status: Status) -> Explanation:
 
 
 def _grouped(absences: Sequence[Absence]) -> Iterator[Explanation]:
-    """Yield one explanation for each group of nodes that left in the same way at the same time."""
+    """Yield explanations for absent nodes. Nodes that left in the same event, for the same reason, share one."""
     groups: dict[object, list[Absence]] = {}
     for absence in absences:
         event = absence.event
@@ -173,7 +171,9 @@ def _grouped(absences: Sequence[Absence]) -> Iterator[Explanation]:
 
 
 def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
-    """Build the diagnosis for a node that has lost contact with all others: its own network or key is at fault."""
+    """Explain why this node reaches no other node: most likely its own network is down, or its encryption key
+    differs.
+    """
     # This is the likely cause, because several hosts rarely fail, or change keys, at the same time.
     others = listed(tuple(absence.nodeid for absence in absences))
     evidence = tuple(
@@ -189,8 +189,9 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
 
 
 def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanation]:
-    """Return the list of diagnosed problems, changed so that its first entry reports the loss of quorum and its
-    cause.
+    """Return the problems in `found`, headed by an explanation of why there is no quorum.
+
+    If votes are missing, `found[0]` is taken to be the cause and is merged into that explanation.
     """
     votes = status.votes
     if lease := lease_text(status):
@@ -235,10 +236,9 @@ def _refused_files(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
 def _latest_of_each(
     events: Sequence[HistoryEvent], kinds: Collection[str], wanted: Collection[str]
 ) -> Iterator[HistoryEvent]:
-    """Yield the history events that report a condition that still holds, at most one per node.
+    """Take each node's latest event of one of the `kinds`, and yield it if its kind is in `wanted`.
 
-    `kinds` are the event types that start or end the condition, such as disk failure and recovery. `wanted` are those
-    that start it.
+    This finds conditions that still hold, such as a disk failure with no recovery after it.
     """
     latest = {event.node: event for event in events if event.kind in kinds}
     yield from (event for event in latest.values() if event.kind in wanted)
@@ -265,10 +265,9 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
 
 
 def _down_links_in_history(events: Sequence[HistoryEvent]) -> Iterator[tuple[int, HistoryEvent, set[NodeId]]]:
-    """Yield the links that are still down according to the history events.
+    """Yield (link number, "link_down" event, unreachable nodes) for each reported link failure that has not ended.
 
-    Each item is the link number, the event that reported the failure, and the nodes that the reporting node cannot
-    reach over that link.
+    The nodes are unreachable over that link from the node that recorded the event.
     """
     down: dict[tuple[NodeId, int, NodeId], HistoryEvent] = {}
     for event in events:
@@ -320,8 +319,8 @@ def host_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanat
 
 
 def _lost_token(stall: HistoryEvent, events: Sequence[HistoryEvent]) -> bool:
-    """Return whether the ring re-formed with unchanged members, a sign of token loss, around the time a daemon
-    stalled.
+    """Return whether a token was lost near the time of `stall`. The sign of this is a new ring with the same
+    members.
     """
     return any(
         event.kind == "membership" and not event.nodes and abs(event.time - stall.time) < LOST_TOKEN_S
@@ -366,7 +365,7 @@ def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explana
 
 
 def times(event: HistoryEvent) -> int:
-    """Return the repeat count of a history event that stands for several identical occurrences, capped at 1000."""
+    """Return how many times `event` occurred, at most 1000. The history merges identical occurrences into one event."""
     count = event.details.get("times", 1)
     return min(count, 1000) if isinstance(count, int) else 1
 
@@ -405,9 +404,9 @@ def _last_change(events: Sequence[HistoryEvent]) -> Explanation:
 
 
 def returned(nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]) -> Explanation | None:
-    """Explain why a node was absent before it rejoined in the membership event `joined`.
+    """Explain why a node that is back in the ring was absent. `joined` is the history event of its return.
 
-    Return None if the history shows no earlier departure of the node.
+    Return None if `events` do not show it leaving.
     """
     found = return_of(nodeid, joined, events)
     if found is None:

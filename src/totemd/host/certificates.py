@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from cryptography.x509 import GeneralName
 
 CERTIFICATE_FILE: Final = "join_certificate.pem"
-"""The name of the file with the join server's TLS key and certificate. It is in the state directory, with mode 0600."""
+"""The file in the state directory (mode 0600) with the TLS key and certificate for enrolling new cluster nodes."""
 
 FILE_SIZE_MAX: Final = 65536
 

@@ -1,7 +1,7 @@
-"""Simulated network faults of one node: loss, delay, flapping, MTU black holes, stolen addresses and firewalls.
+"""Simulated network faults of one node: loss, delay, flapping, MTU black holes, IP address conflicts and firewalls.
 
-They apply on top of the network's own behaviour, on all links of the node. They last until the schedule's action
-`cure`, or until all faults end.
+They affect all of the node's links, in addition to the simulated network's usual loss and delay. They last until the
+scenario runs the action `cure` on the node, or ends all faults.
 """
 
 from collections.abc import Callable
@@ -118,9 +118,9 @@ class Impairments:
         return self._delay_s(sender, receiver, now)
 
     def probe_delay_s(self, asker: NodeId, target: NodeId, now: float) -> float | None:
-        """Return the delay that network faults add when `asker` probes whether the host of `target` is up.
+        """Return the extra round-trip time of a probe, a packet with which `asker` tests whether `target`'s host is up.
 
-        Return None if the probe or its ICMP reply is lost.
+        Return None if a fault drops the probe or its ICMP reply.
         """
         one, other = self.nodes.get(asker, _SOUND), self.nodes.get(target, _SOUND)
         if one.stolen or (other.stolen and not other.thief_answers):

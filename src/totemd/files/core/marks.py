@@ -1,7 +1,8 @@
 """Detects replicas that have lost writes, through a corrupt journal or a disk that was rolled back.
 
-Each node remembers the newest version that every replica has had on disk: its high-water mark. A replica that reports a
-lower version counts as *damaged* until it has caught up (protocol/, chapter "Files").
+The file system's version number grows as changes are applied. For each replica, the nodes remember the highest version
+that it has saved: its high-water mark. A replica that reports a lower version counts as *damaged* until it has caught
+up (protocol/, chapter "Files").
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -10,7 +11,10 @@ from totemd.files.core.messages import Hello
 
 
 class Marks:
-    """The newest file system version that each replica is known to have had on disk, used to detect lost writes."""
+    """A high-water mark for each replica: the highest file system version that it is known to have saved to disk.
+
+    A replica that falls below its mark has lost writes.
+    """
 
     # A recorded version that is too low causes no false alarm. It only lets some lost writes go undetected.
 
@@ -18,11 +22,13 @@ class Marks:
         self._versions: dict[bytes, int] = {}
 
     def of(self, copy: bytes) -> int:
-        """Return the newest version that a replica is known to have had on disk; 0 if none is known."""
+        """Return the highest file system version that the replica with id `copy` is known to have saved, or 0."""
         return self._versions.get(copy, 0)
 
     def raise_to(self, copy: bytes, version: int) -> None:
-        """Record that a replica has had `version` on its disk."""
+        """Record that the replica with id `copy` has saved the file system up to `version`, unless more is known
+        already.
+        """
         if version > self._versions.get(copy, 0):
             self._versions[copy] = version
 
@@ -44,9 +50,9 @@ class Marks:
 
 
 def damaged_among(hellos: Mapping[tuple[int, int], Hello]) -> frozenset[bytes]:
-    """Return the ids of the replicas that have lost writes.
+    """Return the ids of the replicas that have lost writes, judging by their `Hello` messages.
 
-    Such a replica now reports an older version than it is known to have had on disk earlier.
+    Such a replica reports a lower file system version than some node remembers it saving.
     """
     marks = Marks()
     for hello in hellos.values():

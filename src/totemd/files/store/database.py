@@ -44,7 +44,7 @@ OLD_DISK_SHARE: Final = 0.25
 
 # The allowance is that for older file versions. A record itself takes about 100 bytes.
 HISTORY_RECORD_BYTES: Final = 512
-"""The disk space allowed for old file versions, divided by this, is the maximum number of undo log records."""
+"""Limits the undo log: it may hold one record for every this many bytes of its disk allowance."""
 
 _OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old"
 
@@ -87,7 +87,7 @@ _OLD: Final = "path, kind, version, mtime_ns, mode, owner, grp, until_ns, bytes"
 
 @record
 class OldVersion:
-    """A former version of an entry, which was current until the wall-clock time `until_ns`."""
+    """The metadata that a file or directory had until it was changed or removed, at the wall-clock time `until_ns`."""
 
     path: str
     kind: int
@@ -102,10 +102,10 @@ class OldVersion:
 
 @record
 class Loaded:
-    """Everything that is read from a replica's database at startup.
+    """The contents of a replica's database, as read at startup.
 
-    This is the replicated state, the ids of the replica and of the file system, the highest accepted replication epoch,
-    and the files' ctimes.
+    `copy` is the id of this replica, and `store` that of the whole file system. `promised` is the highest epoch number
+    that this replica has accepted in the replication protocol.
     """
 
     state: State
@@ -145,7 +145,7 @@ class Database:
         except (OSError, *_CORRUPTION_ERRORS) as error:
             raise self.failure(error) from error
         self.has_digests = found == str(FORMAT).encode()
-        """Whether the database's checksums can be verified; False for the old format, which used another algorithm."""
+        """Whether the stored checksums use the current algorithm and can be verified. False for `FORMAT_BEFORE`."""
         if not self.has_digests and found != str(FORMAT_BEFORE).encode():
             if found is None:
                 raise MachineError(
@@ -188,9 +188,9 @@ class Database:
             self._connection.close()
 
     def load(self, new_copy: bytes) -> Loaded:
-        """Load the replica's state from the database. Raise MachineError if the database is corrupt.
+        """Load the replica's state. Raise MachineError if the database is corrupt.
 
-        If the database has no unique id yet, `new_copy` is saved as its id.
+        `new_copy` is a fresh replica id. It is used and saved only if the database holds none.
         """
         try:
             database_id = self._fact("copy")
@@ -328,10 +328,9 @@ class Database:
         )
 
     def entries(self, idents: Sequence[int]) -> tuple[int, dict[int, Entry]]:
-        """Read the files and directories with the given ids from the database, skipping missing or invalid rows.
+        """Return (saved file system version, entries by id) for the files and directories with the ids `idents`.
 
-        Return the file system version that the database has reached, and the entries by id. Raise OSError if the
-        database is corrupt.
+        Missing and invalid rows are skipped. Raise OSError if the database is corrupt.
         """
         placeholders = ", ".join("?" * len(idents))
         found: dict[int, Entry] = {}
@@ -355,13 +354,15 @@ class Database:
             self._write_changes(batch)
 
     def history(self, time_ns: int, after: int, limit: int, now_ns: int) -> Page:
-        """Return one page of the undo log: the former state of entries changed after `time_ns`. Raise OSError if the
-        disk fails."""
+        """Return one page of undo log records for the changes made after `time_ns`.
+
+        A record describes a file or directory as it was before a change. Raise OSError if the disk fails.
+        """
         with self._transaction():
             return self._history.since(time_ns, after, limit, now_ns)
 
     def history_contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
-        """Return the old file contents for the given history records, up to `bytes_max` in total.
+        """Return what files contained before the changes in the given undo log records, up to `bytes_max` in total.
 
         Raise OSError if the disk fails.
         """
@@ -378,10 +379,11 @@ class Database:
         return [OldVersion(*row) for row in rows]
 
     def old_at(self, path: str, time_ns: int, after: str, paths: int) -> tuple[list[OldVersion], str]:
-        """Return one page of the older file versions at or below `path` that were current at the time `time_ns`.
+        """List the files at or below `path` as they were at `time_ns`. Only versions since replaced or removed are
+        listed.
 
-        The result is (versions, cursor). Pass the cursor as `after` to get the next page; it is empty on the last page.
-        `paths` is the maximum number of paths per page.
+        Each call examines up to `paths` paths and returns (versions, cursor). Pass the cursor as `after` to continue.
+        It is empty at the end.
         """
         first, end = _below(path)
         found = [] if after else self._old_one(path, time_ns)

@@ -18,7 +18,7 @@ missed.
 # Counted as the transaction's file operations times the number of watchers. Sending more would block the server for too
 # long, so each watcher instead gets one event that tells it to reread its files.
 NOTIFICATIONS_MAX: Final = 50_000
-"""Maximum number of file change notifications that one transaction may cause, for all watching clients together."""
+"""The limit on notifications per transaction, counted as its change events times the number of watchers."""
 
 Names = tuple[str, ...]
 
@@ -73,7 +73,7 @@ class Watcher:
             self._send(version, what, max(place.names, self._path, key=len))
 
     def start_anew(self, version: int) -> None:
-        """Tell the client to reread all watched files, because their individual change events are not available."""
+        """Tell the client to reread everything that it watches. This is sent in place of individual change events."""
         self._send(version, "all", self._path)
 
     def _sees(self, place: EventPath) -> bool:
@@ -118,7 +118,7 @@ class RecentEvents:
     def __init__(self, store: FileStore) -> None:
         self._events: list[RecordedEvent] = []
         self._first = store.state.version
-        """The file system version after which all change events are still kept for reconnecting clients."""
+        """The oldest file system version from which a reconnecting client can resume without missing events."""
         self._state = store.state
         self.watchers: dict[Subscription, Watcher] = {}
         store.followers.append(self._follow)

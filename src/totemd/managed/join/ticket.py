@@ -39,10 +39,10 @@ class BadTicket(OperatorError):
 
 @record
 class Ticket:
-    """A one-time credential that lets a new node join the cluster.
+    """A one-time credential with which a new node is added to the cluster. An existing node issues it.
 
-    `contacts` are the (IP address, TCP port) pairs of the issuing member. `expires` is Unix time by that member's
-    clock. `votes` is the maximum number of votes for the new node.
+    `contacts` are the issuer's (IP address, TCP port) pairs. `expires` is Unix time by the issuer's clock. The new node
+    may have up to `votes` quorum votes.
     """
 
     contacts: tuple[tuple[str, int], ...]

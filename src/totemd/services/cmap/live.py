@@ -6,7 +6,7 @@ from typing import Final
 from totemd.config.model import CmapEntry
 
 POLL_S: Final = 1.5
-"""Seconds between refreshes of on-demand cmap keys, such as statistics, while a client tracks them for changes."""
+"""How often computed keys, such as statistics, are polled for changes while a client tracks them."""
 
 
 class LiveKeys:
@@ -20,5 +20,5 @@ class LiveKeys:
         self.read = read
 
     def concern(self, prefix: str) -> bool:
-        """Return whether a cmap lookup for `prefix` could match any key in this set of computed keys."""
+        """Return whether any of these keys could start with `prefix`."""
         return prefix.startswith(self.prefix) or self.prefix.startswith(prefix)

@@ -31,14 +31,14 @@ class Round:
         return JoinList(tuple(JoinListEntry(process.pid, process.group) for process in chunk)) if chunk else None
 
     def sent(self, joins: JoinList) -> None:
-        """Mark the local group members in `joins` as announced to the ring in this synchronization."""
+        """Record that `joins`, the result of `next_join_list`, has been sent."""
         assert self._unsent is not None
         del self._unsent[: len(joins.entries)]
 
     def announce(self, sender: NodeId, joins: JoinList) -> None:
-        """Record the group processes that node `sender` announces during synchronization.
+        """Record a join list: cpg group members that run on node `sender`. Ignore it if that node is not in the ring.
 
-        Ignore a sender outside the ring. Raise BadPacket if the limit of processes per node is exceeded.
+        Raise BadPacket if the node lists more than `CPG_PROCESSES_PER_NODE_MAX` members in total.
         """
         if sender not in self._members:
             return
@@ -52,7 +52,7 @@ class Round:
             announced.add((entry.group, entry.pid))
 
     def announcers(self) -> list[NodeId]:
-        """Return the sorted ids of the nodes that have announced their group processes in this synchronization."""
+        """Return the sorted ids of the nodes from which a join list has arrived."""
         return sorted(self._announced)
 
     def announced_by(self, nodeid: NodeId) -> set[tuple[bytes, int]]:

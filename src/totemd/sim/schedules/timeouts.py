@@ -1,5 +1,6 @@
-"""The timeouts that the checkers assume. They are computed from the simulation's settings, independently of the
-daemon.
+"""The time limits against which a simulation's results are checked.
+
+They are computed from the simulation's settings, without using the daemon's code.
 """
 
 from typing import Final
@@ -9,37 +10,40 @@ from totemd.sim.schedules.schedule import Schedule
 
 # The default applies if neither `totem.silence` nor `totem.token` is set.
 MANAGED_FAILURE_S: Final = 1.0
-"""The default time after which a managed cluster excludes an unreachable node."""
+"""The default time until an unreachable node is dropped from the ring, if totemd manages the cluster's
+configuration.
+"""
 
 LEASE_MARGIN_S: Final = 0.6
-"""The maximum time beyond the failure timeout for which an isolated node may stay quorate."""
+"""How much longer an isolated node may stay quorate after its peers count as unreachable (`Timeouts.failure_s`)."""
 
 CONSENSUS_TOKENS: Final = 1.2
 
 SLOW_ROTATION_MARGIN_S: Final = 0.75
-"""A margin in seconds: a slow node may stay in the ring if a token rotation plus this margin fits the failure
-timeout.
-"""
+"""A slow node may stay in the ring if a token rotation takes at least this much less than `Timeouts.failure_s`."""
 
 SAFE_ROTATIONS: Final = 3
 
 
 @record
 class Timeouts:
-    """The longest token timeout and failure timeout that are configured at any time in a simulation."""
+    """The timeouts of a simulated cluster. If a timeout is reconfigured during the run, its largest value is used."""
 
     token_s: float
     failure_s: float
-    """The time after which an unreachable node is excluded; 0 if failure detection and quorum leases are disabled."""
+    """How long a node may be unreachable before it is dropped from the ring.
+
+    0 means that totemd's failure detector is off, and with it the expiry of peers' votes (quorum leases).
+    """
 
     @property
     def lease_s(self) -> float:
-        """The longest time that a node may stay quorate without hearing from its peers (the quorum lease)."""
+        """How long a node may stay quorate after it last heard from its peers, whose votes it holds only on lease."""
         return self.failure_s + LEASE_MARGIN_S
 
     @property
     def slow_delivery_s(self) -> float:
-        """The time allowed for delivering a SAFE message when a node is slow, but not slow enough to be excluded."""
+        """How long the delivery of a SAFE message may take while the ring tolerates a slow member."""
         return max(self.failure_s, SAFE_ROTATIONS * (self.failure_s - SLOW_ROTATION_MARGIN_S))
 
     @property

@@ -120,9 +120,10 @@ def _flags(core: Core) -> int:
 
 
 def resume(core: Core) -> float:
-    """Continue forming the new ring once departed nodes can no longer count this node's vote (their leases expired).
+    """Resume a GATHER that is waiting for quorum leases to expire, if they now have.
 
-    Return the time at which to check again, or inf if there is nothing left to wait for.
+    Until they do, nodes outside the new ring may still count this node's vote. Return the time at which to check again,
+    or inf if there is nothing to wait for.
     """
     membership = core.membership
     if membership.state is not State.GATHER or not membership.waiting:
@@ -135,9 +136,9 @@ def resume(core: Core) -> float:
 
 
 def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
-    """Add `cause.nodes` to the failed set and enter GATHER, to form a ring without them.
+    """Give up on `cause.nodes`: add them to the failed set, and enter GATHER to form a ring without them.
 
-    `unilateral` means that this node declares them failed without confirmation from a majority of the nodes.
+    Set `unilateral` if no majority of the nodes has confirmed the failure.
     """
     membership = core.membership
     if not cause.nodes:
@@ -150,21 +151,24 @@ def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
 
 
 def _overtake_proposal(core: Core) -> None:
-    """Raise the ring number in this node's joins, so that peers already in COMMIT do not ignore the joins as stale."""
+    """Raise the ring sequence number in this node's joins to that of a ring that peers may already be committing.
+
+    Such peers would otherwise ignore the joins as stale.
+    """
     # Those peers may have accepted a commit token, with a higher ring number, that never reached this node.
     membership = core.membership
     membership.refused_ring_seq = max(membership.refused_ring_seq, membership.token_ring_seq + commit.RING_SEQ_STEP)
 
 
 def add_candidate(core: Core, nodeid: NodeId) -> None:
-    """Add a node to the proc set (the nodes considered for the next ring), and start its failure timeout."""
+    """Add a node to the proc set, if it is not there yet. The failure detector then treats it as just heard from."""
     if nodeid not in core.membership.proc:
         core.membership.proc[nodeid] = None
         heartbeats.note_heard(core, nodeid)
 
 
 def readmit(core: Core, nodes: list[NodeId]) -> None:
-    """Start forming a new ring that includes `nodes`, which were quarantined and whose links have tested as healthy."""
+    """Enter GATHER to bring `nodes` back into the ring. They were kept out for bad links, which have now recovered."""
     for nodeid in nodes:
         add_candidate(core, nodeid)
     if nodes:
@@ -190,7 +194,7 @@ def meet(core: Core, sender: NodeId, cause: Cause) -> None:
 
 
 def settle(core: Core) -> None:
-    """Record that all members have left RECOVERY. If non-members were heard meanwhile, enter GATHER to add them."""
+    """Mark the ring as settled: all members have left RECOVERY. Enter GATHER if other nodes are waiting to merge."""
     membership = core.membership
     membership.settled = True
     newcomers, membership.newcomers = membership.newcomers, {}
@@ -252,9 +256,10 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """Free this node's vote for another ring if `join` shows that its sender has stopped counting that vote.
+    """End the quorum lease that this node granted to the sender of `join`, if the sender no longer uses it.
 
-    Only the promise (quorum lease) made to that sender is cancelled.
+    The lease lets the sender count this node's vote, and so delays a new ring without the sender. Leases granted to
+    other nodes remain.
     """
     # A leave shows that the sender has stopped, and so does a member's join that lists this node as failed. A
     # non-member's join does not: its sender may still hold a lease from before this node restarted.
@@ -264,7 +269,10 @@ def note_release(core: Core, join: Join) -> None:
 
 
 def _note_sender(core: Core, join: Join) -> bool:
-    """Pass another node's join or leave to the failure detector. Return False if the sender stays quarantined."""
+    """Record what a join or leave message reveals about its sender, such as that it is alive.
+
+    Return False if the message must be ignored, because the sender is being kept out of the ring for bad links.
+    """
     membership, sender = core.membership, join.system_from
     note_release(core, join)
     if join.is_leave:
@@ -303,7 +311,7 @@ def note_installed(core: Core, sender: NodeId, ring_seq: int) -> None:
 
 
 def _is_late_join(core: Core, join: Join) -> bool:
-    """Return whether a join message is outdated, because its sender has since left or installed a newer ring."""
+    """Return whether `join` arrived out of order: since sending it, its sender has left or installed a newer ring."""
     # The first join of a restarted node, which lists only that node, is never outdated, even with a lower ring number.
     if join.is_leave:
         return False
@@ -337,7 +345,9 @@ def _cause(core: Core, join: Join) -> Cause:
 
 
 def _is_stale(core: Core, join: Join) -> bool:
-    """Return whether to ignore a join message, for example because it was sent before the current ring was formed."""
+    """Return whether a join is irrelevant in this membership state, for example because it predates the current
+    ring.
+    """
     # The protocol rules MEM-JOIN list the cases for each membership state.
     membership = core.membership
     sender = join.system_from
@@ -359,7 +369,7 @@ def _is_stale(core: Core, join: Join) -> bool:
 
 
 def _will_refuse(core: Core, join: Join) -> bool:
-    """Return whether `join` shows that its sender disagrees with the members in the commit token, and will drop it."""
+    """Return whether the sender of `join` will drop the current commit token, because it expects different members."""
     # The sender rejects it if the join lists a new or failed node that the proposed membership does not reflect.
     membership = core.membership
     if not set(join.proc_list) <= membership.proc.keys():
@@ -428,7 +438,7 @@ def _merge(core: Core, join: Join) -> None:
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Return whether to overrule a join that declares other nodes failed, and treat its sender as failed instead."""
+    """Return whether the sender of `join` should be declared failed, instead of the nodes in its failed list."""
     # The join is overruled if this node still reaches some of the accused nodes, and a majority without the sender.
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]
     answering = evidence.responsive(core, others)
@@ -461,8 +471,9 @@ def _commit_if_agreed(core: Core) -> None:
 
 
 def exclude(core: Core, nodes: Collection[NodeId]) -> None:
-    """Keep `nodes` out of future rings with this node. If a ring that includes them is being formed, restart the
-    gather.
+    """Remove `nodes` from the candidates for the next ring, without declaring them failed.
+
+    If a ring that includes them is being formed, restart GATHER.
     """
     membership = core.membership
     before, membership.barred = membership.barred, frozenset(nodes).intersection(membership.memb)
