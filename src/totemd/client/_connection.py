@@ -121,7 +121,10 @@ class Connection:
         self._protocol = protocol
         self._backlog = backlog
         self.refused: Refused | None = None
-        """The daemon's error for a rejected fire-and-forget multicast, kept until it is raised to the application."""
+        """The error with which the daemon rejected a multicast, or None.
+
+        The sender did not wait for a reply, so the error is kept here and raised by a later call.
+        """
         self._waiters: dict[int, _Waiter] = {}
         self._reads_required = 0
         self._outbox: list[bytes] = []
@@ -209,7 +212,7 @@ class Connection:
 
     @property
     def may_post(self) -> bool:
-        """Whether the daemon lets clients send multicasts without getting a confirmation for each one."""
+        """Whether the daemon supports "posts": multicast requests that it replies to only if it rejects them."""
         return self._protocol.may_post
 
     @property
@@ -242,9 +245,7 @@ class Connection:
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """Return a context manager within which the socket is read even if the application has too many unread
-        events.
-        """
+        """Keep reading the socket during a `with` block. Normally, reading pauses while too many events are queued."""
         self._reads_required += 1
         self._backlog.ring()
         try:

@@ -37,7 +37,10 @@ TIMEOUT_MAX_MS = 2**32 - 1
 # Applies only to clusters managed with `totemctl cluster`. Virtual machines get longer, because snapshots and migration
 # pause them.
 MANAGED_FAILURE_TIMEOUT_S = {TimeoutSource.MANAGED: 1.0, TimeoutSource.MANAGED_GUEST: 5.0}
-"""The default seconds until a managed cluster declares an unreachable node failed: 1 on physical hosts, 5 in VMs."""
+"""Default seconds until a silent node is declared failed, on physical hosts and in VMs.
+
+These apply if totemd manages corosync.conf and totem.token is not set.
+"""
 FAILURE_TIMEOUT_MAX_S = 86400.0
 
 _WITH_MINIMUM = ("max_network_delay", "token", "token_retransmit", "join", "consensus", "merge", "downcheck")
@@ -64,9 +67,9 @@ def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
 def failure_timeout(
     values: Mapping[str, int], raw: Mapping[str, int], default: TimeoutSource
 ) -> tuple[float, TimeoutSource]:
-    """Return the default number of seconds after which an unreachable node is declared failed.
+    """Return (seconds, origin) for the default timeout after which a silent node is declared failed.
 
-    The second result says whether that number comes from totem.token or is built in.
+    The origin is either totem.token or a built-in default.
     """
     # Used if totem.silence is unset. The default is normally the token timeout, as in corosync. A managed cluster that
     # does not set totem.token gets the built-in timeout that `default` selects.

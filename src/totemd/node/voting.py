@@ -22,18 +22,18 @@ from totemd.totem.ring import Ring
 # After a restart, the file tells the node how long its old promises (quorum leases) may still be valid. The time is the
 # longest failure timeout plus any announced pause.
 BOUND_FILE: Final = "lease_bound"
-"""Name of the state file that holds the maximum time, in ms, for which this node promises its vote to a ring."""
+"""Name of the state file that records how long, in ms, other nodes may keep counting this node's vote."""
 _BOUND: Final = Struct("<I")
 _TIMER: Final = "lease bound"
 # The stored duration is raised temporarily, for example for a planned pause.
 LOWER_AFTER_S: Final = 10.0
-"""Interval between attempts to lower the maximum quorum lease duration that is stored on disk."""
+"""Seconds between checks of whether the time limit stored in BOUND_FILE can be reduced again."""
 
 
 class NodeVoting:
-    """Tells the failure detector whether a set of members has quorum.
+    """The failure detector's interface to votequorum. It answers whether a set of nodes would be quorate.
 
-    It also stores on disk the maximum time for which this node promises its vote to a ring (the quorum lease).
+    It also records on disk how long other nodes may keep counting this node's vote, for use after a restart.
     """
 
     # Implements `totem.detector.state.Voting`. Without a quorum provider, quorum is a majority of the nodelist's votes.
@@ -62,15 +62,13 @@ class NodeVoting:
         data = self._files.load(BOUND_FILE)
         stored_ms = _BOUND.unpack(data)[0] if data is not None and len(data) == _BOUND.size else 0
         self._asked_s: float = min(stored_ms / 1000, FAILURE_TIMEOUT_MAX_S + PAUSE_MAX_S)
-        """The maximum quorum lease duration, in seconds, that was last submitted for writing to disk. The write may
-        still be pending.
-        """
+        """The time limit, in seconds, that BOUND_FILE will hold once all pending writes have completed."""
         self._stored_s = self._asked_s
 
     def start(self) -> None:
-        """At startup, make the ring protocol honour the quorum leases that this node may have granted before a restart.
+        """Make a restarted node keep the promises that it may have made before the restart.
 
-        A quorum lease is a time-limited promise to a member not to vote in a ring that excludes that member.
+        A node promises each member that, for a limited time, it will not vote in a ring without that member.
         """
         # The maximum duration of such promises (quorum leases) is also stored for the next restart.
         context = self._context
@@ -139,7 +137,9 @@ class NodeVoting:
             context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._lower)
 
     def _lower(self) -> None:
-        """Lower the maximum quorum lease duration that is stored on disk, once all longer leases have expired."""
+        """Reduce the time limit stored in BOUND_FILE, if this node's vote is no longer promised to anyone for that
+        long.
+        """
         # A restarted node waits for the stored duration before its vote counts, so a lower value shortens that wait.
         needed_s = self._ring.needed_bound_s(self._context.now)
         if needed_s < self._asked_s - 0.001:

@@ -1,5 +1,6 @@
-"""The "trials" service (34): members test a network before it is added to the configuration (protocol/, chapter
-"Joining", section "Networks").
+"""Tests whether the members can reach each other on a new network, before it is added to corosync.conf.
+
+Such a test is called a trial (service id 34; protocol/, chapter "Joining", section "Networks"). Its messages are:
 
     BEGIN -> every member sends and listens on that network
     HEARD -> each member reports which nodes it has received from

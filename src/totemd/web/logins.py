@@ -30,7 +30,10 @@ class IssuedSecret:
     user: str
     until: float
     agent: Agent | None
-    """The connection to the `totemctl web login --act` process that runs this user's commands, or None if read-only."""
+    """The connection to the helper process that runs commands for this user, or None for a read-only login.
+
+    The user starts the helper with `totemctl web login --act`.
+    """
 
 
 class Secrets:

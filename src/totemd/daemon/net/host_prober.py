@@ -93,9 +93,9 @@ class HostProber:
         self._socket.close()
 
     def ask(self, places: Mapping[NodeId, Sequence[tuple[str, int]]], packets: Mapping[NodeId, bytes]) -> None:
-        """Send a probe to every address of the given nodes, to learn whether their hosts are up.
+        """Test whether hosts are up, by sending a datagram to an unused port at each address in `places`.
 
-        If `packets` has a packet for a node, it is also sent to that node's ring port, to test the daemon.
+        To test a node's daemon too, put a packet for that node in `packets`. It is sent to the daemon's port.
         """
         self._nodes = {address: nodeid for nodeid, found in places.items() for address, _ in found}
         for nodeid, found in places.items():

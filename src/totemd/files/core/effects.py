@@ -35,16 +35,19 @@ class SendUnicast:
 
 @record
 class ShareCountdowns:
-    """Multicast `data`, the remaining lease times of locks, to the process group `totemd.locks`. Loss is harmless."""
+    """A request to tell the other nodes how soon locks expire, by multicasting `data` to the cpg group `totemd.locks`.
+
+    It does no harm if the message is lost.
+    """
 
     data: bytes
 
 
 @record
 class OperationRecord:
-    """One replicated operation as written to the journal: its bytes, sending process, sequence number and timestamp.
+    """A file or lock operation in the on-disk journal, with everything needed to replay it exactly after a restart.
 
-    Replaying the record after a restart has the same effect as applying the original operation.
+    `life` identifies the process that sent the operation, and `number` is its sequence number.
     """
 
     life: bytes
@@ -55,7 +58,9 @@ class OperationRecord:
 
 @record
 class Announce:
-    """A request to start writing operations to the journal early, before they are applied in memory."""
+    """Advance notice of operations that are about to be applied, so that writing them to the journal can start
+    early.
+    """
 
     # After each operation is applied, a `Store` effect with its result follows.
 
@@ -64,9 +69,9 @@ class Announce:
 
 @record
 class Store:
-    """A request to write file system `changes` to disk atomically.
+    """A request to write `changes` to disk atomically.
 
-    Call `Replica.stored` with the resulting file system version once they are written.
+    When the write completes, call `Replica.stored` with the version number that the on-disk file system has reached.
     """
 
     changes: Stored
@@ -77,9 +82,9 @@ class Store:
 
 @record
 class Promise:
-    """A request to record on disk that this replica has accepted a new replication epoch, like a promise in Paxos.
+    """A request to save to disk that this replica now rejects all epochs below `epoch`.
 
-    The replica rejects older epochs from then on. Call `Replica.promised` when the record is durable.
+    An epoch is like a ballot number in Paxos. Call `Replica.promised` once the write is durable.
     """
 
     epoch: int
@@ -88,9 +93,9 @@ class Promise:
 
 @record
 class Answer:
-    """A request to give a local client the result of the operation that it submitted, identified by `number`.
+    """A request to send a local client the result of its operation. `number` is the operation's sequence number.
 
-    The error code `open` means that it is not known yet whether the operation took effect.
+    If it is not yet known whether the operation took effect, `outcome` has the error code "open".
     """
 
     number: int

@@ -52,15 +52,19 @@ class Leases:
         # Only these processes may renew their clients' locks without asking the other nodes, because their hanging
         # would be detected.
         self._watched: frozenset[Member] = frozenset()
-        """The totemd-files processes in the cluster that their local daemon monitors with a watchdog."""
+        """The totemd-files processes, on all nodes, that are monitored for hangs by the daemon on their node."""
         self._members: frozenset[Member] = frozenset()
         self._incarnations: dict[Member, bytes] = {}
-        """The incarnation id (new at each process start) of each group member that has announced one."""
+        """The random id that each totemd-files process chose at startup, by (node id, pid), if it has announced that
+        id.
+        """
         # A process that has left the group stays in the map for as long as its clients hold locks.
         self._member_by_incarnation: dict[bytes, Member] = {}
-        """The node id and pid of each totemd-files process, by the random id that the process chose at startup."""
+        """Maps the random startup id of a totemd-files process to its (node id, pid)."""
         self._round = b""
-        """The id of the current period of stable membership and quorum; empty while file replication is suspended."""
+        """The id of the current replication round, or empty between rounds. A round lasts until membership or quorum
+        changes.
+        """
         self._stagger_s = 0.0
         self._due: dict[str, float] = {}
         """The time at which this node will ask the cluster to expire each lock, by lock name.
@@ -74,14 +78,14 @@ class Leases:
     # Membership
 
     def set_watched(self, members: Collection[Member]) -> None:
-        """Record which totemd-files processes may renew their clients' locks without asking the other nodes.
+        """Record which totemd-files processes are monitored for hangs: the members of the cpg group `totemd.locks`.
 
-        These are the members of the process group `totemd.locks`.
+        Only these processes may renew locks without asking the other nodes.
         """
         self._watched = frozenset(members)
 
     def set_members(self, members: Collection[Member]) -> None:
-        """Record the current members of the file replicas' process group, `totemd.files`."""
+        """Record which totemd-files processes are present, that is, in the cpg group `totemd.files`."""
         self._members = frozenset(members)
         self._incarnations = {
             member: incarnation for member, incarnation in self._incarnations.items() if member in self._members
@@ -92,9 +96,9 @@ class Leases:
         self._incarnations[member], self._member_by_incarnation[life] = life, member
 
     def _may_extend(self, incarnation: bytes) -> bool:
-        """Return whether the totemd-files process `incarnation` may still be renewing its clients' locks locally.
+        """Return whether a totemd-files process might still be renewing locks without telling the other nodes.
 
-        Other nodes are not told of such renewals.
+        `incarnation` is the random id that the process chose at startup.
         """
         # A process can do so while it is a member of both process groups, `totemd.files` and `totemd.locks`. A member
         # that has not announced its incarnation yet could be the process in question, and so counts too.
@@ -120,7 +124,10 @@ class Leases:
         self._member_by_incarnation = {incarnation: member for member, incarnation in self._incarnations.items()}
 
     def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
-        """Resume expiring locks after a change of membership or quorum. This replica must be up to date."""
+        """Let locks expire again, now that file replication has resumed after a membership or quorum change.
+
+        Call this only when the local replica is up to date.
+        """
         # `round_` identifies the period until the next such change. For locks held on other nodes, this node waits
         # `later_s` extra seconds, so that not all nodes request the same expiry at once.
         self._round, self._stagger_s = round_, later_s

@@ -51,9 +51,7 @@ class Peer:
         self.slow = False
         """Whether this replica has been declared slow, so that writes are acknowledged without waiting for it."""
         self.lags = False
-        """Whether this replica's disk seems stuck: it has unsaved writes, and saved none between its last two
-        progress messages.
-        """
+        """Whether this replica's disk seems stuck. Writes are waiting, but its last two reports show no progress."""
         self.applied = 0
         self.stored = 0
 
@@ -68,19 +66,25 @@ class Decision:
     store: bytes
     # A member is left out if its disk holds a different file system, one that was created independently.
     members: frozenset[Member]
-    """The members of the process group that take part in replication."""
+    """The totemd-files processes that take part in replication, as (node id, pid)."""
     epoch: int
     source: Member
-    """The up-to-date replica from which outdated replicas copy the file system."""
+    """The replica that sends its files to any replica that is out of date."""
     synced: frozenset[Member]
     copies: frozenset[bytes]
     founded: Mapping[bytes, VotingReplica] | None = None
     """The initial replicas, by id, if the replicated file system is being created now; otherwise None."""
     left: Mapping[bytes, VotingReplica] | None = None
-    """The surviving replicas, by id, if the operator has declared the absent ones lost; otherwise None."""
+    """The replicas that remain after the operator has declared all absent replicas permanently lost, by replica id.
+
+    None if the operator has not done so.
+    """
 
     def is_promised(self, peers: Mapping[Member, Peer]) -> bool:
-        """Return whether a majority of the replicas has accepted the new replication epoch, as in a Paxos promise."""
+        """Return whether a majority of the replicas has promised to reject epochs older than this decision's.
+
+        An epoch is like a ballot number in Paxos.
+        """
         return _is_majority({peer.hello.copy for peer in peers.values() if peer.promised}, self.copies)
 
 
@@ -141,7 +145,7 @@ def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replic
 
 
 def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, VotingReplica]:
-    """Return a map from replica id to node id and node name, for the first REPLICAS_MAX of `members`."""
+    """Return the node id and node name of each member's replica, by replica id. At most REPLICAS_MAX are included."""
     return {hellos[one].copy: VotingReplica(one[0], hellos[one].name) for one in islice(members, REPLICAS_MAX)}
 
 

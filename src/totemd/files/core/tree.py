@@ -24,7 +24,7 @@ from totemd.files.core.errors import FileError
 from totemd.record import record
 
 BUCKETS: Final = 4096
-"""The number of buckets that entries are hashed into by their id. State transfer sends only the buckets that differ."""
+"""The number of hash buckets for files and directories. An outdated replica downloads only the buckets that differ."""
 
 LARGE_BYTES: Final = 4096
 """The file size in bytes from which a file's checksum is cached, because recomputing it would be slow."""
@@ -85,16 +85,19 @@ class Tree:
         self.bytes = 0
         """The total size in bytes of all file contents and link targets in the tree."""
         self.entry_budget = inf
-        """How many more files and directories the current transaction may move or remove recursively."""
+        """The number of entries that recursive moves and removals may still visit before the current transaction
+        fails.
+        """
         self._links = 0
         self._cached_digests: dict[int, int] = {}
         """Cached digests of large entries, by entry id."""
         self._children: dict[int, dict[str, int]] = {}
         self._touched: dict[int, Entry | None] = {}
         self._frozen: dict[int, dict[int, Entry | None]] | None = None
-        """The copy-on-write snapshot for a state transfer; None if no snapshot exists.
+        """The snapshot of the tree that outdated replicas download, or None.
 
-        It holds the old state of each entry that has changed since the snapshot was taken, by hash bucket and entry id.
+        It is copy-on-write: an entry is saved here just before its first change. The keys are hash bucket, then entry
+        id.
         """
         self._put(Entry(ROOT, 0, "", DIRECTORY, ROOT, 0, 0o755, "root", "root"))
         self._touched.clear()
@@ -225,14 +228,17 @@ class Tree:
                 del self._children[before.parent]
 
     def settle(self) -> dict[int, Entry | None]:
-        """Complete the current transaction, and return the entries that it changed, by id. Removed ones map to None."""
+        """Commit the current transaction in memory. Return the changed entries by id, with None for each removed
+        entry.
+        """
         changed = {ident: self.get(ident) for ident, before in self._touched.items() if self.get(ident) is not before}
         self._touched.clear()
         return changed
 
     def previous(self) -> tuple[tuple[int, Entry | None], ...]:
-        """Return (id, state before) for each entry that the current transaction has changed; (id, None) if it is
-        new.
+        """Return (id, old entry) for each entry that the current transaction has changed.
+
+        The old entry is None if the transaction created the entry.
         """
         found = []
         for ident, before in self._touched.items():
@@ -242,9 +248,9 @@ class Tree:
         return tuple(found)
 
     def replaced(self) -> tuple[tuple[str, Entry], ...]:
-        """Return the former path and state of the entries that the current transaction has deleted or overwritten.
+        """Return (old path, old entry) for everything that the current transaction has deleted or overwritten.
 
-        Moved files are included too, but moved directories and links are not.
+        A moved file counts as deleted from its old path. A moved directory or symbolic link does not.
         """
         # The file history keeps these as older versions.
         found = []
@@ -362,7 +368,11 @@ class Tree:
     def put(
         self, target: str | int, data: bytes, version: int, time_ns: int, rights: Rights, *, if_version: int | None
     ) -> Entry:
-        """Create or replace a file. With `if_version`, the file must have that version; 0 means it must not exist."""
+        """Create or overwrite a file. `target` is a path, or the id of an existing file.
+
+        `if_version` makes this a compare-and-swap on the file's version number. Pass 0 to require that the file does
+        not exist yet.
+        """
         if len(data) > self.limits.file_bytes:
             text = f"file too large: {len(data)} bytes, the limit is {self.limits.file_bytes}"
             raise FileError("too_big", text)

@@ -30,8 +30,9 @@ AGAIN_S: Final = 0.02
 """Seconds between the mount's attempts to reach the local totemd-files server."""
 
 CHANGES_MAX: Final = 400
-"""Maximum number of commits that the mount has in progress. Further ones fail at once, to keep threads free for
-reads.
+"""Maximum number of writes that may wait for the cluster at once.
+
+Further writes fail with EAGAIN, so that some FUSE threads stay free for reads.
 """
 
 CONFIRMED_MIN_S: Final = 0.005
@@ -60,7 +61,7 @@ class StoreCalls:
         self._confirmed_at = -inf
         """The monotonic time at which this mount's last commit was acknowledged."""
         self._confirmed_s = 0.0
-        """Seconds after its last commit for which the mount assumes, without checking, that the cluster is writable."""
+        """How many seconds a successful write counts as proof that the cluster still accepts writes."""
 
     def ask(self, request: Request[T]) -> T:
         """Send an idempotent request to the totemd-files server and return the reply, retrying while it restarts."""
@@ -81,9 +82,9 @@ class StoreCalls:
                 return answer
 
     def confirm_writable(self, within_s: float = 0.0) -> None:
-        """Check that the cluster accepts writes, and raise OSError (EROFS) if it does not.
+        """Raise OSError (EROFS) if the cluster does not accept writes.
 
-        The check is skipped after a recent successful commit. `within_s` is the minimum time that counts as recent.
+        The check is skipped for a short time after each successful write: at least `within_s` seconds.
         """
         # The check commits an empty transaction, because a status query would not yet show a network failure that has
         # only just happened.
@@ -91,7 +92,9 @@ class StoreCalls:
             self.probe()
 
     def probe(self) -> None:
-        """Check that the cluster is writable by committing an empty change. Raise OSError (EROFS) if it is not."""
+        """Send an empty transaction to test whether the cluster accepts writes. Raise OSError (EROFS) if it does
+        not.
+        """
         began = self._count_change()
         try:
             self._call_with_retries(files.barrier(timeout_s=CHANGE_S), CHANGE_S + ANSWER_S)
@@ -104,7 +107,10 @@ class StoreCalls:
         self._confirmed(began)
 
     def change(self, *steps: Mapping[str, object], caller: Sequence[str] = ()) -> int:
-        """Commit file operations atomically and return the new version. With `caller`, use that user's permissions."""
+        """Apply the file operations `steps` as one transaction, and return the file system's new version number.
+
+        If `caller` is given, it identifies the user whose permissions are checked.
+        """
         request = files.change(steps, timeout_s=CHANGE_S, caller=caller)
         began = self._count_change()
         try:
@@ -122,7 +128,10 @@ class StoreCalls:
         return version
 
     def _commit(self, request: Request[int]) -> int:
-        """Send a transaction to the totemd-files server, at most once, and return the new file system version."""
+        """Send a write request to totemd-files, and return the file system's version number after the write.
+
+        The request is retried only if connecting failed, so it is never applied twice.
+        """
         # An unreachable server may be restarting, so it gets some time to become writable before the transaction is
         # sent.
         try:

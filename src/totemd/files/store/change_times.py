@@ -22,8 +22,9 @@ class ChangeTimes:
         return self._by_ident.get(entry.ident, self._unrecorded_ns)
 
     def advance(self, changes: Stored, time_ns: int, unwritten: dict[int, int]) -> None:
-        """Set the ctime of each changed file to `time_ns`, and record the new ctimes in `unwritten` for saving to
-        disk.
+        """Advance the ctime of each changed file to at least `time_ns`.
+
+        The new ctimes are also added to `unwritten`, which the caller saves to disk.
         """
         # A file's ctime must always increase, even if the clock of the writing node is behind.
         for ident, before in changes.previous:

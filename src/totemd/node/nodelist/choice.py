@@ -11,9 +11,9 @@ from totemd.wire.nodelists import Nodelist, StatedNode
 
 
 def nodes_to_follow(me: NodeId, stated: Mapping[NodeId, Nodelist]) -> tuple[StatedNode, ...]:
-    """Return the sorted ids of the nodes that node `me` may form a ring with, given each node's nodelist.
+    """Return the nodelist entries, sorted by id, that node `me` should use when the nodes' nodelists differ.
 
-    `me` must be in its own nodelist, and is always part of the result.
+    `stated` maps each node id to that node's own nodelist. `me` must list itself, and is always in the result.
     """
     # The lists are ranked by quorum, version and votes, and the best one applies to all nodes in it. The nodes that it
     # omits repeat the choice among their own lists, so that they can still form a ring of their own.
@@ -49,7 +49,9 @@ def _best(stated: Mapping[NodeId, Nodelist]) -> Nodelist:
 
 
 def _rejecting_nodes(group: set[NodeId], best: Nodelist, stated: Mapping[NodeId, Nodelist]) -> set[NodeId]:
-    """Return the nodes of the proposed ring `group` whose own nodelist contains no other node of that ring."""
+    """Return the nodes in `group` that cannot form a ring with the rest, because their nodelists name none of the
+    rest.
+    """
     # Such a node would drop the others' packets, so it cannot join them. Only nodes that have announced a nodelist are
     # considered.
     announcers = {nodeid for nodeid in group if nodeid in stated}

@@ -54,9 +54,7 @@ class LocalProcess:
         self.interrupted = False
         """Whether a membership change has interrupted the fragmented message that this process is sending."""
         self.unsent_leave: CpgReason | None = None
-        """The reason code for this process's departure from its group, if the leave message is still unsent; else
-        None.
-        """
+        """The cpg reason code of a leave message that still has to be multicast for this process, or None."""
         self.head = b""
         """The cached header of this process's last cpg multicast, reused for messages of the same size."""
         self.head_size = -1
@@ -71,7 +69,9 @@ class LocalProcesses:
 
     def __init__(self) -> None:
         self.by_endpoint: dict[int, LocalProcess] = {}
-        """The local group members, keyed by `id()` of their client's listener. Public for speed; do not modify."""
+        """Maps `id(process.endpoint)` to the process, for each connected cpg client. Public for speed; do not
+        modify.
+        """
         self._by_key: dict[tuple[bytes, int], LocalProcess] = {}
         self.hearing: dict[bytes, tuple[LocalProcess, ...]] = {}
         """The local processes that receive each group's messages, by group name. Public for speed; do not modify."""
@@ -80,7 +80,9 @@ class LocalProcesses:
         return len(self._by_key)
 
     def of(self, endpoint: Listener) -> LocalProcess | None:
-        """Return the group membership of the client behind `endpoint`; None if it is in no group."""
+        """Return the `LocalProcess` of the client that receives events through `endpoint`, or None if it is in no
+        group.
+        """
         return self.by_endpoint.get(id(endpoint))
 
     def find(self, group: bytes, pid: int) -> LocalProcess | None:
@@ -108,9 +110,10 @@ class LocalProcesses:
         self._by_key[process.key] = process
 
     def complete_join(self, process: LocalProcess) -> None:
-        """Start delivering group messages to a local process, now that the ring has delivered its join message.
+        """Mark a local process as joined and start delivering to it. Called when the ring delivers its cpg join
+        message.
 
-        A leave that the process has requested meanwhile stays in progress.
+        If the process has already asked to leave, its state remains LEAVE_STARTED.
         """
         process.joined = True
         if process.state is EndpointState.JOIN_STARTED:

@@ -92,7 +92,7 @@ class Faults:
     dislikes: int = 0
     wills: int = 0
     managed: bool = False
-    """Whether the simulated cluster replicates its configuration, and clients frequently change that configuration."""
+    """Whether totemd distributes corosync.conf among the simulated nodes, while clients keep changing that file."""
     cuts: bool = False
     """Whether to simulate a lasting link cut as the only fault.
 
@@ -104,12 +104,12 @@ class Faults:
     Such simulations use production timeouts.
     """
     disturbed: bool = False
-    """Whether to simulate several minutes with brief stalls and outages, and check that they get no node evicted.
+    """Whether to test that brief stalls and outages never get a node removed from the ring.
 
-    The nodes use the default timeouts.
+    The simulation covers several minutes and uses the default timeouts.
     """
     sealed: bool = False
-    """Whether the ring is encrypted."""
+    """Whether the simulated ring is encrypted. Unlike `encrypted`, this also applies to short simulations."""
     knet: bool = False
     """Whether the ring runs on knet, with one to three links per node."""
     links: int = 0
@@ -117,7 +117,7 @@ class Faults:
     keys: bool = False
     """Whether the knet ring occasionally switches to another key, cipher or hash."""
     everyday: bool = False
-    """Whether the ring uses production timeouts instead of the simulator's short ones."""
+    """Whether to use the timeouts of a real cluster. By default, the simulator shortens them."""
     nodelists: bool = False
     """Whether to simulate inconsistent configuration files, in which some nodelists omit one of the nodes."""
     device: bool = False
@@ -134,11 +134,13 @@ class Faults:
     lies: bool = False
     """Whether failure detectors give false positives: nodes repeatedly declare others failed for no reason."""
     long_run: bool = False
-    """Whether the simulation covers minutes with production timeouts, instead of seconds with short timeouts."""
+    """Whether to simulate minutes of cluster time with real timeouts. A normal run covers seconds, with short
+    timeouts.
+    """
     # The remaining fields take effect only with `long_run`.
     # `sick` also sets the failure timeout, `totem.silence`, to 1 s.
     sick: bool = False
-    """Whether to degrade one simulated node's network connection for about a minute."""
+    """Whether one simulated node has an unreliable network connection for about a minute."""
     drops: int = 0
     """How often one node suffers packet loss, as a weight relative to the other kinds of fault."""
     delays: int = 0
@@ -154,9 +156,12 @@ class Faults:
     transport: str = ""
     """The simulated ring's transport: udp, udpu or knet. If empty, one is chosen at random."""
     encrypted: bool = False
-    """Whether to force an encrypted ring. If False, encryption is chosen at random for each simulation."""
+    """Whether a long simulation (`long_run`) always encrypts the ring. Otherwise it may do so at random."""
     replicated: bool = False
-    """Whether the simulated cluster always replicates corosync.conf. If False, each run decides that at random."""
+    """Whether totemd always distributes corosync.conf in a long simulation. Otherwise that is decided at random.
+
+    Unlike `managed`, this adds no clients that change the file.
+    """
 
 
 _ALL: Final = Faults(

@@ -13,17 +13,17 @@ from totemd.totem.core import Core, State
 from totemd.totem.detector.timing import Timing
 
 PAUSE_EXCHANGE_S: Final = 1.0
-"""Time for which members exchange heartbeats to extend their quorum leases before a `totemctl pause`."""
+"""How long members exchange heartbeats before a `totemctl pause`, so that their votes stay valid throughout it."""
 # The quorum leases were extended for the pause. These heartbeats tell peers to restore the normal duration.
 SHORTEN_HEARTBEATS: Final = 3
 """Number of heartbeats in which a node tells its peers that it has resumed early from `totemctl pause`."""
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
-    """Assume, after a restart, that all peers still hold quorum leases that this node granted before the restart.
+    """After a restart, assume that every other node may still be counting this node's vote under an old quorum lease.
 
-    `bound_s` determines when those leases expire. It is the longest failure timeout in use before the restart, plus the
-    length of any `totemctl pause`.
+    The expiry of those leases is computed from `bound_s`: the longest failure timeout in use before the restart, plus
+    the length of any `totemctl pause`.
     """
     listed = core.detector.voting.votes()
     until = core.now + Timing(bound_s, len(listed)).lease_s
@@ -83,9 +83,9 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
-    """Cancel the quorum lease granted to node `holder`, which gave the lease up in ring number `ring_seq`.
+    """Cancel this node's promise of its vote (a quorum lease) to node `holder`, which has stopped counting that vote.
 
-    Do nothing if the lease has since been renewed in a newer ring.
+    `ring_seq` identifies the ring in which `holder` gave the lease up. A lease renewed in a newer ring is kept.
     """
     detector = core.detector
     released = detector.lease.release(holder, ring_seq)
@@ -95,7 +95,10 @@ def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) ->
 
 
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
-    """Return the earliest time at which this node may agree to a new ring whose members are `candidates`."""
+    """Return the time until which this node delays forming a ring of `candidates`, or -inf for no delay.
+
+    It may have promised its vote to nodes outside that ring, and the delay lets those promises expire.
+    """
     # A quorate node first waits until the quorum leases that it granted to the nodes left out have expired. The wait is
     # not needed for safety. It avoids a brief loss of quorum in the new ring, and lets the other side notice the
     # partition first.
@@ -108,9 +111,9 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether the configured or stored limit on quorum lease durations is at least `bound_s` seconds.
+    """Return whether this node, if restarted, would still honour a promise of its vote that lasts `bound_s` seconds.
 
-    If not, request that `bound_s` be written to disk as the new limit.
+    That requires a configured or stored limit of at least `bound_s`. If there is none, start writing `bound_s` to disk.
     """
     # A restarted daemon relies on this limit to know how long its earlier leases may remain valid.
     if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
@@ -119,7 +122,10 @@ def is_covered(core: Core, bound_s: float) -> bool:
 
 
 def needed_bound_s(core: Core) -> float:
-    """Return the timeout to save on disk, from which a restarted daemon computes when its old quorum leases expire."""
+    """Return the lowest safe value for the stored limit on how long this node promises its vote (its quorum leases).
+
+    After a restart, the node uses that limit to wait until its old promises have expired.
+    """
     # The value is a failure timeout plus any planned pause, in seconds. It must cover both existing leases and new
     # ones.
     detector = core.detector
@@ -131,7 +137,7 @@ def needed_bound_s(core: Core) -> float:
 
 
 def bound_stored(core: Core, seconds: float) -> None:
-    """Record that the limit on the duration of this node's quorum leases, `seconds`, has been written to disk."""
+    """Record that `seconds` is now stored on disk as the limit on how long this node may promise its vote to others."""
     core.detector.stored_bound_s = seconds
     if core.detector.pauses:
         _exchange_longer_grants(core)
@@ -157,9 +163,9 @@ def _exchange_longer_grants(core: Core) -> None:
 
 
 def pause_is_granted(core: Core) -> bool:
-    """Return whether the quorum leases between this node and all members last until its `totemctl pause` ends.
+    """Return whether this node can begin its `totemctl pause` without causing a loss of quorum.
 
-    Only then can the pause begin without loss of quorum.
+    It can once this node and each other member have promised each other their votes until the pause ends.
     """
     detector = core.detector
     until = detector.pauses.get(core.me, -inf)
