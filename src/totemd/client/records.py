@@ -54,9 +54,9 @@ class NodeLink:
 
 @record
 class Hearing:
-    """Latency and packet loss between the local node and another member, in both directions.
+    """How well the local node and another member hear each other: latency, and packet loss in each direction.
 
-    The figures come from reports that members exchange, on any transport. None means not known yet.
+    Members exchange these figures on every transport. A field is None until it is known.
     """
 
     latency_ms: float | None
@@ -123,15 +123,15 @@ class ForcedVotes:
     configured: int
     seconds_left: float
     timed: bool = True
-    """Whether this override of the expected votes expires by itself.
+    """Whether the override has a time limit. If it has none, `seconds_left` is 0.
 
-    Overrides set with `totemctl expected` or corosync-quorumtool do not, and report 0 seconds left.
+    Overrides made with `totemctl expected` or corosync-quorumtool have none.
     """
 
 
 @record
 class RemovedNode:
-    """A node that was permanently removed from the cluster in configuration version `version`."""
+    """A node that was permanently removed from the cluster. `version` is the config_version that removed it."""
 
     nodeid: NodeId
     name: str
@@ -151,7 +151,9 @@ class ConfigurationInForce:
     address: Annotated[str | None, IfEmpty(None)]
     port: int
     sealed: Annotated[str | None, IfEmpty(None)]
-    """The cipher suite that protects packets (totemd's own or knet's), or None if they are unencrypted."""
+    """The name of the cipher suite with which totemd or knet encrypts ("seals") packets. None if they are
+    unencrypted.
+    """
     joining: tuple[NodeId, ...]
     """The nodes that are still being added to the cluster: they are in the nodelist but have no votes yet."""
     removed: tuple[RemovedNode, ...]
@@ -187,8 +189,9 @@ class ClusterWarning:
 
 @record
 class KeptOut:
-    """Why this node deliberately stays out of the other nodes' ring, how to fix that, and the seconds until it tries
-    to join again.
+    """This node's own decision to stay out of the cluster, for example because of an MTU problem.
+
+    `remedy` tells the administrator what to fix. The node tries to join again in `again_in_s` seconds.
     """
 
     reason: str
@@ -199,13 +202,12 @@ class KeptOut:
 
 @record
 class FailureTimeout:
-    """How long a host may be unreachable before the others go on without it."""
+    """The timeout after which an unreachable node is dropped from the ring, and where that setting comes from."""
 
     seconds: float
-    """This node's setting for how long a host may be unreachable before it is declared failed, in seconds.
+    """Seconds that a node may be unreachable before it is declared failed, as configured on the local node.
 
-    A value of 0 turns off totemd's failure detector. It also turns off quorum leases, under which a member's vote
-    counts only while the member keeps renewing it.
+    0 turns off totemd's failure detector. Quorum votes then need no periodic renewal (see `QuorumLease`).
     """
     source: str
     """Where this node's failure timeout comes from. More values may be added.
@@ -215,45 +217,44 @@ class FailureTimeout:
     - "managed_guest": the default for such a cluster when this node is a virtual machine.
     """
     ring_seconds: float | None
-    """The failure timeout in effect for the whole ring, in seconds: the longest of its members' settings.
+    """The failure timeout that the ring actually uses: the longest that any member has configured.
 
-    The value is None if the ring does not use quorum leases. With these leases, a member's vote counts only while the
-    member keeps renewing it.
+    None if the ring runs without time-limited quorum votes (see `QuorumLease`).
     """
     failover_seconds: float
     """The time from a host failure until the other nodes start to install a ring without that host."""
     without_lease: tuple[NodeId, ...]
-    """The members that do not use quorum leases (time-limited promises not to vote in another partition).
+    """The members whose quorum votes have no time limit (see `QuorumLease`).
 
-    They run corosync or an older totemd, or have turned leases off with `silence: 0`.
+    They run corosync or an older totemd, or have `silence: 0` in corosync.conf.
     """
 
 
 @record
 class QuorumLease:
-    """The state of this node's quorum lease, which keeps two partitions from having quorum at the same time.
+    """The time limits on the votes that this node counts for quorum.
 
-    Each member regularly promises, for a limited time, not to vote in a ring without this node. This node counts a
-    member's vote only while that promise is valid.
+    A lease is a member's promise that, for a short time, its vote will count only in rings that include this node.
+    Members keep renewing their leases, and a vote stops counting when its lease expires. This keeps two partitions from
+    being quorate at once.
     """
 
     granted_by: tuple[NodeId, ...]
     withheld_by: tuple[NodeId, ...]
-    """The members whose votes do not count for quorum yet.
+    """The members that are still withholding their quorum votes from this ring.
 
-    Nodes from a member's previous ring may keep counting its vote for a limited time. The vote is withheld here until
-    then, so that two partitions never count it at once.
+    Nodes that were cut off from a member may count its vote a little longer. The member waits that time out, so that
+    its vote never counts in two partitions at once.
     """
     own_vote_in_s: float
-    """Seconds until this node's vote counts for quorum again after a membership change.
+    """Seconds until this node's vote counts for quorum in the current ring, or 0 if there is no wait.
 
-    Nodes from the previous ring may keep counting the vote until then. The wait keeps two partitions from counting it
-    at once.
+    Nodes that were cut off from this node may count its vote until then. It must never count in two partitions at once.
     """
     blocks_quorum: str = ""
-    """A message that explains why quorum leases currently deny quorum to a ring with enough votes; otherwise empty.
+    """A message that explains why a ring with enough votes is inquorate, or "".
 
-    With quorum leases, a member's vote counts only while the member keeps renewing it.
+    This happens when too few members have confirmed their votes recently.
     """
 
 
@@ -271,16 +272,20 @@ class QuarantinedNode:
     (unicast packets are lost) and "cut" (no connectivity to some members).
     """
     evidence: str
-    """The measurements that led to the quarantine, as human-readable text."""
+    """A description of the network measurements for which the node was excluded from the ring."""
     strikes: int
-    """How many times the node was recently evicted from the ring. Its waiting time in quarantine doubles with each
-    eviction."""
+    """How often the node was recently excluded for network faults. Each time doubles its wait to rejoin, up to 300
+    s.
+    """
     since_s: float
     state: str
-    """The phase of the node's quarantine: "waiting" until its links are next tested, or "probation" during the test."""
+    """The excluded node's progress towards rejoining the ring.
+
+    It is "waiting" during a back-off delay, then "probation" while its network connections are tested.
+    """
     next_attempt_in_s: float
     probation_s: float
-    """How long the node's links must stay healthy before it is readmitted."""
+    """Seconds for which the node's network connections must test healthy before it may rejoin the ring."""
 
 
 @record
@@ -327,14 +332,11 @@ class Status:
     refused_by: tuple[Refusal, ...] = ()
     warnings: tuple[ClusterWarning, ...] = ()
     kept_out: KeptOut | None = None
-    """The reason why this node deliberately does not join the other nodes' ring; normally None."""
+    """Why this node is staying out of the cluster by its own decision, such as an MTU problem. Normally None."""
     failure_timeout: FailureTimeout | None = None
     """How long a host may be unreachable before it is declared failed. None if the daemon is too old to report this."""
     lease: QuorumLease | None = None
-    """The state of the quorum lease, under which a member's vote counts only while the member keeps renewing it.
-
-    None if the ring does not use quorum leases.
-    """
+    """Which members' votes this node may count for quorum right now. None if votes in this ring have no time limit."""
     quarantined: tuple[QuarantinedNode, ...] = ()
     excluded_by: tuple[NodeId, ...] = ()
     """Nodes that have quarantined this node, that is, temporarily refuse to let it rejoin their ring."""

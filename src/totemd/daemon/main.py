@@ -73,9 +73,10 @@ STOP_MAX_S = 5.0
 """How long a shutdown requested by a signal may wait for the disk before the daemon gives up and exits."""
 
 PORT_S = 0.3
-"""How long to wait at startup for the ring's UDP port to become free.
+"""Seconds to wait at startup for the ring's UDP port to become free.
 
-After a crash, a helper process of the previous daemon uses the port briefly to notify the other nodes.
+When totemd crashes, a helper process briefly uses that port to tell the other nodes. A quick restart can overlap with
+it.
 """
 
 NOTIFIER_RESTART_S = 10.0
@@ -156,7 +157,7 @@ class Daemon:
         self._address_up = True
         """Whether this node's address is up on at least one link."""
         self._first_up = True
-        """Whether this node's address on the first link is up on this host."""
+        """Whether this node's primary ring address (normally ring0_addr) was usable at the last interface check."""
         self._stalls = Stalls(lambda text: logger.log("warning", "MAIN", text))
         self._pressure = Pressure()
         self._opened.callback(self._pressure.close)
@@ -165,7 +166,7 @@ class Daemon:
 
     @property
     def ended(self) -> bool:
-        """Whether the node has stopped and the process only needs to exit."""
+        """Whether the daemon has decided to exit."""
         return self._exit is not None
 
     async def run(self) -> int:
@@ -251,7 +252,10 @@ class Daemon:
         return seal_maker(settings, keys)
 
     def _renew_session(self) -> None:
-        """Start encrypting this node's packets with fresh keys, for `totemctl cluster renew-session`."""
+        """Start a new encryption session: switch this node's outgoing packets to fresh keys.
+
+        This serves `totemctl cluster renew-session`.
+        """
         # A VM that was cloned or restored from a snapshot repeats its packet counters, which is unsafe within one
         # session.
         from totemd.daemon.net.encryption import new_session
@@ -486,7 +490,7 @@ class Daemon:
                 self._pump()
 
     def _take_configuration(self) -> None:
-        """Update the daemon's log settings and its threshold for reporting stalls from the current configuration."""
+        """Apply the settings that concern the process itself: logging, and when to report a blocked event loop."""
         self._configuration = self._node.configuration
         self._set_stall_bound()
         self._configure_logs(self._configuration.logging)

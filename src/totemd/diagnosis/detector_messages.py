@@ -1,6 +1,7 @@
-"""Status messages shared by the totemctl commands `status`, `top`, `doctor` and `why`.
+"""Texts that explain the failure detector's decisions in `totemctl status`, `top`, `doctor` and `why`.
 
-They report nodes that are excluded for bad links, and quorum that is lost because members have not responded recently.
+They cover two cases: a node is excluded from the ring for network faults, or quorum is lost because members have not
+responded recently.
 """
 
 from collections.abc import Iterator
@@ -34,13 +35,16 @@ def exclusion_text(status: Status) -> str:
 
 
 def lease_text(status: Status) -> str:
-    """Return a message if this node lacks quorum only because too few members have responded recently, else ""."""
+    """Explain why this node is inquorate although its ring has enough votes. Return "" if that is not the case."""
     # Enough votes are present then, but the quorum lease has expired: members must keep confirming their votes.
     return "" if status.lease is None else status.lease.blocks_quorum
 
 
 def warning_texts(status: Status) -> Iterator[str]:
-    """Yield the texts of the daemon's warnings, with added detail for nodes that are excluded for bad links."""
+    """Yield the text of each warning in `status`.
+
+    Each node that is excluded from the ring for network faults gets a detailed warning of its own.
+    """
     yield from (warning.text for warning in status.warnings if warning.kind != QUARANTINE)
     yield from map(quarantine_text, status.quarantined)
     if status.excluded_by:

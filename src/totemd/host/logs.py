@@ -176,8 +176,7 @@ class Logger:
 
 
 def _priorities(level: str, logfile_level: str) -> tuple[int, int]:
-    """Convert two log level names to syslog priorities: the threshold for syslog and stderr, and the one for the log
-    file."""
+    """Return the numeric syslog priorities for `level` (syslog and stderr) and `logfile_level` (the log file)."""
     return LEVELS[level], LEVELS[logfile_level]
 
 

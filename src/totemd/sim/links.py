@@ -30,7 +30,7 @@ PROTECTIONS: Final = (
     {"secauth": "off", "crypto_cipher": "aes128", "crypto_hash": "sha1", "keyfile": "/second"},
     {"secauth": "off", "crypto_cipher": "aes128", "crypto_hash": "sha256", "keyfile": "/first"},
 )
-"""The knet encryption settings (cipher, hash, key file) between which a simulation can switch a node."""
+"""The combinations of cipher, hash and key file that a simulated knet node can use."""
 
 INTERFACE_MTU: Final = 1500
 LOSS_MAX: Final = 0.02
@@ -91,8 +91,9 @@ class Links:
         """How many times knet has delivered each packet to Totem, by (receiving daemon, sending node, packet hash)."""
 
     def maker(self, life: int, configuration: Callable[[NodeId], Configuration]) -> KnetMaker:
-        """Return a factory for a simulated daemon's `Knet` object. `life` identifies the daemon's run and seeds its
-        RNG.
+        """Return a function that creates the `Knet` object of a simulated daemon.
+
+        `life` is a number that differs for each daemon start. It seeds the object's random number generator.
         """
 
         def make(nodeid: NodeId, changed: Callable[[Link], None]) -> Knet:
@@ -158,7 +159,7 @@ class Links:
         self.changed()
 
     def calm(self) -> None:
-        """Bring all unplugged network interfaces back up, because the simulation's faults have ended."""
+        """End the injected interface faults: bring every network interface back up."""
         self._unplugged.clear()
         self.changed()
 
@@ -196,8 +197,9 @@ class Links:
     # Invariants
 
     def said(self, sender: NodeId, target: NodeId, packet: bytes) -> None:
-        """Count a Totem packet as sent, so that duplicate deliveries can be detected. A `target` of 0 means all
-        nodes.
+        """Record that `sender` handed a Totem packet to knet. A `target` of 0 means all nodes.
+
+        Deliveries are later checked against this record, to detect invented or duplicated packets.
         """
         self._sent[sender, target, _digest(packet)] += 1
 
@@ -217,9 +219,10 @@ class Links:
             self._sim.violated("only what was sent", "KNET-4", text)
 
     def _are_connected(self, one: NodeId, other: NodeId) -> bool:
-        """Return whether some link between two nodes has worked long enough that both must have marked it as up.
+        """Return whether knet on both nodes must by now consider the other node reachable.
 
-        Always False if the simulation has faults other than link faults and crashes.
+        That is so once a link between them has worked for long enough. Return False if the simulation injects anything
+        besides link faults and crashes.
         """
         # Only then must knet filter out duplicate packets. After an outage or a stall, knet may assume that the peer
         # has restarted, and accept old sequence numbers again.
@@ -233,9 +236,10 @@ class Links:
         return self._sim.now - max(begins) > USED_S
 
     def check_used(self, *, lossless: bool = False) -> None:
-        """Check that nodes mark a repaired link as up within USED_S seconds, and prefer the link of highest priority.
+        """Report a violation for each working link that knet should be using but is not.
 
-        Pass `lossless` if the simulated network drops no packets.
+        A repaired link must be marked up within USED_S seconds. In passive mode, the working link of highest priority
+        must carry the traffic. Set `lossless` if the simulated network drops no packets.
         """
         # On a lossy network, a node may avoid a working link on which it has just lost a ping.
         for life in running(self._lives):

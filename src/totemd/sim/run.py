@@ -23,7 +23,7 @@ By then all running nodes must be in one synchronized ring, and every message mu
 
 # Such a cluster may have to resolve undecided configuration changes, and commit a rollback as a new version.
 SETTLE_CHANGES_S: Final = 60.0
-"""Extra time that a simulated cluster with a replicated configuration gets to recover after the last fault."""
+"""Extra seconds that a simulated cluster gets to recover from faults if totemd replicates its corosync.conf."""
 
 # This covers the longest quarantine, and the link test that the node must pass before it rejoins.
 SETTLE_QUARANTINE_S: Final = 330.0
@@ -85,7 +85,10 @@ def run_seed(
 
 
 def limits_of(world: World) -> Limits:
-    """Return the parameters for checking a finished simulation: its deadlines, votes and periods of known faults."""
+    """Return what the checkers need to judge a finished simulation.
+
+    This includes the deadlines that the cluster had to meet, each node's votes, and when faults were injected.
+    """
     schedule = world.schedule
     timeouts = timeouts_of(schedule)
     detects = timeouts.failure_s > 0
@@ -135,7 +138,7 @@ def _own_checks(world: World) -> list[Violation]:
 
 
 def _expects_other_votes(world: World) -> list[Violation]:
-    """Check that the expected votes return to the configured total after an operator's temporary override has ended."""
+    """Return a violation if a node's expected votes are still wrong after a temporary override has ended."""
     # Nothing is checked if options, or actions other than `force`, may have changed the votes.
     schedule = world.schedule
     verbs = {action.verb for action in schedule.actions}
@@ -167,14 +170,17 @@ def settle_bound_s(schedule: Schedule) -> float:
 
 
 def constant_votes(schedule: Schedule) -> tuple[int, ...]:
-    """Return each node's votes if all votes and expected votes stay constant in the simulation; otherwise ()."""
+    """Return each node's number of quorum votes, or () if votes or expected votes can change in this simulation."""
     verbs = {action.verb for action in schedule.actions}
     changed = verbs & {"expect", "force", "vote", "revote", "unlist", "list", "renumber", "device"}
     return () if changed or configured_votes(schedule) else schedule.votes
 
 
 def quorum_gives_up(schedule: Schedule) -> str:
-    """Return the reasons why split brain is allowed in this simulation, such as "two_node"; "" if it is not."""
+    """Name the options and actions in `schedule` that give up quorum's protection against split brain.
+
+    An example is "two_node". Return "" if there are none.
+    """
     # - `two_node` makes one vote enough, so both halves of a partition are quorate.
     # - `last_man_standing` and `allow_downscale` lower the expected votes of the remaining nodes, which the departed
     #   nodes do not learn.

@@ -40,7 +40,7 @@ class QbSockets:
         MachineError."""
         self.by_name: dict[str, socket.socket] = {}
         self.files: list[tuple[str, socket.socket]] = []
-        """Additional listening sockets in the file system, each with its service name."""
+        """The (service name, listening socket) pairs for clients that connect by path instead of by abstract name."""
         with ExitStack() as opened:
             for name in names:
                 self.by_name[name] = opened.enter_context(_listen(name))

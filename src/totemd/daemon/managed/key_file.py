@@ -39,9 +39,9 @@ class KeyFile:
         self._path_overridden = False
 
     def open(self, text: str) -> None:
-        """Load the stored digest of the key file at startup. Raises MachineError.
+        """At startup, load the saved SHA-256 that identifies the key file as safe to overwrite. Raises MachineError.
 
-        Also record whether --keyfile overrides the path given in the configuration `text`.
+        `text` is the content of corosync.conf. If it names a different key file, --keyfile is taken to override it.
         """
         # A daemon started with its own key file ignores the path in the configuration.
         self._path_overridden = _configured_path(text) != self.path
@@ -87,9 +87,9 @@ class KeyFile:
         self._write_next(key_ring)
 
     def follow(self, text: str) -> None:
-        """Copy the cluster's keys to the new path if the configuration `text` changes totem.keyfile.
+        """Follow a change of totem.keyfile by copying the cluster's keys to the new path.
 
-        The daemon uses the new path after its next start. Raises MachineError.
+        `text` is the new corosync.conf. The daemon switches to the new path at its next start. Raises MachineError.
         """
         self._next_path = self.path if self._path_overridden else _configured_path(text)
         key_ring = self._read(self.path)
@@ -149,7 +149,11 @@ class KeyFile:
 
 
 def _rotated(found: bytes, key_ring: bytes) -> bytes:
-    """Return the key file's current content (`found`), updated with the new active key from `key_ring`."""
+    """Return the content that the key file should have after a key rotation.
+
+    `found` is its content now. The key for outgoing packets is taken from `key_ring`, a serialized set of keys. If
+    either does not parse, return `key_ring` unchanged.
+    """
     # The older keys in `key_ring` are ignored, because a node keeps only the old keys that it has used itself.
     with suppress(OperatorError):
         return KeyRing.parse(found).sending_with(KeyRing.parse(key_ring).sending).to_bytes()

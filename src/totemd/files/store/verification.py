@@ -22,7 +22,7 @@ from totemd.record import record
 
 LOCK: Final = "totemd/verify"
 VALUE: Final = "totemd/verified"
-"""The key in each node's published key-value data that holds the result of its replica's integrity check."""
+"""The key under which each node publishes its verification result to the other nodes."""
 
 LEASE_MS: Final = 600_000
 
@@ -43,7 +43,7 @@ class Finding:
 
     # The id is the fencing token of the cluster lock that was taken to start the verification.
     token: int
-    """The id of the verification that this result belongs to."""
+    """The id of the verification run that produced this result. It is unrelated to the Totem token."""
     version: int
     digest: bytes
     problem: str
@@ -80,7 +80,7 @@ class Verification:
         store.followers.append(self._follow)
 
     def _follow(self, changes: Stored) -> None:
-        """Snapshot the replica for checking if `changes` shows that some node has started a verification."""
+        """Watch the applied `changes` for a request to verify the replicas. On a request, snapshot this replica."""
         # The start signal is the grant of a reserved cluster lock. All replicas apply that grant at the same version,
         # so their snapshots are comparable.
         state = self._store.state
@@ -145,9 +145,9 @@ class Verification:
         return repaired, ""
 
     async def _wrong_on_disk(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Return the in-memory entries whose copy in the database is different or missing.
+        """Compare `entries` with the on-disk database, and return those that differ or are missing there.
 
-        Entries that are not written yet, or that have changed during the verification, are skipped.
+        Skip entries that are not written yet, or that have changed since the verification began.
         """
         tree = self._store.state.tree
         version, stored = await self._store.disk.ask(Database.entries, [one.ident for one in entries])
@@ -163,7 +163,10 @@ def _parts(entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
 
 
 async def findings(store: FileStore, token: int, timeout_s: float) -> dict[int, Finding | None]:
-    """Collect each present replica's verification result, by node id; None for one that does not answer in time."""
+    """Wait for each connected replica's result of the verification whose id is `token`.
+
+    Return the results by node id, with None for a node that does not answer within `timeout_s`.
+    """
     found: dict[int, Finding | None] = {}
     with trio.move_on_after(timeout_s):
         while True:

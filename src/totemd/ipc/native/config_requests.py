@@ -15,8 +15,9 @@ from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, ROLLBACK_AFTER_MAX_S
 
 
 def _replicated(services: Services) -> ConfigurationPort:
-    """Return the daemon's handler for replicated configuration requests. Raise ServiceError (NOT_SUPPORTED) if
-    corosync.conf is maintained by hand.
+    """Return the interface for reading and changing the corosync.conf that totemd replicates to all nodes.
+
+    Raise ServiceError (NOT_SUPPORTED) if the file is maintained by hand instead.
     """
     if services.replicated is None:
         raise not_managed(", then: totemctl reload")

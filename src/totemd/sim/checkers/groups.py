@@ -13,7 +13,10 @@ from totemd.totem.api import MembershipKind
 View: TypeAlias = frozenset[Process]
 
 _Point: TypeAlias = MessageId | str
-"""A point in a ring's total order: a message, the end of synchronization, or the start of the next ring."""
+"""An event at which the nodes' CPG member lists are compared.
+
+It is the delivery of a message, the end of service synchronization, or the start of the next ring.
+"""
 
 
 def views_follow(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
@@ -122,7 +125,7 @@ class _SameViews:
     def __init__(self, ring: RingId, *, whole: bool) -> None:
         self.ring = ring
         self.whole = whole
-        """Whether the comparison also covers the transitional configuration at the ring's end."""
+        """True to compare the ring's whole lifetime. False to stop at the transitional membership that ends it."""
         self.at: dict[_Point, tuple[View, IncarnationLog]] = {}
         self.between: dict[tuple[_Point, _Point], tuple[list[GroupChanged], IncarnationLog]] = {}
 

@@ -38,7 +38,7 @@ def one_quorate(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 class _Ancestry:
-    """The ancestry of rings: ring B descends from ring A if a member of B was in A earlier."""
+    """A graph of which rings led to which. It has an edge from ring A to ring B if some node moved from A to B."""
 
     def __init__(self, chronicle: IndexedHistory) -> None:
         self._next: defaultdict[RingId, set[RingId]] = defaultdict(set)
@@ -50,7 +50,10 @@ class _Ancestry:
                 self._next[one].add(two)
 
     def related(self, one: RingId, two: RingId) -> bool:
-        """Return whether two rings are the same, or one is an ancestor of the other."""
+        """Return whether two rings are the same, or one led to the other through membership changes.
+
+        Also return True if either ring is missing from the recorded history.
+        """
         if one == two or not (one in self._rings and two in self._rings):
             return True
         earlier, later = (one, two) if one.seq <= two.seq else (two, one)
@@ -120,7 +123,10 @@ def verdict_by_votes(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
 
 
 def _quorum_due(chronicle: IndexedHistory, span: Span, limits: Limits) -> float | None:
-    """Return the deadline by which a ring with enough votes must report quorum, or None if no deadline applies."""
+    """Return the time by which a node must report quorum in the ring of `span`, or None if it need not.
+
+    The caller has checked that the ring has enough votes.
+    """
     # None applies if the ring never completed synchronization, or ended too soon. Nor does one apply if a member
     # stalled or had network faults, which can delay quorum; `healthy_majority` checks that case.
     begin = next((event.time for event in span.events if isinstance(event, Synchronized)), None)

@@ -1,7 +1,8 @@
-"""Holding and releasing the token of an idle ring at the representative (protocol/, chapter "The direct token").
+"""Stopping and restarting the token's rotation on an idle ring (protocol/, chapter "The direct token").
 
-After one rotation without new messages, the representative keeps the token and lends it to nodes that want to send.
-When rotation resumes, their messages are entered in the token as if the representative had sent them.
+After one rotation without new messages, the token rests at the ring's representative. A node that wants to send asks
+for the token and receives it directly. This is called lending. When rotation resumes, the token accounts for that
+node's messages as if the representative had sent them.
 """
 
 from math import inf
@@ -25,41 +26,42 @@ US_PER_S: Final = 1_000_000
 
 # Afterwards the token rotates, to confirm that all members have received the messages.
 QUIET_S: Final = 0.005
-"""Time for which a node keeps the token after sending, in case it has more to send."""
+"""Seconds without a new message after which a sender that is holding the token lets it rotate again."""
 
 # Kept short: more messages are unlikely to follow, and a lost message is only recovered once the token rotates.
 RARE_QUIET_S: Final = 0.001
-"""Seconds for which a node keeps the token after sending the first message that follows an idle period."""
+"""Seconds that a sender holds the token after an isolated message on an idle ring. Used instead of QUIET_S."""
 
 QUIET_MEMBERS: Final = 16
-"""The ring size above which the time that a sender keeps the token grows with the number of members."""
+"""In rings with more members than this, a sender holds the token longer while it waits for more to send."""
 # Rotations are expensive in a large ring: one after every message would leave no CPU time for the messages.
 QUIET_PER_MEMBER_S: Final = 0.003
-"""Time for which a node keeps the token after sending, per ring member in excess of 16 (QUIET_MEMBERS)."""
+"""In a large ring, a sender holds the token for this many seconds times (ring size - QUIET_MEMBERS)."""
 
 # A new ring must be formed before the sequence numbers run out, and only a rotating token triggers that.
 RESTING_SEQ_MAX: Final = 0x70000000 - 2 * SEQUENCE_WINDOW
-"""The message sequence number above which the token always rotates, instead of being lent directly to senders."""
+"""Once message sequence numbers exceed this value, the token is no longer handed directly to senders."""
 
 BUSY_LAPS: Final = 4
-"""Number of consecutive low-traffic token rotations after which a busy ring counts as idle, so that the token may
-stop.
-"""
+"""After heavy traffic, the token must make this many quiet rotations in a row before it may stop rotating."""
 
 HURRIED_LAPS: Final = 2
-"""Number of times that the token rotates without pausing after a slow rotation, so that quorum leases are renewed."""
+"""After a slow rotation, the token makes this many rotations without a pause.
+
+A member's quorum vote expires unless rotations renew it, and the slow one has used up part of that time.
+"""
 
 VISITS_PER_LOAN: Final = 4
-"""The estimated cost of lending the token directly to a sender, as a number of ordinary token hops.
+"""Handing the token directly to a sender (a loan) costs about as much as this many hops around the ring.
 
-It is used to decide whether lending or continuous rotation is cheaper when several nodes send.
+When several nodes send, this estimate decides whether ordinary rotation is cheaper.
 """
 
 
 def in_force(core: Core) -> bool:
-    """Return whether the token of an idle ring may be passed directly to a node that wants to send.
+    """Return whether `totem.direct_token` is in effect, so that an idle token may go straight to a sender.
 
-    This requires that all members support it, and that service synchronization has finished.
+    All members must support the option, and service synchronization must have finished.
     """
     return (
         core.lending.in_ring
@@ -71,14 +73,15 @@ def in_force(core: Core) -> bool:
 
 
 def is_busy(core: Core) -> bool:
-    """Return whether `totem.direct_token` is in effect, but the token keeps rotating because several members send."""
+    """Return whether the ring is too busy to hand the token straight to senders, although that mode is available."""
     return not core.lending.called and in_force(core)
 
 
 def note_visit(core: Core, target: int) -> int:
-    """Update the token lending state for a token visit, and return the value for the outgoing token's `target` field.
+    """Record that the token has arrived by ordinary rotation. Return the `target` field to forward it with.
 
-    In that field, the representative announces whether it will hold the token after this rotation.
+    The ring's representative sets that field to DIRECT_LAP to announce that it intends to hold the token after this
+    rotation. Other members leave the field unchanged.
     """
     membership, lending = core.membership, core.lending
     if membership.state is not State.OPERATIONAL:
@@ -120,7 +123,11 @@ def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool =
 
 
 def _must_renew_leases(core: Core) -> bool:
-    """Return whether the token must rotate again immediately, to renew the quorum leases after a slow rotation."""
+    """Return whether the token must rotate again at once because a recent rotation was slow.
+
+    A member's quorum vote counts only for a limited time (its lease), which rotations renew. Call this once per
+    rotation, because it counts them.
+    """
     lending, detector = core.lending, core.detector
     slow_s = detector.timing.late_s - detector.timing.rest_s
     was_held_up = detector.guards and core.now - detector.lease.lap_begun_at > slow_s
@@ -129,10 +136,13 @@ def _must_renew_leases(core: Core) -> bool:
 
 
 def _stays(core: Core, seq: int, aru: int) -> bool:
-    """Return whether the representative may hold the token instead of starting another rotation.
+    """Return whether the token may stay at the ring's representative instead of rotating again.
 
-    It may if every member has all messages from before the last rotation, no member is waiting to deliver a SAFE
-    message, and at most one node wants to send.
+    The main conditions are:
+
+    - Every member has all messages that were sent before the rotation that just ended.
+    - No member is waiting to deliver a SAFE message.
+    - At most one node wants to send.
     """
     ordering, lending = core.ordering, core.lending
     lending.safe_laps = lending.safe_laps + 1 if ordering.window.released >= lending.safe_high else 0
@@ -203,8 +213,9 @@ def release(core: Core) -> None:
 
 
 def update_token_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[int, NodeId]:
-    """Return the aru and aru_addr for the outgoing token, whose highest message number is `seq` (protocol rule
-    [ORD-13]).
+    """Apply Totem's rule for the token's "all received up to" fields, and return the new (aru, aru_addr).
+
+    `seq` is the token's highest message number. See protocol rule [ORD-13].
     """
     if precedes(core.ordering.aru, aru) or aru_addr in (core.me, 0) or aru_addr not in core.membership.new_memb:
         aru = core.ordering.aru
@@ -213,8 +224,9 @@ def update_token_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[
 
 
 def _rebuild_token(core: Core) -> bytes:
-    """Re-encode the token that the representative has been holding, so that it includes the messages sent in the
-    meantime.
+    """Encode the token with which the ring's representative resumes rotation.
+
+    Its seq and aru fields account for the messages that were sent while rotation was stopped.
     """
     lending = core.lending
     target = lending.target
@@ -241,7 +253,10 @@ def has_rested(core: Core) -> bool:
 
 
 def set_rest_timer(core: Core, *, is_rare: bool = False) -> None:
-    """Set the deadline by which the token that this node holds must rotate again."""
+    """Set the time at which this node stops holding the token and lets it rotate.
+
+    `is_rare` shortens the wait, for an isolated message that is unlikely to be followed by more.
+    """
     lending = core.lending
     quiet_s = max(
         RARE_QUIET_S if is_rare else QUIET_S, QUIET_PER_MEMBER_S * (len(core.membership.memb) - QUIET_MEMBERS)

@@ -81,8 +81,9 @@ def handle_token_fast(core: Core, data: bytes, sender: NodeId) -> bool:
 
 
 class NextToken:
-    """A template of the next expected token. It lets a node with nothing to send forward that token without full
-    processing.
+    """A prediction of the next token to arrive.
+
+    A node with nothing to send can forward a matching token at once, and update its own state afterwards.
     """
 
     __slots__ = ("fcc_max", "like", "me", "sender", "target")
@@ -95,7 +96,7 @@ class NextToken:
         """The next member in the ring, to which this node forwards the token."""
         # Its token_seq is that of the previous token, and its other counters are zero.
         self.like = like
-        """An encoded token to compare incoming datagrams with, in order to recognize the next token."""
+        """A sample token in wire format. The next token is recognized by its likeness to this one."""
         self.fcc_max = fcc_max
 
 
