@@ -241,9 +241,10 @@ def common_options(
     variable: str = "TOTEMD_SOCKET",
     socket: str = "/run/totemd/totemd.sock",
 ) -> argparse.ArgumentParser:
-    """Return an argparse parent parser with --socket and --json, which may come before or after the subcommand.
+    """Return an argparse parent parser that defines --socket and --json.
 
-    `default` says whether the options get default values. It must be False for a subcommand's parser.
+    Pass `default=True` for the main parser. Pass False for a subcommand, to omit the default values. The options then
+    work both before and after the subcommand.
     """
     # argparse would let a subcommand's defaults overwrite the options given before the subcommand.
     common = argparse.ArgumentParser(add_help=False)

@@ -23,10 +23,10 @@ Found = TypeVar("Found")
 
 
 def wait_for_own_address(find: Callable[[], tuple[str, Found]], tell: Callable[[str], None]) -> Found:
-    """Block, without a timeout, until the node's IP address is configured on this host.
+    """Block, without a timeout, until this host has the node's IP address.
 
-    The `find` callback is polled. It returns a pair: the address to wait for, and the value that this function returns
-    once the address exists. The `tell` callback logs progress messages.
+    Call `find` repeatedly to get (address, result), and return `result` once that address can be bound. Progress
+    messages are passed to `tell`.
     """
     awaited = ""
     ready_at = time.monotonic() + BOOT_S

@@ -49,7 +49,7 @@ from totemd.wire.packets import DIRECT_LAP, PacketType
 
 # Unicasts to other nodes also use up numbers, so a peer that receives few packets could miss a wraparound.
 SEQUENCE_PING_INTERVAL: Final = SEQUENCE_MAX // 8
-"""Each time it has sent this many packets, a node pings all peers to tell them its current knet sequence number."""
+"""Number of packets sent between the extra pings that announce this node's knet sequence number."""
 
 _TYPE: Final = 3
 _TARGET: Final = slice(9, 13)
@@ -87,7 +87,7 @@ class Knet:
         self.on_undecodable: Callable[[bytes, str, int], None] = _ignore
         """Callback for datagrams that cannot be decrypted or parsed, with their source and link."""
         self.on_unlisted: Callable[[str, int, NodeId], None] = _ignore
-        """Callback for pings from an unlisted node or a wrong address, with their source, link and node id."""
+        """Called with (address, link number, node id) when the sender of a ping does not match the nodelist."""
         self.on_next: Callable[[NodeId], None] = _ignore
         """Callback during a key change, called with the sender's node id for each datagram that already uses the new
         key.
@@ -163,8 +163,7 @@ class Knet:
         self._open_with(None if protection is None else make_cipher(protection, self._random_bytes), is_next=True)
 
     def send_with(self, protection: Protection) -> None:
-        """Switch outgoing datagrams to the cipher and key in `protection`. Incoming ones under the previous key stay
-        accepted."""
+        """Start sending with the cipher and key in `protection`. The ones they replace remain valid for receiving."""
         self.protection = protection
         former, self._cipher = self._cipher, make_cipher(protection, self._random_bytes)
         self._open_with(former)
@@ -182,8 +181,10 @@ class Knet:
     # Receiving
 
     def open(self, data: bytes, source: str, number: int, now: float) -> tuple[bytes, NodeId] | None:
-        """Decode a datagram received on link `number`. Return (ring packet, sender), or None if no complete ring
-        packet results.
+        """Decrypt and decode a datagram received on link `number`. Return (Totem packet, sender's node id).
+
+        Return None if the datagram is dropped, is knet's own (such as a ping), or leaves a fragmented packet
+        incomplete.
         """
         used = self._open
         plain = used(data)
@@ -330,8 +331,9 @@ class Knet:
         ]
 
     def wrap_will(self, packet: bytes, number: int) -> list[bytes]:
-        """Encode in advance the datagrams that announce this node's departure on link `number` if the daemon
-        crashes.
+        """Encode this daemon's "will" as datagrams for link `number`.
+
+        The will is a leave message that is prepared now and sent if the daemon crashes.
         """
         # The sequence number at the time of the crash is unknown. So the first datagram is a ping that makes receivers
         # restart the numbering, and the leave message gets number 1.
@@ -340,7 +342,7 @@ class Knet:
         return [self._cipher.close(ping), self._cipher.close(head + packet)]
 
     def links(self, number: int) -> list[Link]:
-        """Return the links that have the link number `number`, one for each other node."""
+        """Return the `Link` to each other node that is configured with this knet link number."""
         return [peer.links[number] for peer in self.others() if number in peer.links]
 
     def ways(self, nodeid: NodeId) -> list[Link]:

@@ -30,7 +30,7 @@ DEFLATED_SIZE_MIN: Final = 20
 """The compressed size in bytes below which a key is considered too repetitive to be random."""
 IDENT_SIZE: Final = 4
 KEYS_MAX: Final = 8
-"""Maximum number of cluster keys that a node keeps: the current key, the next one, and a few from earlier rotations."""
+"""Maximum number of keys in a key file, counting those retired by key rotation."""
 FILE_SIZE_MAX: Final = 65536
 
 _FORM: Final = b"totemd-keys "

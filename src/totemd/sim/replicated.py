@@ -36,8 +36,10 @@ CONFIGURATION_EFFECTS: Final = (CheckConfiguration, StoreChange, WriteConfigurat
 
 
 def stored_on(host: Host, first_text: str) -> dict[str, bytes]:
-    """Return the files of the replicated configuration on a host's disk. At the first start, create
-    them from `first_text`."""
+    """Return {name: content} of the state files in which a simulated host stores the cluster's corosync.conf.
+
+    If the host has no committed corosync.conf yet, store `first_text` as the initial version.
+    """
     if COMMITTED_FILE not in host.changes:
         first = Change(digest(first_text), "create", FIRST_VERSION, FIRST_VERSION, first_text)
         host.changes[COMMITTED_FILE] = first.encode()
@@ -61,7 +63,7 @@ class Replicated:
     # Effects
 
     def notice(self) -> None:
-        """Record the daemon's active configuration version in the history, if it has changed."""
+        """If the daemon has switched to another version of corosync.conf, record that for the simulation's checkers."""
         changes = self.life.node.changes
         assert changes is not None
         active, current = changes.active(), changes.current()
@@ -73,9 +75,7 @@ class Replicated:
             life.note(VersionInForce(life.sim.now, life.nodeid, life.number, active.version, active.ident, *committed))
 
     def perform(self, effect: ConfigurationEffect) -> None:
-        """Carry out the node's request to validate or store a configuration, and report back after a simulated
-        delay.
-        """
+        """Simulate validating or storing a corosync.conf. The node gets the result after a random delay."""
         sim, host = self.life.sim, self.life.host
         if isinstance(effect, CheckConfiguration):
             sim.at(sim.now + CHECK_S * (1 + host.random.random()), self._checked, effect)
@@ -220,9 +220,9 @@ def taken_out(lives: Sequence[Daemon]) -> list[Daemon]:
 
 
 def has_settled(life: Daemon, others: Sequence[Daemon]) -> bool:
-    """Return whether a daemon has finished applying configuration changes.
+    """Return whether the daemon `life` has committed the same corosync.conf as the daemons in `others`.
 
-    It must have the same committed configuration as `others`. If it has quorum, it must also have no change pending.
+    If it has quorum, it must also have no change to that file pending.
     """
     changes = life.node.changes
     if changes is None:

@@ -11,23 +11,24 @@ from totemd.errors import BadPacket
 from totemd.ids import NodeId
 
 ROLL: Final = 2
-"""Flag that marks the node list in a merge detect packet as the members from which the sender receives packets.
+"""Flag in a merge detect packet: the appended node list names the members that the sender receives packets from.
 
-Lists without this flag come from older totemd versions, and are ignored.
+A list without this flag comes from an older totemd release, and is ignored.
 """
 
 COUNT_MAX: Final = 255
 
 
 def table_size(nodes: int) -> int:
-    """Return the size in bytes of the reachability table that older totemd versions append to a join with `nodes`
-    nodes.
+    """Return the size in bytes of a table that says which of `nodes` nodes receive packets from each other.
+
+    Older totemd releases append this table to join packets.
     """
     return 1 + nodes * (2 + (nodes + 7) // 8)
 
 
 def heard_size(data: bytes) -> int:
-    """Return the size in bytes of the encoded list of reachable nodes at the start of `data`."""
+    """Return how many bytes at the start of `data` belong to a node list written by `encode_heard`."""
     return 2 + 4 * data[1] if len(data) > 1 else len(data)
 
 
@@ -38,8 +39,10 @@ def encode_heard(flags: int, nodes: Collection[NodeId]) -> bytes:
 
 
 def decode_heard(data: bytes) -> tuple[int, tuple[NodeId, ...]]:
-    """Decode a node list appended to a merge detect into its flags and node ids. Raise BadPacket if it is
-    incomplete."""
+    """Return (flags, node ids) from the list of reachable nodes that totemd appends to a merge detect packet.
+
+    Raise BadPacket if the length of `data` does not match the list's node count.
+    """
     if len(data) < 2 or len(data) != heard_size(data):
         raise BadPacket(
             "heard nodes truncated",

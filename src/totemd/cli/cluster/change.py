@@ -36,7 +36,7 @@ from totemd.managed.text import difference, digest
 
 POLL_S: Final = 0.1
 CONFIRM_EXTRA_S: Final = 10.0
-"""How long totemctl keeps waiting for the outcome of a configuration change after its automatic rollback is due."""
+"""Seconds that totemctl waits for the outcome of a configuration change, on top of the change's rollback timeout."""
 
 ROLLBACK_AFTER_S: Final = 30
 
@@ -73,7 +73,7 @@ def rotate_key(arguments: Namespace) -> int:
 
 
 def renew_session(arguments: Namespace) -> int:
-    """Run `totemctl cluster renew-session`, which renews this node's encryption state after a VM clone or restore."""
+    """Run `totemctl cluster renew-session`: start a new encryption session after this VM was cloned or restored."""
     with connect(arguments) as client:
         client.renew_session()
     print_result(arguments, "This node started a new encryption session.", renewed=True)
@@ -296,9 +296,9 @@ class _Change:
             await trio.sleep(POLL_S)
 
     async def _confirmed(self, client: Client, version: int) -> bool:
-        """Wait until the cluster has quorum with the new configuration `version`, and return whether that happened.
+        """Wait until configuration `version` is confirmed, meaning that the cluster has had quorum with it.
 
-        The result is False after a rollback or a timeout. It is True if a newer configuration has replaced `version`.
+        Return True once it is confirmed or a newer one replaces it. Return False after a rollback or a timeout.
         """
         with trio.move_on_after(getattr(self._arguments, "rollback_after", ROLLBACK_AFTER_S) + CONFIRM_EXTRA_S):
             while True:

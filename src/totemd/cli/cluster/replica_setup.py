@@ -33,16 +33,17 @@ NAMED_MAX: Final = 20
 
 
 def start_hint(config: str | Path) -> str:
-    """Return the command with which the user must start a replica of the shared files, or "" if systemd starts it."""
+    """Return the shell command for starting totemd-files by hand, or "" if systemd starts it."""
     # A configuration at another path belongs to a daemon that the service does not know about.
     is_served = str(config) == DEFAULT_FILE and has_systemd() and is_installed(FILES_UNIT)
     return "" if is_served else START
 
 
 def begin(config: str | Path, state: Path = Path(STATE)) -> str:
-    """Enable totemd-files on a new node, after moving away any shared files database of a previous cluster.
+    """Enable totemd-files on a node that has just created or joined a cluster, if systemd manages that service.
 
-    Return an error message, or "" on success. Such an error does not make `cluster create` or `cluster join` fail.
+    A database left over from another cluster is moved aside first. Return an error message, or "". An error does not
+    make `cluster create` or `cluster join` fail.
     """
     if start_hint(config):
         return ""

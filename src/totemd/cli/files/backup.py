@@ -102,7 +102,7 @@ def _why_not_current(files: Files) -> str:
 
 
 def _check_replica(files: Files, status: Mapping[str, Any], outdated: str, file: str) -> None:
-    """Raise CommandError if the backup would be useless, or would overwrite an archive with suspect data."""
+    """Raise CommandError if this node's copy of the shared files is unfit to be backed up to `file`."""
     # A replica that is both empty and outdated is never worth a backup. One that is empty, damaged or from another
     # cluster may be saved to a new file, but must not overwrite an existing non-empty archive.
     is_empty = status["entries"] <= 2 and all(entry.path == f"/{PRIVATE}" for entry in files.list(whole=True))

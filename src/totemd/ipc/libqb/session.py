@@ -35,10 +35,10 @@ FLUSH_MAX: Final = 64
 
 # Some clients read only after they have finished sending. Without a time limit, they would stay paused forever.
 THROTTLE_MAX_S: Final = 0.1
-"""The longest time for which the daemon pauses the requests of a client that has too many unread events, in seconds."""
+"""The daemon pauses the requests of a client that reads too slowly. A pause lasts at most this many seconds."""
 
 _REFUSED: Final = 0
-"""The id in the header of a generic libqb error response, sent instead of the response of a service such as cpg."""
+"""The message id of a response that carries only an error code. It is the same for all services."""
 
 
 class Channel(Protocol):
@@ -130,11 +130,11 @@ class QbSession:
         self._account = Account(services.backlog, credentials.uid, self.cut)
         # 0 if the client is not throttled. Throttling also ends after THROTTLE_MAX_S.
         self._unread_bytes = 0
-        """How many bytes of output a throttled client must read before the daemon handles its requests again."""
+        """Bytes that a slow client still has to read before the daemon resumes handling its requests."""
         self._throttled_until = 0.0
         # True if the last `flush` stopped at FLUSH_MAX messages, and not at a full buffer.
         self.goes_on = False
-        """Whether more queued output can be written to the client immediately."""
+        """Whether `flush` should be called again right away, without waiting for the client to read."""
         self._credentials = credentials
         self._reads_only = reads_only
         self.channel = channel
@@ -163,7 +163,7 @@ class QbSession:
 
     @property
     def holds(self) -> bool:
-        """Whether a multicast from the client has been postponed until the ring accepts messages again."""
+        """Whether the daemon is holding back a multicast from this client until the ring can take it."""
         return self._postponed is not None
 
     @property

@@ -38,7 +38,7 @@ class ClusterView(Protocol):
 
     @property
     def configuration(self) -> Configuration:
-        """The committed configuration."""
+        """The latest corosync.conf that the cluster has committed, in parsed form."""
 
     @property
     def text(self) -> str:
@@ -54,9 +54,10 @@ class ClusterView(Protocol):
         """Return the cluster keys to send to a joining node, in the format of the key file."""
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
-        """Prepare the connectivity test between the joining node at `address` and the online members.
+        """Prepare the instructions that tell the joining node at `address` to probe the online members.
 
-        Return (the instructions for that node, the HMACs that it must collect from the members' replies on link 0).
+        Return them with the HMACs that the members' replies on link 0 will contain. The node must report those HMACs to
+        prove that it received the replies.
         """
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
@@ -101,21 +102,24 @@ class Sponsor:
         self._unverified_hello: Hello | None = None
         """The joining node's first message, before any verification."""
         self._challenge: tuple[Hello, IdentityVerifier] | None = None
-        """The joining node's first message and the verifier of its private key; None until the challenge is sent."""
+        """State of the check that the joining node owns its private key: (its hello, the verifier for its answer).
+
+        None until the challenge is sent.
+        """
         self._hello: Hello | None = None
         """The joining node's first message, with its name, address and key; None until its identity is proven."""
         self._nodeid: NodeId = 0
         self._expected_proofs: Proofs = ()
-        """The HMACs that members put into their probe replies.
+        """The HMACs that the joining node must report, to prove that it reaches the members on link 0.
 
-        The joining node must report them to prove connectivity.
+        It learns them from the members' replies to its probes.
         """
         self._extra_link_orders: tuple[ProbeOrder, ...] = ()
-        """The instructions for the joining node's connectivity test on the links other than link 0."""
+        """The instructions that tell the joining node how to probe the members on links 1 and up."""
         self._links: Links = ()
         """The joining node's addresses on the links other than link 0."""
         self._claimed = False
-        """Whether the join ticket is reserved for this joining node while the cluster decides on adding the node."""
+        """Whether this attempt has marked its join ticket as used, and awaits the cluster's decision on the join."""
 
     @property
     def authenticated(self) -> bool:
@@ -151,10 +155,9 @@ class Sponsor:
         return self._refuse("protocol", f"unexpected {type(message).__name__} message")
 
     def compose(self) -> str:
-        """Return the configuration text to propose: the current one with the joining node added.
+        """Return the cluster's corosync.conf with the joining node added, or removed if it abandoned the join.
 
-        If the join was abandoned, the node is dropped from the text instead. Raise OperatorError if the change no
-        longer applies.
+        Raise OperatorError if the node conflicts with a configuration change made during the join.
         """
         if self._state is _SponsorState.DONE:
             return drop_node(self._cluster.text, self._nodeid)
@@ -173,15 +176,16 @@ class Sponsor:
 
     @property
     def what(self) -> str:
-        """A one-line description of the node's join or aborted join, for the configuration history."""
+        """The summary for the configuration history, such as "node 3 (gamma) joins, from 192.0.2.3"."""
         assert self._hello is not None
         verb = "did not complete its join" if self._state is _SponsorState.DONE else "joins"
         return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
 
     def committed(self) -> list[SponsorAction]:
-        """Handle the commit of the configuration change that adds a joining node or removes it again.
+        """Continue after the cluster has committed the nodelist change proposed for this join.
 
-        An added node is sent the configuration and keys. After a removal, the join ticket becomes usable again.
+        If the change added the node, send it the configuration and keys. If the change undid an abandoned join, make
+        the join ticket usable again.
         """
         assert self._hello is not None
         self._claimed = False
@@ -215,7 +219,7 @@ class Sponsor:
         return []
 
     def forget(self) -> None:
-        """Stop treating this join as in progress, so that its ticket and public key may be used in another attempt."""
+        """Unlock the joining node's ticket and public key, so that another join attempt may use them."""
         if self._hello is not None:
             self._tickets.busy -= _claims(self._hello)
 
@@ -366,7 +370,10 @@ class Sponsor:
         return None
 
     def _pending(self) -> NodeEntry | None:
-        """Return the joining node's nodelist entry if it is listed but has not been given its votes yet; else None."""
+        """Return the joining node's nodelist entry if the join is half done, else None.
+
+        A node is first listed with 0 quorum votes. The join is complete when it gets its votes.
+        """
         node = None if self._hello is None else self._listed()
         return node if node is not None and joining_votes(self._cluster.configuration, node) is not None else None
 
@@ -402,6 +409,6 @@ def _candidate(hello: Hello, links: Links = ()) -> Candidate:
 
 
 def _claims(hello: Hello) -> set[bytes]:
-    """Return a joining node's public key and the hash of its join ticket."""
+    """Return the values that a join attempt locks: the node's public key and the hash of its join ticket."""
     # Two joins that have either value in common must not run at the same time.
     return {hello.public_key, secret_digest(hello.secret)}

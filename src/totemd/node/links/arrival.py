@@ -33,8 +33,10 @@ _RANKS: dict[int, int] = {
 
 
 def arrange(datagrams: list[Datagram]) -> list[Datagram]:
-    """Sort received datagrams into processing order: messages, ordering tokens, token requests, joins, commit tokens.
-    The sort is stable."""
+    """Sort received datagrams by packet type, into the order in which they must be handled.
+
+    The order is: messages, ORF tokens, requests for the token, joins, commit tokens. The sort is stable.
+    """
     for datagram in datagrams:
         data = datagram[0]
         if len(data) > _TYPE_OFFSET and data[_TYPE_OFFSET] != _MCAST:
@@ -50,8 +52,10 @@ def _rank(datagram: Datagram) -> int:
 
 
 class ReadOrder:
-    """Decides whether the message socket must be read before a received token is handled. One instance per pair of
-    token and message sockets."""
+    """Decides whether a received token can be handled at once, or waiting multicasts must be read first.
+
+    Tokens and multicasts arrive on separate sockets. Use one instance for each such pair of sockets.
+    """
 
     def __init__(self) -> None:
         self._drained = True
@@ -59,10 +63,10 @@ class ReadOrder:
     def is_token_enough(
         self, token: Datagram | None, has_all_up_to: Callable[[int], bool], *, messages_wait: bool = True
     ) -> bool:
-        """Return whether a received token can be handled without first reading the socket for multicast messages.
+        """Return True if `token` can be handled at once, or False if the caller must first read the message socket.
 
-        If the result is False, the caller must read that socket now. `token` is None if no token was received. The
-        callback `has_all_up_to` tells whether all messages up to a sequence number have arrived.
+        `token` is None if none arrived. `has_all_up_to(seq)` tells whether this node has all messages up to `seq`. Pass
+        `messages_wait=False` if the message socket is known to be empty.
         """
         # After True, any waiting messages are left for the next iteration of the event loop.
         # Never skip waiting messages twice in a row, or foreign tokens could starve them.
@@ -74,9 +78,7 @@ class ReadOrder:
 
 
 def _last_message(data: bytes) -> int:
-    """Return the highest message sequence number (`seq`) from an encoded token. For any other packet return 2**32,
-    which exceeds every sequence number.
-    """
+    """Return the `seq` field of an encoded token. For any other packet return 2**32, which exceeds every `seq`."""
     if len(data) < _SEQ_END or data[_TYPE_OFFSET] != PacketType.ORF_TOKEN:
         return 1 << 32
     return int.from_bytes(data[_SEQ_END - 4 : _SEQ_END], "little")

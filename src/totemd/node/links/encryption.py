@@ -40,7 +40,7 @@ REPEAT_REPORT_S: Final = 3600.0
 REFUSALS_MAX: Final = 64
 # The addresses are needed to tell those nodes why they are rejected.
 REPLY_ADDRESSES_MAX: Final = 64
-"""Maximum number of source addresses remembered for nodes that are not in the nodelist."""
+"""Maximum number of senders outside the nodelist whose addresses are kept for replying."""
 
 UNLISTED: Final = "sealed by a node that is not in the nodelist"
 
@@ -52,13 +52,13 @@ NOT_DROPPED: Final = frozenset(("own packet", "unknown session"))
 
 # On such a ring it is normal for a datagram to arrive twice, and the copy is dropped for one of these reasons.
 COPIED: Final = ("replayed", "answer to no challenge", "ruling on something else")
-"""The drop reasons that duplicate datagrams cause. They are not logged if the ring has redundant networks."""
+"""The reasons given for dropping a second copy of a datagram. A ring with redundant networks does not log them."""
 
 _TIMER: Final = "seal"
 
 
 class SealMaker(Protocol):
-    """Type of the factory function that creates a node's encryption layer."""
+    """A factory for `Seal`, the object that encrypts a node's datagrams and authenticates other nodes."""
 
     # The daemon's IO layer supplies the factory, and so chooses the keys, cipher suite and session id.
 
@@ -108,8 +108,9 @@ class EncryptedEnvelope(Envelope):
         self.networks = Networks(context, link_changed, self.seal)
         self.dropped: Counter[str] = Counter()
         self.on_unencrypted: Callable[[bytes, str], object] = _ignore
-        """Callback for an unencrypted datagram that arrives on this encrypted ring, with its source address. It
-        returns true if it handled the datagram, which then does not count as dropped.
+        """Called with (datagram, source address) when a datagram arrives unencrypted.
+
+        If the callback returns true, the datagram counts as handled instead of dropped.
         """
         self.seal.on_refused = self._was_refused
         self._reply_addresses: dict[NodeId, str] = {}
@@ -140,7 +141,7 @@ class EncryptedEnvelope(Envelope):
         self.admission.digest = digest
 
     def version_changed(self) -> None:
-        """After a configuration change, restart the encryption handshake if other nodes have rejected this node."""
+        """Handle a new version of corosync.conf: retry the encryption handshake if any node has rejected this one."""
         # They may accept the new version, but would otherwise ignore this node until their next retry.
         if self.refusals:
             self.refusals.clear()
@@ -191,10 +192,10 @@ class EncryptedEnvelope(Envelope):
         self.seal.forget(nodeid)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
-        """Send an encrypted control message directly to a node, and return whether it was sent.
+        """Encrypt `body` and send it to one node, bypassing the ring. Return whether it was sent.
 
-        The receiver must have passed the encryption handshake, or be an outdated node that may download this node's
-        configuration.
+        That node must have passed the encryption handshake, or be allowed to download the configuration because its own
+        is outdated.
         """
         sent = self.seal.send_control(nodeid, body)
         self._send(None)
@@ -207,7 +208,7 @@ class EncryptedEnvelope(Envelope):
         return self.networks.reaches(nodeid, link_numbers)
 
     def statistics(self) -> Mapping[str, int]:
-        """Return counts of accepted, dropped and rejected datagrams by kind."""
+        """Return datagram counts, keyed by outcome: accepted, or the reason for dropping or rejecting them."""
         return {**self.seal.counters, **self.dropped}
 
     def _renew_last_will(self) -> None:

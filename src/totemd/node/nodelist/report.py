@@ -1,4 +1,4 @@
-"""Status and log warnings about differing nodelists (protocol/, chapter "Nodelists")."""
+"""Warnings for when the nodelist in corosync.conf differs between nodes (protocol/, chapter "Nodelists")."""
 
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
@@ -21,7 +21,7 @@ class RingWarning:
 
 @record
 class Difference:
-    """A node that is missing from some members' nodelists. `without` are the members whose files lack it."""
+    """A mismatch between nodelists: the members in `without` do not list node `nodeid` in their corosync.conf."""
 
     nodeid: NodeId
     without: tuple[NodeId, ...]
@@ -42,10 +42,10 @@ def differences(
     ring: Collection[NodeId],
     in_force: Collection[NodeId],
 ) -> Iterator[Difference]:
-    """Yield a `Difference` for each node that is missing from some member's nodelist.
+    """Compare the members' nodelists, and yield a `Difference` for each node that some of them omit.
 
-    `told` maps members to the nodelists that they have sent. A member that has sent none is assumed to have the ring's
-    agreed nodelist, `ring`.
+    `told` holds the nodelist that each member has reported. A member without a report is assumed to list the node ids
+    in `ring`. `in_force` holds the ids in the active nodelist.
     """
     lists = {
         member: {node.nodeid for node in told[member].nodes} if member in told else set(ring) for member in members
@@ -72,9 +72,9 @@ def transport_warning(nodeid: NodeId, theirs: str, own: str) -> RingWarning:
 
 
 def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that a quorum option is suspended until all nodes have the same nodelist and options.
+    """Return a warning that the votequorum setting `option` is temporarily off.
 
-    `waits_for` lists the nodes that have yet to confirm theirs.
+    It stays off until the nodes in `waits_for` confirm that they have the same nodelist and quorum options.
     """
     return _waiting(f"{option} is off until", waits_for, _CONFIRMS)
 
@@ -89,7 +89,10 @@ def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
 
 
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return the warning that quorum needs one extra vote until the nodes in `waits_for` confirm the new nodelist."""
+    """Return a warning that quorum needs one extra vote, because the nodelist changed under auto_tie_breaker.
+
+    This lasts until the nodes in `waits_for` confirm the new nodelist.
+    """
     # Those nodes may still use the old nodelist, under which auto_tie_breaker could make their partition quorate too.
     why = "with auto_tie_breaker, another partition may still have quorum under the previous nodelist"
     return _waiting("quorum needs one more vote until", waits_for, f"{_CONFIRMS}: {why}")

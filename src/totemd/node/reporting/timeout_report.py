@@ -6,8 +6,9 @@ from totemd.ids import NodeId
 from totemd.node.nodelist.report import RingWarning
 
 SILENCE = "silence"
-"""Identifier of the status warning that the members have different failure timeouts (totem.silence). The warning
-lists the nodes with the longest timeout.
+"""The kind of warning given when the failure timeout, totem.silence, differs between members.
+
+The warning names the nodes with the longest timeout.
 """
 
 

@@ -33,9 +33,9 @@ from totemd.wire.changes import (
 
 @dataclass(slots=True, eq=False)
 class InDoubt:
-    """A configuration change whose two-phase commit was interrupted by a membership change.
+    """A corosync.conf change that was left undecided because the ring broke up during its two-phase commit.
 
-    The lowest-numbered member that has a copy proposes the change again.
+    `holders` are the members that have a copy. The one with the lowest node id proposes it again.
     """
 
     ident: bytes
@@ -52,7 +52,7 @@ class _SyncState:
     states: dict[NodeId, State] = field(default_factory=dict)
     state_sent: bool = False
     accepted: Accepted | None = None
-    """This node's vote on a pending configuration change, as announced to the members during synchronization."""
+    """The uncommitted corosync.conf change that this node told the members it has accepted, if any."""
     record_sent: bool = False
     conclusion: Conclusion | None = None
     target: Ledger | None = None
@@ -76,9 +76,9 @@ class Synchronization:
         """The highest configuration version number that any member has seen, whether committed or only proposed."""
         self.in_doubt: InDoubt | None = None
         self.spares = False
-        """Whether a configuration change may commit even if one member cannot write it to disk.
+        """Whether a corosync.conf change can spare one member, and commit although that member cannot store it.
 
-        This is true only if every member's version of totemd supports it.
+        True only if all members run a totemd release that supports this.
         """
         self._host = host
         self._environment = environment
@@ -89,7 +89,7 @@ class Synchronization:
         self._key_ring: bytes | None = None
 
     def queue_fetched(self, ledger: Ledger, entries: list[HistoryEntry], key_ring: bytes | None) -> None:
-        """Queue a newer configuration, fetched from another node, for adoption when the next ring forms."""
+        """Keep a newer corosync.conf that was downloaded from another node. It is applied when the next ring forms."""
         # Waiting for the next ring lets all members switch at the same point in the total order.
         self._fetched = (ledger, entries, key_ring)
 
@@ -108,7 +108,11 @@ class Synchronization:
                 self._store.adopt(ledger, entries)
 
     def process(self) -> bool:
-        """Announce this node's configuration version, and send or receive the latest one. Return True when done."""
+        """Advance the synchronization of corosync.conf, and return True when it is done.
+
+        Each member announces which version of the file it has. One member then sends the newest, if any member lacks
+        it.
+        """
         sync = self._sync
         if sync is None:
             return True
@@ -134,8 +138,7 @@ class Synchronization:
             self._sync.states[sender] = message
 
     def record_received(self, sender: NodeId, message: Record) -> None:
-        """Handle a RECORD message, which carries the latest configuration version: keep it for adoption if this node
-        lacks that version."""
+        """Handle a RECORD message, which carries the newest corosync.conf. Keep it if this node is out of date."""
         sync = self._sync
         if sync is None or len(sync.states) < len(sync.members):
             return
@@ -205,10 +208,7 @@ class Synchronization:
         return sync.conclusion
 
     def _parse_target(self, sync: _SyncState, conclusion: Conclusion) -> None:
-        """Parse the configuration that becomes active when synchronization ends.
-
-        Stop this node if that configuration's nodelist omits it.
-        """
+        """Start parsing the corosync.conf that the new ring will use. If it does not list this node, stop the node."""
         if self._host.nodeid not in conclusion.lacking:
             ledger = self._store.ledger
         elif sync.target is not None:

@@ -32,14 +32,14 @@ class Entry:
 
 
 class NodeLog:
-    """The size-limited log of the history events that one node has recorded. The oldest events are evicted first."""
+    """One node's part of the cluster's event history. The oldest events are discarded when it grows too large."""
 
     # Every node evicts by the same rule, so that all replicas of the log stay equal.
 
     def __init__(self, node: NodeId) -> None:
         self.node = node
         self.last = 0
-        """The number of the latest event."""
+        """The sequence number of the event appended most recently, or 0 if there has been none."""
         self._entries: deque[Entry] = deque()
         self._bytes = 0
 

@@ -9,11 +9,11 @@ from totemd.sim.history import Configured, Limits, Synchronized
 from totemd.totem.api import MembershipKind
 
 GONE_S: Final = 2.0
-"""The time within which the survivors must form a ring without a node whose host or daemon is down."""
+"""Seconds allowed for dropping a node from the ring after its host or daemon goes down."""
 
 
 def gone_in_time(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that within GONE_S after a daemon ends, the other members are in a synchronized ring without it."""
+    """Check that the survivors form a ring without a stopped node, and finish service sync, within GONE_S seconds."""
     for watch in chronicle.watches:
         for gone in chronicle.stories.values():
             ended = gone.ended
@@ -30,7 +30,7 @@ def gone_in_time(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]
 
 
 def healthy_stay(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that the failure detector does not exclude a running node because of a brief stall."""
+    """Check that no running node is dropped from the ring, even if it stalls briefly."""
     # This is checked only in the periods that a `Watched` event announces.
     for watch in chronicle.watches:
         for story in chronicle.stories.values():

@@ -1,4 +1,4 @@
-"""Receiving messages of the ring that is installed or being recovered (protocol/, chapter "Ordering")."""
+"""Handles received multicasts that carry the current ring id (protocol/, chapter "Ordering")."""
 
 from totemd.totem.core import Core, State
 from totemd.totem.lending import direct
