@@ -18,7 +18,8 @@ class Latencies:
         self.smallest_s = inf
 
     def add(self, latency_s: float, precision: int) -> None:
-        """Add a sample. The average is exact for up to `precision` samples; after that, older samples decay."""
+        """Record one round-trip time. The moving average covers approximately the last `precision` samples."""
+        # Until there are more samples than that, this is the exact mean.
         self.count += 1
         self.average_s += (latency_s - self.average_s) / min(self.count, max(precision, 1))
         self.largest_s = max(self.largest_s, latency_s)

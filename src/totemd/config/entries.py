@@ -37,7 +37,7 @@ _RUNTIME_KEYS = (
 
 # They would be redundant, because N is the link number.
 _LINK_NUMBER = re.compile(r"totem\.interface\.\d+\.linknumber")
-"""Pattern that matches the keys totem.interface.N.linknumber, which are not published in the cmap."""
+"""Matches the corosync.conf settings that are left out of the cmap: totem.interface.N.linknumber."""
 
 
 def read_entries(

@@ -54,8 +54,9 @@ class HeldEffects:
         self.holding = self.writing and not effect.ahead
 
     def add(self, effect: NodeEffect) -> bool:
-        """Queue an IO request until the ring sequence number is on disk. Transport control packets (`SendNow`)
-        bypass the queue. Return False if the queue is full.
+        """Queue an IO request until the ring sequence number is on disk. Return False if the queue is full.
+
+        A `SendNow` request, which sends one of the transport's own packets, is performed at once instead.
         """
         if isinstance(effect, SendNow):
             self._perform(effect)
@@ -66,8 +67,9 @@ class HeldEffects:
         return True
 
     def refuse(self) -> None:
-        """Handle a failed disk write of the ring sequence number by dropping the queued packets and writes that
-        depend on it. Other queued requests, such as the request to exit, are kept.
+        """Record that the ring sequence number could not be written to disk.
+
+        Queued packets and writes that may carry the number are dropped. Other requests, such as to exit, are kept.
         """
         self._wanted = self._stored
         if self.holding:

@@ -26,7 +26,10 @@ class HandshakeLog:
             self._log("info", f"{who(session)} is admitted")
 
     def refused(self, peer: Peer, verdict: Verdict, what: str, now: float, *, here: bool) -> None:
-        """Log a failed handshake, unless it was logged recently. `here` is True if this node rejected the peer."""
+        """Log a failed handshake, unless the same reason was logged recently for this peer.
+
+        `here` says who refused: True for this node, False for the peer.
+        """
         assert verdict.reason is not None
         last_s = peer.told.get((verdict.reason, here), -inf)
         if now - last_s >= LOG_REPEAT_S and self._lines.allow(now):

@@ -24,7 +24,9 @@ class KnetIncarnation(Incarnation):
         self.look_at_interfaces()
 
     def look_at_interfaces(self) -> None:
-        """Tell the node which interfaces are up, and their MTU."""
+        """Poll the simulated network interfaces. Pass their MTU to knet, and tell the node whether any of them is
+        up.
+        """
         now, networks = self.host.clock(self.sim.now), range(len(self._networks.networks))
         working = [number for number in networks if self._networks.has_interface(self.nodeid, number)]
         for number in working:
@@ -101,7 +103,7 @@ class KnetIncarnation(Incarnation):
             self.links.cannot_send(number, address, error)
 
     def transmit_will(self, data: bytes) -> None:
-        """Send `data`, the last will that announces this daemon's crash, to the other nodes on all links."""
+        """Send the crash announcement `data` (the daemon's "last will") to the other nodes, on every knet link."""
         self._networks.said(self.nodeid, 0, data)
         knet = self.links.knet
         for number in range(len(self._networks.networks)):

@@ -117,9 +117,12 @@ class Departure(Enum):
     CRASHED = "crashed"
     """The node's daemon crashed, and a helper process on its host notified the other nodes."""
     CUT_OFF = "cut_off"
-    """The node is running, but a broken link makes a ring with it impossible."""
+    """The node is running, but was removed because the network path between it and another member is broken."""
     QUARANTINED = "quarantined"
-    """The node is running, but its links are lossy, slow or flapping, or drop certain packets."""
+    """The node is running, but is kept out of the ring for a while because its network is unreliable.
+
+    The network may be lossy, slow or flapping, or drop certain kinds of packets.
+    """
     NO_DAEMON = "no_daemon"
     """The departed node's host is up, but reports by ICMP that the daemon's UDP port is closed."""
     UNRESPONSIVE = "unresponsive"

@@ -17,7 +17,10 @@ from totemd.web.view import Query, ViewResult, message_page, number
 
 
 async def configuration(source: Source, file: str, query: Query) -> ViewResult:
-    """Build the web UI's configuration page. `file` is the path of corosync.conf if the daemon does not report one."""
+    """Build the web page that shows corosync.conf and its history.
+
+    `file` is the fallback path, used if the daemon does not say where its corosync.conf is.
+    """
     seen = await source.seen()
     status = seen.status
     wanted = number(query.get("version")) or None

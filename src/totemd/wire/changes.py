@@ -1,7 +1,7 @@
-"""Messages of the "changes" service, which replicates the configuration (protocol/, "Replicated configuration").
+"""Messages of the "changes" service, which replicates corosync.conf (protocol/, "Replicated configuration").
 
-The functions encode and decode whole messages, including the 16-byte service header. Every message begins with the id
-of the ring in which it was sent, and is void in any other ring. Changes are carried as opaque bytes.
+Encoding and decoding include the 16-byte service header. Each message names the ring in which it was sent, and is
+ignored if delivered in another. This module does not parse the configuration changes inside the messages.
 """
 
 from enum import IntEnum
@@ -25,15 +25,15 @@ DATA_MAX: Final = MESSAGE_SIZE_MAX - 1024
 """Maximum size in bytes of the configuration change or configuration text that one message carries."""
 
 VERSION_LIMIT: Final = 1 << 62
-"""The upper limit of configuration version numbers. It keeps a bad message from using up all remaining numbers."""
+"""A received config_version must be below this, so that a bad message cannot push the counter to overflow."""
 
 FLAG_CONFIRMED: Final = 1
 FLAG_REVERTED: Final = 2
 FLAG_FIRM: Final = 4
 FLAG_UNDERSTANDS_UNABLE: Final = 8
-"""Flag by which a node announces that it understands the UNABLE message ("cannot store this configuration change").
+"""Set by a node that supports the UNABLE message, which reports a failure to store a configuration change.
 
-That message is used only if all members set this flag.
+UNABLE is sent only if all members set this flag.
 """
 
 
@@ -56,13 +56,13 @@ class ChangesFunction(IntEnum):
 
 @record
 class State:
-    """A node's report of its committed and pending configuration changes, sent during service synchronization.
+    """Tells the other members, during synchronization, which changes to corosync.conf the sender has stored.
 
-    - `version`, `ident`: the node's last committed change.
+    - `version`, `ident`: the config_version and id of its last committed change.
     - `digest`: a hash of the settings after that change.
-    - `highest`: the highest version that the node has ever accepted.
-    - `accepted_*`: the proposal that the node has stored but not committed, and the ring in which it was made.
-      `accepted_seq` is 0 if there is none. `accepted_ident` is all zeros if the proposal changes nothing.
+    - `highest`: the highest config_version that it has ever accepted.
+    - `accepted_*`: the proposal that it has stored but not committed, and the ring in which that was proposed.
+      `accepted_seq` is 0 if there is no such proposal. `accepted_ident` is all zeros if it changes nothing.
     """
 
     ring: RingId
@@ -88,7 +88,7 @@ class Record:
 
 @record
 class Propose:
-    """The proposal of an encoded configuration change as the next configuration version."""
+    """Asks the members to accept a change to corosync.conf. `data` is the encoded change."""
 
     ring: RingId
     data: bytes
@@ -114,9 +114,9 @@ class Rejected:
 
 @record
 class Unable:
-    """A node's notice that it finds the proposed configuration change `number` valid, but cannot store it on disk.
+    """A reply to a proposed configuration change: it is valid, but the sender cannot write it to disk.
 
-    `remembers` is true if an earlier proposal may still be stored on that node's disk.
+    `number` identifies the proposal. `remembers` is true if the sender's disk may still hold an older proposal.
     """
 
     ring: RingId
@@ -155,9 +155,9 @@ class Confirm:
 
 @record
 class Revert:
-    """The notice of a rollback: the cluster did not regain quorum after switching to configuration version `version`.
+    """Announces a rollback, because the cluster did not regain quorum with revision `version` of corosync.conf.
 
-    The previous version is used until quorum returns.
+    The nodes use the revision before it until quorum returns.
     """
 
     ring: RingId
@@ -167,7 +167,7 @@ class Revert:
 
 @record
 class Check:
-    """A request to validate a configuration text. `ident` identifies the request."""
+    """Asks the members whether they would accept `data` as corosync.conf. Their replies repeat `ident`."""
 
     ring: RingId
     ident: bytes

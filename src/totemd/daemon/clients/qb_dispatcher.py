@@ -50,9 +50,7 @@ class QbDispatcher:
         self._unfinished: dict[QbConnection, None] = {}
         """Connections with requests that are ready to be handled."""
         self._served: QbConnection | None = None
-        """The client connection whose requests were just handled and whose request buffer is yet to be freed, or
-        None.
-        """
+        """The client that was served last, until the buffer space of its requests has been freed; otherwise None."""
         self._paused: dict[QbConnection, None] = {}
         """The client connections from which reading is paused briefly, so that a burst of requests is read in one
         batch.

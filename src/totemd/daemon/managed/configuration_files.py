@@ -1,12 +1,12 @@
-"""The replicated configuration on this node's disk (protocol/, chapter "Replicated configuration").
+"""Stores this node's copy of the replicated configuration (protocol/, chapter "Replicated configuration").
 
-    STATE_DIR/changes/               committed and prepared configuration changes, and their history
+    STATE_DIR/changes/               committed and pending configuration changes, and their history
     STATE_DIR/configuration_written  the digest of the last text written to corosync.conf
     corosync.conf                    the committed text, for people and for other programs
     totem.keyfile                    the cluster's encryption keys (key_file.py)
 
-The committed record is authoritative: a managed node runs with that text, whatever corosync.conf says. At startup it
-completes any update of the file and the keys that a crash interrupted. Everything here blocks on disk IO.
+The daemon runs with the committed text in STATE_DIR/changes, whatever corosync.conf says. If a crash interrupts an
+update of corosync.conf or the key file, the next start completes it. Everything here blocks on disk IO.
 """
 
 import os
@@ -265,9 +265,9 @@ class ConfigurationFiles:
         return FileState(path, edited=True, problem=problem)
 
     def _restore_version(self, data: bytes, version: int) -> str:
-        """Reset config_version in corosync.conf to the cluster's value, if no other setting was edited by hand.
+        """Undo a manual edit of config_version in corosync.conf, by setting it back to `version`.
 
-        Comments in the file are kept. Returns a message for the log, or "" if there is nothing to report.
+        Call this only if no other setting was edited. Comments are kept. Returns a message for the log, or "".
         """
         text = _text(data)
         corrected = with_version(text, version)
@@ -312,9 +312,9 @@ class ConfigurationFiles:
                 self._write_error = str(error)
 
     def _keys_of(self, change: Change, configuration: Configuration) -> bytes | None:
-        """Decrypt and return this node's copy of the new cluster keys in a configuration change.
+        """Return the new encryption keys that a configuration change distributes.
 
-        Returns None if the change has no such copy or decryption fails.
+        The keys are encrypted separately for each node. Returns None if this node's copy is missing or unreadable.
         """
         box = change.boxes.get(configuration.local.nodeid)
         data = read_file(self._state_dir / IDENTITY_FILE, FILE_SIZE_MAX)

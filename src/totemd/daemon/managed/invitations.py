@@ -46,12 +46,13 @@ class Invitations:
         log: Callable[[str, str], None],
         unix_now: Callable[[], int] = lambda: int(time.time()),
     ) -> None:
-        """Load this node's join tickets (one-time credentials for new nodes) from the state directory.
+        """Load the join tickets (one-time credentials for new nodes) from the state directory.
 
-        An unreadable ticket file is logged and treated as empty.
+        An unreadable ticket file is logged and treated as empty. The callbacks are:
 
-        The `where` callback returns the address and TCP port to listen on. The `new_sponsor` callback creates the
-        handler for one joining node from the tickets and the TLS certificate's fingerprint.
+        - `where`: returns the address and TCP port to listen on.
+        - `new_sponsor(tickets, TLS fingerprint)`: creates the state machine that handles one new node.
+        - `carry`: proposes the configuration change that adds the new node or aborts its join.
         """
         self._state_dir = state_dir
         self._listen_address = where

@@ -1,7 +1,8 @@
-"""The TLS server for joining nodes. It runs only while a join ticket (a one-time credential) is valid.
+"""The TLS server that a new node contacts to be added to the cluster.
 
-Unauthenticated peers cost little: connections are few and short, the first message is small, and a peer that has shown
-no ticket is dropped to make room for the next. All decisions are made in `managed.join.joiner`.
+It runs only while a join ticket (a one-time credential) is valid. To limit what hosts without a ticket can consume, it
+caps the number and duration of connections and the size of the opening message. When it is full, it drops such a host
+to make room. This module only does IO; the join protocol is in `managed.join`.
 """
 
 import ssl
@@ -38,7 +39,7 @@ ANSWER_TIMEOUT_S: Final = 60.0
 Log = Callable[[str, str], None]
 # Takes the join's state machine and the kind of change, and returns the state machine's next actions.
 ProposeJoinChange = Callable[[Sponsor, str], Awaitable[list[SponsorAction]]]
-"""The type of the callback that proposes adding a joining node to the configuration, or aborting its join."""
+"""A callback that proposes a configuration change for a new node: either to add it or to abort its join."""
 
 
 class _Connection:
@@ -139,10 +140,9 @@ class JoinServer:
     async def _perform(
         self, sponsor: Sponsor, stream: "trio.SSLStream[trio.SocketStream] | None", actions: list[SponsorAction]
     ) -> bool:
-        """Carry out the actions of a join's state machine (`sponsor`): send a message, propose a change or close the
-        connection.
+        """Perform `actions` for a node that is being added. Return False if one of them ends the connection.
 
-        Returns whether the exchange with the joining node continues.
+        The actions come from `sponsor`, the state machine for the cluster's side of the join protocol.
         """
         while actions:
             action = actions.pop(0)

@@ -127,7 +127,9 @@ class KnetTransport:
         return {"send_errors": dict(self.send_errors), "receive_errors": dict(self.receive_errors)}
 
     def link_changed(self) -> None:
-        """Reread the interfaces' MTUs, and retry the links that could not be opened."""
+        """React to a change of the host's network interfaces: reopen outdated or missing sockets, and reread the
+        MTUs.
+        """
         for number in self._outdated():
             self._close_link(number)
         for number in self._missing():
@@ -231,9 +233,9 @@ class KnetTransport:
         return self._links.wrap(data, nodeid, self._clock())[0]
 
     def crash_notices(self, data: bytes) -> list[CrashNotice]:
-        """Prepare the datagrams that a helper process will send to the other nodes if this daemon crashes.
+        """Encode the crash announcement `data` in advance, and return a ready-to-send copy for each knet link.
 
-        `data` is the packet that announces the crash. Returns the socket, destinations and datagrams for each link.
+        If this daemon crashes, a helper process sends the copies to the other nodes.
         """
         if not data:
             return []

@@ -2,12 +2,11 @@
 
 There are three levels of access:
 
-- Administrators are root and the daemon's own user. Only they may make lasting changes: to cluster membership, quorum,
-  access rights and the files that the daemon writes. Only they may use the process groups reserved for totemd.
-- Users with full access may use all other features, and so can disrupt the ring. They are listed in the `uidgid`
-  sections of corosync.conf. An administrator can add more at run time, by setting the cmap key uidgid.uid.NUMBER or
-  uidgid.gid.NUMBER to 1 (u8).
-- Users listed only in the `readers` section have read-only access: they may send the requests marked `for_readers`.
+- Administrator: root and the daemon's own user. This level is required for lasting changes to membership, quorum,
+  access rights and the daemon's files, and for joining the CPG groups reserved for totemd.
+- Full: the users in the `uidgid` sections of corosync.conf. They may do everything else, so they can disrupt the ring.
+  An administrator can add users at run time by setting the cmap key uidgid.uid.NUMBER or uidgid.gid.NUMBER to 1 (u8).
+- Read-only: the users in the `readers` section. They may send only the requests marked `for_readers`.
 
 Everybody else is rejected with a message that tells the operator what to configure.
 """
@@ -26,16 +25,16 @@ RESERVED: Final = b"totemd."
 """Name prefix of the process groups that totemd's own programs use."""
 
 FILES: Final = RESERVED + b"files"
-"""The name of the process group through which the replicas of the shared files communicate."""
+"""The CPG group that carries the messages of the replicated file system."""
 
 # By joining, a process declares that it renews its own clients' locks, and that it will not expire the locks of the
 # other group members' clients.
 LOCKS: Final = RESERVED + b"locks"
-"""The name of the process group that totemd-files processes join to agree on how cluster locks expire."""
+"""The CPG group in which the file system daemons (totemd-files) agree on how cluster locks expire."""
 
 # The user configured for alerts may join this group even with read-only access.
 ALERTS: Final = b"totemd.alerts"
-"""The name of the process group in which the nodes' alert processes agree on which of them sends the alerts."""
+"""The CPG group used to choose which node sends the cluster's alerts."""
 
 
 class AccessPolicy:
@@ -51,10 +50,10 @@ class AccessPolicy:
         *,
         managed: bool = False,
     ) -> None:
-        """Create the access policy for local clients.
+        """Create the access policy of a daemon that runs as `own_uid`.
 
-        `granted(key)` returns whether access was granted at run time through a cmap key such as uidgid.uid.1000.
-        `managed` is true if totemd itself replicates the cluster's configuration.
+        `granted(key)` returns whether a cmap key such as uidgid.uid.1000 currently grants access. `managed` means that
+        totemd replicates corosync.conf; changing votes then always requires root or `own_uid`.
         """
         self.own_uid = own_uid
         self.settings = settings
@@ -74,8 +73,9 @@ class AccessPolicy:
         )
 
     def reads_only(self, peer: Credentials) -> bool:
-        """Return whether the client's user lacks full access, so that it may at most read. Call this once per
-        connection.
+        """Return True unless the client is root, the daemon's own user, or listed under `uidgid`.
+
+        Such a client gets read-only access at most. Call this once per connection.
         """
         return not (
             self.administers(peer)
@@ -86,11 +86,11 @@ class AccessPolicy:
         )
 
     def administers(self, peer: Credentials) -> bool:
-        """Return whether the peer is root or the daemon's own user."""
+        """Return whether the client is an administrator: root or the daemon's own user."""
         return peer.uid in (ROOT_UID, self.own_uid)
 
     def check_administers(self, peer: Credentials) -> None:
-        """Raise ServiceError (ACCESS) unless the peer is root or the daemon's own user."""
+        """Raise ServiceError (ACCESS) unless the client runs as root or as the daemon's own user."""
         if not self.administers(peer):
             raise ServiceError(Code.ACCESS, "only root and the daemon's own user may do this")
 
@@ -123,14 +123,14 @@ class AccessPolicy:
             raise ServiceError(Code.ACCESS, f"only root and the daemon's own user may change {key}")
 
     def check_library_votes(self, peer: Credentials) -> None:
-        """Raise ServiceError (ACCESS) unless the client may change votes through corosync's libraries."""
+        """Authorize a change of votes by a libvotequorum or libcmap client. Raises ServiceError (ACCESS)."""
         # An unmanaged cluster behaves like corosync, where any client with full access may change votes. A managed
         # cluster has only totemd nodes, and allows only administrators.
         if self._managed:
             self.check_administers(peer)
 
     def check_library_key(self, peer: Credentials, key: str) -> None:
-        """Raise ServiceError (ACCESS) unless the client may change this cmap key through libcmap."""
+        """Authorize a libcmap client's change to `key`. Raises ServiceError (ACCESS) if it is not allowed."""
         # Only administrators may change administrative keys, such as access rights. In a managed cluster, the same goes
         # for keys that affect quorum.
         if is_administrative(key):

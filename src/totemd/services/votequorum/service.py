@@ -125,8 +125,8 @@ class VoteQuorum:
         """Create the votequorum service.
 
         - `keys_changed`: called when the runtime.votequorum cmap keys may have changed.
-        - `listed`: each node's votes, if the configuration is replicated. These override the announced votes.
-        - `unlisted_votes`: returns the total votes of the nodes that only other members have in their nodelists.
+        - `listed`: each node's votes, if totemd replicates corosync.conf. They override the votes in NODEINFO messages.
+        - `unlisted_votes(members)`: sums the votes of nodes that those members list but this node does not.
         """
         self._host = host
         self._keys_changed = keys_changed
@@ -139,13 +139,15 @@ class VoteQuorum:
         They are added to the configured expected votes.
         """
         self._expected_in_flight: tuple[NodeId, int] | None = None
-        """This node's pending multicast that resets the expected votes, as (own node id, new value), or None."""
+        """(own node id, expected votes) while this node awaits delivery of its request to reset them; otherwise
+        None.
+        """
         self._quorum_changed = quorum_changed
         stored = host.load(EV_TRACKING_FILE)
         tracked_expected = None if stored is None else decode_ev_tracking(stored)
         self._electorate = recalculate(first_electorate(settings, host.nodeid, tracked_expected or 0))
         self._most_device_votes = self._electorate.device_votes
-        """The highest number of quorum device votes seen since the configuration was last read."""
+        """The peak of the quorum device's votes since corosync.conf was last loaded."""
         self._listeners: list[Listener] = []
         self._ring = NO_RING
         self._to_synchronize: list[bytes] = []
@@ -159,13 +161,18 @@ class VoteQuorum:
         """The highest expected votes that any member has announced in this ring."""
         self._window_is_over = False
         self._lease_lapsed = False
-        """Whether this node has suspended its quorum, because too few members have renewed their votes in time."""
+        """Whether this node must report no quorum because its quorum lease has expired.
+
+        The lease lasts as long as enough members keep promising not to vote in a ring without this node.
+        """
         self._granted: Collection[NodeId] | None = None
         # Each of these members has promised its vote to that node for a limited time (a lease).
         self._withheld: Collection[NodeId] = ()
-        """The members whose votes are temporarily not counted, because a departed node may still be counting them."""
+        """The members that cannot vote in this ring yet, because their votes are still promised to a node outside
+        it.
+        """
         self._formed: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
-        """The latest ring and its members. It may still be synchronizing."""
+        """The id and members of the newest ring, set as soon as it forms, before the services have synchronized."""
         self._published = QuorumView(False, *self._formed)
         """The ring, members and quorum state last reported to clients."""
         # A message is built only when it is sent, so that it carries current values.
@@ -196,9 +203,9 @@ class VoteQuorum:
         return alone.quorate and tally(alone).votes - electorate.own.votes >= alone.quorum
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Count only the votes of the members in `granted` towards this node's quorum; None counts all members.
+        """Restrict the vote count to `granted`, the members that have promised this node their votes.
 
-        `withheld` lists the members whose votes are unavailable because a departed node may still be counting them.
+        None lifts the restriction. `withheld` lists the members whose votes are still promised to a departed node.
         """
         # A member grants its vote by promising, for a limited time, not to vote in a ring without this node. The
         # members in `withheld` are still bound by such a promise to a node outside the ring.
@@ -210,9 +217,9 @@ class VoteQuorum:
                 self._publish_quorum_loss()
 
     def _update_lease_state(self) -> bool:
-        """Suspend quorum if too few members have renewed their votes in time, and resume it once enough have.
+        """Recheck this node's quorum lease. Return True if it has just expired or become valid again.
 
-        Return True if quorum was suspended or resumed.
+        The lease is valid while a quorum of members promises not to vote in a ring without this node.
         """
         granted, lapsed = self._granted, False
         if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):
@@ -244,7 +251,10 @@ class VoteQuorum:
 
     @property
     def electorate(self) -> Electorate:
-        """The nodes' votes, the expected votes and the resulting quorum. They may disagree during synchronization."""
+        """The state of the vote count: each node's votes, the expected votes and the quorum.
+
+        During synchronization, the quorum may not reflect the votes yet.
+        """
         return self._electorate
 
     # --- callers
@@ -277,10 +287,10 @@ class VoteQuorum:
         self._request(Reconfigure(self._host.nodeid, votes, RECONFIGURE_EXPECTED_VOTES))
 
     def force_expected(self, votes: int, seconds: int, *, yes: bool) -> None:
-        """Override the expected votes on all members for `seconds`, or until the absent nodes return.
+        """Set the expected votes to `votes` on all members, for `seconds` or until the absent nodes return.
 
-        A value below the configured one risks split brain, and must be confirmed with `yes`. ServiceError: ACCESS (not
-        confirmed), INVALID_PARAM (`votes` or `seconds` out of range), NO_RESOURCES (the send queue is full).
+        Going below the configured value risks split brain, so it requires `yes=True`. ServiceError: ACCESS (`yes` is
+        missing), INVALID_PARAM (`votes` or `seconds` out of range), NO_RESOURCES (the send queue is full).
         """
         if not 1 <= seconds <= FORCED_S_MAX:
             raise ServiceError(
@@ -400,12 +410,15 @@ class VoteQuorum:
 
     @property
     def _expected(self) -> int:
-        """The configured expected votes, plus any votes of nodes or a quorum device that only other members list."""
+        """The expected votes according to the members' configuration files.
+
+        This is the local value, plus the votes of any node or quorum device that is configured only on other members.
+        """
         return self._expects(self._electorate)
 
     @property
     def keeps_device_votes(self) -> bool:
-        """Whether a reload has reduced the quorum device's votes, but the reduction is not in effect yet."""
+        """Whether this node still uses the quorum device's old number of votes, although a reload has lowered it."""
         # The reduction is delayed while other nodes may still count the old number of votes.
         return self._electorate.own.device_votes > configured_device_votes(self._electorate.settings)
 
@@ -456,9 +469,9 @@ class VoteQuorum:
         self.announce(device=True)
 
     def set_agreed(self, agreed: bool) -> None:
-        """Record whether all configured nodes have the same nodelist and quorum options.
+        """Record whether every node's corosync.conf has the same nodelist and quorum options.
 
-        The options two_node and auto_tie_breaker are in effect only while they do.
+        While `agreed` is False, two_node and auto_tie_breaker are switched off.
         """
         before = self._electorate
         if agreed == before.agreed:
@@ -584,7 +597,9 @@ class VoteQuorum:
             self.announce()
 
     def _expects_too_many(self) -> bool:
-        """Return whether an outdated temporary value keeps the expected votes above the configured number."""
+        """Return whether the expected votes are still higher than configured, although the reason for that has
+        passed.
+        """
         # Checked after synchronization. If so, they need a reset to the configured value.
         electorate = self._electorate
         if electorate.settings.expected_votes_tracking and electorate.own.expected_votes < self._announced_expected:
@@ -595,7 +610,10 @@ class VoteQuorum:
         return apply_reconfigure(electorate, stated).quorum < electorate.quorum
 
     def _members_may_disagree(self) -> bool:
-        """Return whether nodes have joined this inquorate partition after an operator changed its expected votes."""
+        """Return whether new members may have missed an operator's change of the expected votes.
+
+        That happens if they joined after the change, while this node had no quorum.
+        """
         # The members may then disagree on the expected votes.
         # Nodes adopt expected votes only from quorate members, so the newcomers keep their own value. The
         # caller resolves this by restoring the configured value.
@@ -608,7 +626,7 @@ class VoteQuorum:
         return set_by_operator and not set(electorate.members) <= set(electorate.previous)
 
     def _last_man_standing_is_stale(self) -> bool:
-        """Return whether to restore the configured expected votes after last_man_standing has lowered them."""
+        """Return whether last_man_standing lowered the expected votes, and a merge now requires undoing that."""
         # This is needed if only inquorate partitions have merged, and this node needs fewer votes for quorum than
         # another member.
         electorate = self._electorate
@@ -651,7 +669,7 @@ class VoteQuorum:
         self.send("nodeinfo", lambda: self._own_nodeinfo(self._ring))
 
     def expects_as_configured(self) -> None:
-        """Recompute quorum from the configured expected votes, when an operator's override is no longer needed."""
+        """Recompute quorum at the end of an operator's override of the expected votes. The quorum may decrease."""
         # The lower bound of the expected votes (ev_barrier) returns to the configured value too.
         barrier = self._electorate.settings.expected_votes
         self._adopt(recalculate(replace(self._electorate, expected_barrier=barrier), allow_decrease=True))

@@ -64,7 +64,7 @@ def _keeps_quorum(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a majority of healthy nodes delivers 95 % of its messages within `limits.delivery_s` seconds."""
+    """Check that while the healthy nodes hold a majority, 95 % of their messages arrive within `limits.delivery_s`."""
     # A message must reach all nodes of that majority, and a multicast that the daemon rejects counts as late. Messages
     # in the grace period after a fault are not counted.
     windows = [window for window in _windows(chronicle, limits) if window[1] < window[2] - limits.delivery_s]
@@ -94,9 +94,9 @@ def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
 
 
 def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
-    """Return the first time after `since` at which the network delayed messages by dropping oversized packets.
+    """Return when an MTU black hole (silent loss of large packets) began to delay messages; inf if it never did.
 
-    Return inf if that never happened. `late` holds the send times of the messages that were delivered late.
+    Only drops from `since` on are considered. `late` holds the send times of the delayed messages.
     """
     # Drops that delayed no message are ignored: until the ring stalls, it has no reason to evict the faulty node.
     begin = previous = -inf
@@ -112,7 +112,10 @@ def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
 def _with_majority(
     chronicle: IndexedHistory, limits: Limits
 ) -> Iterator[tuple[Health | Ended | Configured | QuorumChanged, frozenset[NodeId]]]:
-    """Yield each membership, quorum or health event, together with the nodes that must have quorum at that time."""
+    """Replay a test run, and yield (event, the nodes that must have quorum after it).
+
+    The events are daemon exits and changes of membership, quorum or node health.
+    """
     # That set of nodes forms when healthy nodes with a majority of the votes are quorate in one ring. Nodes drop out
     # when they become faulty. The set is empty while there is no such majority.
     if not limits.health or not limits.votes:
@@ -143,9 +146,9 @@ def _with_majority(
 
 
 def _windows(chronicle: IndexedHistory, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float, float]]:
-    """Yield the periods of a test run in which a majority of the nodes is healthy and must deliver messages on time.
+    """Yield (nodes, checked from, end, start) for each period in which the healthy nodes hold a majority.
 
-    Each item is (nodes, time from which the delivery deadline applies, end of the period, start of the period).
+    Delivery times are checked only after the grace period for a fault, so "checked from" may be later than "start".
     """
     current, since = frozenset[NodeId](), 0.0
     progress_from = 0.0

@@ -14,9 +14,9 @@ LOSSY_SHARE: Final = 0.15
 LOSSY_BURSTS: Final = 3
 """Minimum number of separate bursts of packet loss for a link to count as lossy. A single outage is not enough."""
 PROBES_JUDGED: Final = 4
-"""Number of consecutive test packets of one size that must be lost before a link counts as dropping that size."""
+"""After this many test packets of one size are lost in a row, the network path is assumed to drop that size."""
 REORDERED_MAX: Final = 1024
-"""The largest jump in a peer's packet numbers that is treated as reordering or loss, not as a peer restart."""
+"""If a peer's packet number jumps by more than this, assume that it has restarted, rather than loss or reordering."""
 
 HEARTBEAT_NUMBERS: Final = 1 << 32
 PROBE_NUMBERS: Final = 1 << 16
@@ -61,8 +61,9 @@ class Arrivals:
         self._arrived = []
 
     def samples(self, parity: int = -1) -> list[bool]:
-        """Return whether each recent packet has arrived, oldest first. `parity` 0 or 1 selects even or odd packet
-        numbers.
+        """Return one flag per recent packet, oldest first: True if it arrived.
+
+        With `parity` 0, only even-numbered packets are included; with 1, only odd-numbered ones.
         """
         first = self.newest - len(self._arrived) + 1
         return self._arrived if parity < 0 else self._arrived[(first + parity) % 2 :: 2]
@@ -92,10 +93,10 @@ class Link:
         self.operational = False
         """Whether the peer sent its newest heartbeat from an installed ring, rather than while forming one."""
         self.fresh = False
-        """Whether the peer's last join message says that it has not been in a ring with others since it started."""
+        """Whether the peer has been alone ever since it started, according to its latest join message."""
         # Another ring may use a longer heartbeat interval.
         self.slack_s = 0.0
-        """Seconds added to the heartbeat timeouts of a peer that is quarantined (kept out of this node's ring)."""
+        """Extra time allowed for the peer's heartbeats while it is kept out of this ring for network faults; else 0."""
         self.round_trip_s = 0.0
         self.heartbeats = Arrivals(HEARTBEAT_NUMBERS)
         self.probes = Arrivals(PROBE_NUMBERS)
@@ -105,11 +106,12 @@ class Link:
         unknown.
         """
         self.reports: dict[NodeId, PeerReport] = {}
-        """The peer's measurements of its own links, from its newest heartbeat, keyed by the node at the other end."""
+        """How well the peer hears each other node, by node id, as reported in its newest heartbeat."""
 
     def ask(self, now: float) -> None:
-        """Start expecting heartbeats from the peer, and reset the loss statistics. Do nothing if they are expected
-        already.
+        """Record that the peer has been asked for heartbeats, so that its silence counts from `now`.
+
+        This resets the loss statistics. It does nothing if heartbeats are expected already.
         """
         if self.asked_since == inf:
             self.asked_since = now
@@ -130,18 +132,21 @@ class Link:
         self._announced = number
 
     def answered(self, sent_at: float, round_trip_s: float) -> None:
-        """Record that the peer has acknowledged the heartbeat sent at `sent_at`, and update the average round-trip
+        """Record the peer's acknowledgement of a heartbeat that this node sent at `sent_at`, and its round-trip
         time.
         """
         self.answered_at = sent_at
         self.round_trip_s += (max(round_trip_s, 0.0) - self.round_trip_s) / 2
 
     def is_silent(self, now: float, timing: Timing) -> bool:
-        """Return whether heartbeats are expected from the peer, but no heartbeat or join has arrived for too long."""
+        """Return whether neither a heartbeat nor a join message has come from the peer within the timeout.
+
+        The timeout runs only while this node expects heartbeats.
+        """
         return now - max(self.heard_at, self.asked_since) > timing.silent_s + self.slack_s
 
     def report_on(self, nodeid: NodeId, now: float, timing: Timing) -> PeerReport | None:
-        """Return how well the peer says it receives node `nodeid`; None if no recent heartbeat of the peer says so."""
+        """Return the peer's measurements of the traffic that it gets from `nodeid`; None if missing or outdated."""
         return self.reports.get(nodeid) if now - self.heartbeat_at <= timing.silent_s + self.slack_s else None
 
     @property
@@ -151,8 +156,9 @@ class Link:
         return samples.count(False) / len(samples) if samples else 0.0
 
     def carries(self, *, full_size: bool) -> bool:
-        """Return whether any of the peer's last few link test packets arrived. `full_size` selects large or small
-        ones.
+        """Return whether full-size packets (or small ones, if not `full_size`) get through from the peer.
+
+        One arrival among the last few test packets of that size is enough.
         """
         return any(self.probes.samples(0 if full_size else 1)[-PROBES_JUDGED:])
 
