@@ -90,7 +90,7 @@ def resources() -> Resources | None:
 
 
 def check_no_locks(directory: Path = LOCKSPACES) -> None:
-    """Raise CommandError if this node has DLM lockspaces, because they do not survive a daemon restart."""
+    """Raise CommandError if this node has DLM lockspaces. They would not survive a restart of corosync or totemd."""
     held = sorted(path.name for path in directory.iterdir()) if directory.is_dir() else []
     if held:
         raise CommandError(

@@ -134,7 +134,10 @@ def _member_votes(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
 
 
 def _rings(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
-    """Yield one Prometheus sample per local network link: true if the link is up to all other members."""
+    """Yield a sample for each link, saying whether it is up to all other members.
+
+    "Ring" here means a redundant network, as in ring0_addr.
+    """
     for member in status.members:
         for link in _links_of(member) if member.local else ():
             remote_links = [way for other in status.members if not other.local for way in other.links]
@@ -143,7 +146,7 @@ def _rings(status: Status, nodes: Sequence[Node]) -> Iterable[Sample]:
 
 
 def _links_of(member: Member) -> Sequence[NodeLink]:
-    """Return a ring member's links. If its transport does not monitor links, return one link that is marked as up."""
+    """Return the status of each link to `member`. If the transport reports none, assume that link 0 is up."""
     return member.links or (NodeLink(0, member.address, up=True),)
 
 

@@ -17,7 +17,7 @@ CmapValue: TypeAlias = int | float | str | bytes
 
 # Must not change: released versions of totemd-files look for it, and refuse to use /private if they find it.
 HASH_ONLY_SUFFIX: Final = " alone"
-"""The suffix that status output adds to the hash name ("sha256 alone") if crypto_hash is used without a cipher."""
+"""Marks a ring that is authenticated but not encrypted in status output, as in "sha256 alone"."""
 
 
 class CmapType(Enum):
@@ -80,9 +80,7 @@ class NodeEntry:
     public_key: bytes | None = None
     """The node's 32-byte X25519 public key."""
     votes_later: bool = False
-    """Whether the node is still joining the cluster. It has no votes until it has entered the ring for the first
-    time.
-    """
+    """Whether this is a newly added node that gets its votes only once it has entered the ring."""
     links: tuple[tuple[int, str], ...] = ()
     """The node's (link number, IP address) pairs, sorted by link number."""
     # Kept apart from the addresses, because a zone names an interface and is meaningful only on the node's own host.
@@ -110,7 +108,7 @@ class RemovedNode:
 
 @record
 class SealSettings:
-    """The encryption settings of a udp or udpu ring."""
+    """The cipher and key file with which udp or udpu packets are sealed, that is, encrypted and authenticated."""
 
     suite: str
     """The cipher: aes128, aes192, aes256 or chacha20."""
@@ -263,15 +261,13 @@ class QuorumSettings:
     tie_breaker_nodes: tuple[NodeId, ...] = ()
     # An ignored option still matters, because a node with a different nodelist may apply it.
     breaks_ties: bool = False
-    """Whether auto_tie_breaker is enabled in corosync.conf. This is the value as written, not the effective one."""
+    """Whether corosync.conf sets auto_tie_breaker. True even if other settings cause the option to be ignored."""
     allow_downscale: bool = False
     expected_votes_tracking: bool = False
     device_model: str | None = None
     device_votes: int = 0
     uncast_votes: int = 0
-    """The votes of a quorum device that is disabled by a configuration error. They still count towards expected
-    votes.
-    """
+    """The votes of a misconfigured quorum device. They are never cast, but expected votes still include them."""
     device_timeout_s: float = 10.0
     device_sync_timeout_s: float = 30.0
 
@@ -303,9 +299,7 @@ class LoggingSettings:
     log file).
     """
     places: tuple[tuple[str, LogDestinations], ...] = ()
-    """Log destinations of the subsystems that override the default ones, as (uppercase subsystem name,
-    destinations).
-    """
+    """Per-subsystem overrides of where log lines go, as (uppercase subsystem name, destinations)."""
     logfile_level: str = "info"
     """Name of the least urgent syslog priority that is written to the log file."""
     debug: bool = False
@@ -326,7 +320,7 @@ class SystemSettings:
     inherited value.
     """
     busy_poll_us: int = 0
-    """Time for which the daemon busy-polls for the next input instead of yielding the CPU."""
+    """How many microseconds the daemon spins, waiting for input, before it goes to sleep."""
 
 
 @record
@@ -381,9 +375,7 @@ class Configuration:
     lines: tuple[tuple[str, int], ...] = ()
     """The line number in the configuration file at which each cmap key is set, as (key, line) pairs."""
     cluster_id: bytes | None = None
-    """The 16-byte id of a cluster that replicates its own configuration. None if the administrator distributes
-    corosync.conf by hand.
-    """
+    """The cluster's 16-byte id. Set only if totemd itself distributes corosync.conf to the nodes."""
     seal: SealSettings | None = None
     """The encryption settings for udp and udpu. None if the ring is unencrypted or uses knet, which has its own."""
     removed: tuple[RemovedNode, ...] = ()
@@ -394,10 +386,10 @@ class Configuration:
     join_port: int = JOIN_PORT_DEFAULT
     """The TCP port to which a new host connects to join the cluster (`totemctl cluster join`)."""
     token_node_count: int = 0
-    """The number of nodes used to scale the token timeout by token_coefficient."""
+    """The `nodes` in the formula for the effective token timeout: token + (nodes - 2) * token_coefficient."""
     # They apply only to proposals. A configuration that the cluster has already committed is used regardless.
     objections: tuple[str, ...] = ()
-    """The reasons why this host would reject this configuration if it were proposed to the cluster."""
+    """Local reasons to vote against adopting this configuration, such as a path that this host does not allow."""
 
     def node(self, nodeid: NodeId) -> NodeEntry | None:
         """Return the nodelist entry for `nodeid`, or None."""
@@ -405,8 +397,9 @@ class Configuration:
 
     @property
     def uses_several_networks(self) -> bool:
-        """Whether the transport can fail over between networks: true for knet, and for encrypted udp or udpu with
-        more than one link.
+        """Whether the transport supports failover between links.
+
+        Always true for knet, even with one link. udp and udpu need encryption and at least two links.
         """
         return self.transport.knet is not None or (self.seal is not None and len(self.transport.links) > 1)
 

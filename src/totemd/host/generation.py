@@ -16,7 +16,7 @@ from typing import Final
 DEVICE: Final = Path("/dev/vmclock0")
 
 _HEAD: Final = Struct("<II8xQQ")
-"""The layout of the header of the hypervisor's vmclock page: magic number, size, disruption marker and flags."""
+"""The vmclock header: magic number, size, disruption marker (which changes on migration or restore) and flags."""
 _MAGIC: Final = 0x4B4C4356
 _HAS_GENERATION: Final = 1 << 8
 _MARKER_AT: Final = 16

@@ -96,7 +96,10 @@ def _by_node(given: list[str]) -> dict[str, str]:
 
 
 def _only_link(node: Node) -> NodeLink:
-    """Return the status of the link to `node` in a single-link ring: up if the node is a member or is this node."""
+    """Infer the status of link 0 to `node` from ring membership, for a ring with only one link.
+
+    The link to the local node is always up.
+    """
     # The daemon reports no link status for such a ring.
     up = node.local or node.state == "member"
     return NodeLink(0, node.address, up, "" if up else "the node is not in the ring")

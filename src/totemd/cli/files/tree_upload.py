@@ -61,10 +61,10 @@ def merge(uploader: Uploader, items: Sequence[Item], path: str) -> None:
 
 
 def upload_tree(uploader: Uploader, items: Sequence[Item], path: str, *, replaces: bool | None = None) -> bool:
-    """Upload `items` into the existing shared directory `path`, and return whether the upload was atomic.
+    """Upload `items` into the existing directory `path` of the replicated file system. Return whether that was atomic.
 
-    `replaces` is the value of --replace, or None for a command without that option. If it is true, existing entries of
-    the same name are overwritten. Otherwise such entries cause a CommandError.
+    A name that already exists raises CommandError, unless `replaces` is true. Pass None instead of False if the command
+    has no --replace option, so that the error does not suggest it.
     """
     status = uploader.files.status()
     check_items(items, path, status)
@@ -112,9 +112,9 @@ class _TreeUpload:
         return found
 
     def check_names(self, replaces: bool | None) -> None:
-        """Raise CommandError if a top-level name of the upload already exists at the destination.
+        """Raise CommandError if the upload would replace anything in the destination directory.
 
-        Existing names are accepted if `replaces` is true, or if an interrupted run of the same command wrote them.
+        Replacing is allowed if `replaces` is true, or if an interrupted run of the same upload wrote those entries.
         """
         self._replaces = bool(replaces)
         if self._conflicts and not replaces and not (self._leftovers and self._matches_source()):
@@ -162,7 +162,10 @@ class _TreeUpload:
         return False
 
     def _staged(self, staging_paths: Mapping[str, str]) -> dict[str, Item]:
-        """Return the entries to upload, keyed by their temporary paths inside the staging directories."""
+        """Map each temporary path to the item that is uploaded there.
+
+        `staging_paths` gives the temporary directory for each destination directory.
+        """
         staged = {}
         for path, item in self._wanted.items():
             if path not in self._containers:
@@ -216,8 +219,8 @@ class _TreeUpload:
         self._uploader.commit([Group(steps)])
 
     def _last_steps(self, staging_paths: Iterable[str]) -> Group:
-        """Return the final operations of an upload: remove its temporary directories, and set the destination's
-        metadata.
+        """Return the operations that remove the temporary directories and set the destination's mode, owner and
+        mtime.
         """
         steps: list[Step] = [{"do": "remove", "path": one} for one in staging_paths]
         optional: list[tuple[Item, Step]] = []

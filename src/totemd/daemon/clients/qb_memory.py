@@ -41,7 +41,7 @@ PAGE_SIZE = max(mmap.PAGESIZE, 16384) if platform.machine().startswith("ppc") el
 
 # The bytes before the flag hold a counter that totemd does not need.
 CONTROL_FLOW: Final = 4
-"""The byte offset of the flow-control flag in the control file shared with a libqb client that uses datagrams."""
+"""The byte offset of the flow-control flag in libqb's control file, which only socket-based connections have."""
 
 _WORD: Final = Struct("=I")
 # The daemon expects a semaphore's count in its first word. That holds on 64-bit little-endian architectures, so only
@@ -50,11 +50,11 @@ _FUTEX_NUMBERS: Final = {"x86_64": 202, "aarch64": 98, "riscv64": 98, "loongarch
 """The system call number of futex(2) for each supported CPU architecture."""
 _WAKE_OP: Final = 5
 _ADD: Final = 1 << 28
-"""The FUTEX_OP_ADD operation from linux/futex.h, shifted into position for a FUTEX_WAKE_OP call."""
+"""FUTEX_OP_ADD from linux/futex.h, as the `op` bits of FUTEX_WAKE_OP's argument."""
 # FUTEX_WAKE_OP does a second wake-up if its comparison holds. A semaphore's count is never less than 0, so this
 # comparison disables that wake-up.
 _LESS_THAN: Final = 2 << 24
-"""The FUTEX_OP_CMP_LT ("less than") comparison from linux/futex.h, encoded for a FUTEX_WAKE_OP call."""
+"""FUTEX_OP_CMP_LT from linux/futex.h, as the `cmp` bits of FUTEX_WAKE_OP's argument."""
 _STEP_MAX: Final = 2047
 """The largest amount by which one futex(2) call can change a semaphore's count."""
 # Building the call's ctypes arguments costs as much as delivering several messages.
@@ -372,7 +372,7 @@ def sweep(services: frozenset[str]) -> int:
 
 
 def _abandon(path: str, owner: int) -> None:
-    """Mark a shared-memory file left by a dead daemon as disconnected, or raise OSError."""
+    """Tell a client that its daemon has died, by writing a mark into the shared file `path`. May raise OSError."""
     # The client sees the mark before its next send. The client could have replaced the file with something else, so
     # only a regular file of the user `owner` is changed.
     name = os.path.basename(path)

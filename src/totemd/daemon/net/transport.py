@@ -34,10 +34,9 @@ TOKENS_MAX: Final = BATCH_MAX
 """Maximum invalid datagrams skipped on the token socket before other work gets a turn."""
 
 TokenRoute: TypeAlias = tuple[int, int, str, str, int]
-"""A tuple that tells the C extension how to receive and forward the token.
+"""What the C extension needs to forward the token from this node's predecessor in the ring to its successor.
 
-The fields are the receiving socket's descriptor, the sending socket's descriptor, the previous node's address, and the
-next node's address and port.
+The fields are (receiving descriptor, sending descriptor, predecessor's address, successor's address, successor's port).
 """
 
 
@@ -67,21 +66,19 @@ class Transport:
         """
         self._networks: Networks | None = None
         self._multilink: Networks | None = None
-        """The object that selects the links to send on, if the ring has several links; otherwise None."""
+        """Chooses which of the redundant networks carry each packet. None if there is only one network."""
         self._extra_links: ExtraLinks | None = None
         self.further_descriptor = -1
-        """A file descriptor that is readable when a datagram is waiting on any link but the first."""
+        """One descriptor to poll for input on all the additional (redundant) links; -1 until those are opened."""
         self.gone = b""
-        """The token packet that the C extension has already forwarded, kept so that Python does not send it a second
-        time.
-        """
+        """A token that the C extension has already sent. `unicast` skips these bytes once, to avoid a duplicate."""
         self._register()
         self.configure(configuration)
 
     def use_envelope(self, envelope: OneLink, clock: Callable[[], float], networks: "Networks | None" = None) -> None:
-        """Install the encryption layer (`envelope`) for all datagrams. Call this before any traffic.
+        """Encrypt and decrypt all datagrams with `envelope`. Call this before sending or receiving anything.
 
-        `clock` returns the node's current time. `networks` selects the links to send on.
+        `clock` returns the node's current time. With redundant links, `networks` chooses which ones carry each packet.
         """
         # The transport encrypts as the last step before sending, so that datagrams leave in the order of their nonces.
         self._envelope = envelope
@@ -131,7 +128,10 @@ class Transport:
                 self._epoll.register(descriptor, select.EPOLLIN)
 
     def wake_for_messages(self, wake: bool) -> bool:
-        """Turn polling of the multicast socket on or off. Return False, changing nothing, if tokens share it."""
+        """Set whether incoming multicasts wake the event loop.
+
+        Return False and change nothing if tokens arrive on the same socket.
+        """
         # Tokens must always wake the loop, so nothing can change if multicasts share their socket.
         if self.token_descriptor < 0:
             return False
@@ -139,7 +139,10 @@ class Transport:
         return True
 
     def link_changed(self) -> None:
-        """After a network interface change, re-enable UDP segmentation offload and reopen redundant links as needed."""
+        """React to a change of the host's network interfaces.
+
+        UDP segmentation offload is tried again, and the sockets of redundant networks are reopened as needed.
+        """
         self._outlet.link_changed()
         if self._extra_links is not None:
             self._extra_links.look(self._configuration)
@@ -168,14 +171,13 @@ class Transport:
 
     @property
     def is_bare(self) -> bool:
-        """Whether the ring is unencrypted and has a single link, as the C fast path requires."""
+        """Whether the ring uses neither encryption nor redundant links. The C extension's fast path requires this."""
         return self._envelope is None and self._extra_links is None
 
     def token_route(self, sender: NodeId, target: NodeId) -> TokenRoute | None:
-        """Return the sockets and addresses for receiving the token from node `sender` and forwarding it to node
-        `target`.
+        """Return the route for a token that arrives from `sender` and goes on to `target`.
 
-        Returns None if tokens have no socket of their own or either node is unknown.
+        Return None if either node's address is unknown, or if tokens and messages share a socket, as with udpu.
         """
         source, to = self._targets.get(sender), self._targets.get(target)
         if self.token_descriptor < 0 or source is None or to is None:
@@ -183,7 +185,10 @@ class Transport:
         return self.token_descriptor, self._sockets.sender.fileno(), source[0], *to
 
     def receive_token(self) -> Datagram | None:
-        """Return the next valid datagram from the token socket, or None."""
+        """Read and decrypt one datagram from the token socket, skipping any that fail authentication.
+
+        Return None if the socket is empty, or after skipping TOKENS_MAX datagrams.
+        """
         if self._envelope is None:
             return self._read_token()
         for _ in range(TOKENS_MAX):
@@ -215,13 +220,13 @@ class Transport:
         tokens: bool = True,
         data: bool = True,
     ) -> tuple[list[Datagram], bool]:
-        """Return the waiting ring datagrams, with the token first, and whether the sockets are now empty.
+        """Read a batch of datagrams. Return them, token first, and whether the sockets are known to be empty.
 
-        - `token` is a token that the caller has already read, if any.
-        - `has_all_up_to(seq)` returns whether the node has every message up to `seq`. If the node has all messages
-          sent before the token, reading the message socket may be skipped.
-        - `tokens` is False if the token socket is known to be empty.
-        - `data` is False if the message socket is known to be empty.
+        The token may be returned alone if this node already has every message sent before it. To find out, this calls
+        `has_all_up_to` with the token's sequence number.
+
+        If the caller has already read a token, it passes that as `token`. It passes `tokens=False` or `data=False` if
+        it knows that the token socket or the message socket is empty.
         """
         if token is None and tokens:
             # A healthy ring has only one token. If more are waiting, the next iteration reads them at once.
@@ -250,9 +255,9 @@ class Transport:
         return datagrams, exhausted
 
     def _drain(self, into: list[tuple[bytes, str]], limit: int) -> bool:
-        """Append received datagrams from the message sockets to the list `into`, up to about `limit`.
+        """Append up to about `limit` waiting datagrams to `into`. Return whether none are left.
 
-        Return whether the sockets were drained.
+        This reads all links, but not the socket that is reserved for tokens.
         """
         exhausted = drain(self._data_receiver, into, limit, self.receive_errors)
         if self._extra_links is not None:
@@ -336,9 +341,9 @@ class Transport:
             outlet.send(data, target)
 
     def crash_notices(self, data: bytes) -> list[CrashNotice]:
-        """Prepare the datagrams that a helper process will send to the other nodes if this daemon crashes.
+        """Prepare the packet `data`, which announces a crash of this daemon, for sending on each link.
 
-        `data` is the packet that announces the crash. Returns the socket, destinations and datagrams for each link.
+        Nothing is sent now. A helper process sends the result to the other nodes if the daemon dies.
         """
         if not data:
             return []
@@ -353,7 +358,7 @@ class Transport:
         return parts
 
     def wrap(self, nodeid: NodeId, data: bytes) -> bytes:
-        """Return a packet for node `nodeid` in its wire format, encrypted if encryption is on, without sending it."""
+        """Return `data` encrypted for node `nodeid`, or unchanged if the ring is unencrypted."""
         return data if self._envelope is None else self._envelope.wrap(data, nodeid)
 
     def _broadcast_targets(self) -> list[tuple[str, int]]:

@@ -28,7 +28,7 @@ class Readiness:
         self.trio_wanted = False
         """Whether a trio task has become runnable, so that this epoll loop must return control to trio."""
         self.trio_descriptor = -1
-        """The file descriptor of trio's own epoll instance, which is watched to notice when trio has IO to handle."""
+        """trio's own epoll descriptor, or -1. When it becomes readable, `serve` returns so that trio can do its IO."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the callbacks of ready file descriptors until cancelled.
@@ -43,9 +43,7 @@ class Readiness:
         self._epoll.register(descriptor, select.EPOLLIN)
 
     def expect(self, descriptor: int, *, room: bool) -> None:
-        """Turn write-readiness callbacks for a descriptor on (`room` is true) or off. Read-readiness always stays
-        on.
-        """
+        """Set whether the descriptor's callback also runs when there is room to write. It always runs for input."""
         self._epoll.modify(descriptor, select.EPOLLIN | (select.EPOLLOUT if room else 0))
 
     def unregister(self, descriptor: int) -> None:
@@ -54,7 +52,9 @@ class Readiness:
         self._epoll.unregister(descriptor)
 
     def serve(self, timeout: float) -> None:
-        """Run callbacks until trio has work to do, or for at most `timeout` seconds."""
+        """Poll the descriptors and run their callbacks. Return when trio needs the thread, or after `timeout`
+        seconds.
+        """
         self.trio_wanted = False
         trios_turn = monotonic() + timeout
         while True:

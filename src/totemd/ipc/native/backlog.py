@@ -83,15 +83,13 @@ class Account:
         self._cut = cut
         self._closed = False
         self._stalled_since: float | None = None
-        """The time at which the client was found to have too much unread output. Reset to None whenever the client
-        reads.
-        """
+        """Since when the client has been over its output limit without reading. Any read resets this to None."""
         self.uid = uid
         self.queued_bytes = 0
 
     @property
     def silent_s(self) -> float:
-        """Seconds for which the client has had too much queued output without reading any of it; otherwise 0."""
+        """How long the client has read nothing while over its output limit. 0 if it is within the limit."""
         return 0.0 if self._stalled_since is None else self._backlog.clock() - self._stalled_since
 
     def add(self, size_bytes: int) -> None:

@@ -62,8 +62,7 @@ class Session(Client):
         it.
         """
         self._owes_ready = False
-        """Whether the client must be sent a "ready" event when the send queue has room, because one of its requests
-        failed with try_again."""
+        """Whether the client was told to try again, and awaits a "ready" event once the send queue has room."""
         self._decoder = FrameDecoder()
         self._greeted = False
         refusal = services.access.refusal(credentials)
@@ -83,9 +82,7 @@ class Session(Client):
 
     @property
     def blocked(self) -> bool:
-        """Whether handling of this client's requests is paused because one of its multicasts waits for room in the
-        send queue.
-        """
+        """Whether a multicast is waiting for room in the ring's send queue, holding up the client's later requests."""
         return bool(self._postponed)
 
     @property
@@ -188,7 +185,10 @@ class Session(Client):
         self._fail("protocol", message, supported=[PROTOCOL_VERSION])
 
     def _handle_next(self, frames: deque[Frame]) -> bool:
-        """Handle the client's next request and remove it from `frames`. Return False if a full send queue blocks it."""
+        """Handle and remove the request, or batch of multicasts, at the front of `frames`.
+
+        Return False if the ring's send queue is full. The multicast that did not fit then stays in `frames`.
+        """
         # Consecutive multicasts that ask for no reply are handled together.
         if not is_quiet(frames[0]):
             self._handle(frames.popleft())

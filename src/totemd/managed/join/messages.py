@@ -34,7 +34,7 @@ from totemd.managed.join.ticket import CLUSTER_SIZE_MAX, SECRET_SIZE
 from totemd.record import record
 
 VERSION: Final = 1
-"""The format version of the joining node's first message (`Hello`). All totemd releases can read this format."""
+"""The required value of `Hello.version`, the same in all releases. Features are negotiated with `Hello.newest`."""
 
 PROVES_IDENTITY: Final = 2
 """The first revision of the join protocol in which the joining node proves that it owns its private key."""
@@ -63,9 +63,10 @@ TEXTS_MAX: Final = 100
 
 @record
 class Hello:
-    """A joining node's first message, with its identity and the secret from its join ticket.
+    """The request that opens a join, in which the new node identifies itself.
 
-    `nodeid` is None if any id will do. `newest` is the newest join protocol revision that the joining node supports.
+    `secret` authorizes the join, and comes from a ticket that the cluster issued. `nodeid` is the requested id, or None
+    for any. `newest` is the highest protocol revision that the new node supports.
     """
 
     version: int
@@ -90,10 +91,10 @@ class Refused:
 
 @record
 class Prove:
-    """A member's request that the joining node prove that it owns the private key for the public key that it presented.
+    """A challenge that tests whether the joining node has the private key matching the public key in its `Hello`.
 
-    `box` is a random value encrypted for the joining node, which must send it back decrypted. `public_key` is the
-    member's ephemeral key for this connection (`totemd.managed.join.authentication`).
+    The node must decrypt `box`, a random value, and send it back. `public_key` is the challenging member's ephemeral
+    key for this connection (`totemd.managed.join.authentication`).
     """
 
     public_key: bytes
@@ -109,10 +110,10 @@ class Proof:
 
 @record
 class Report:
-    """The message in which a joining node reports its connectivity test with the members.
+    """The joining node's report on whether it can reach the members.
 
-    `problems` lists the failures. After a successful test, `proofs` holds the HMACs from the members' probe replies, as
-    evidence that the replies arrived.
+    `problems` lists the failures. If there are none, `proofs` shows that the members' replies arrived, by repeating the
+    HMAC from each.
     """
 
     problems: tuple[str, ...]
@@ -123,9 +124,9 @@ class Report:
 
 @record
 class Reservation:
-    """A member's notice to the joining node that it has been added to the nodelist as `nodeid`, without votes yet.
+    """Tells the joining node that `nodeid` is reserved for it in the nodelist, with no votes yet.
 
-    The joining node must store `record`, the serialized configuration, and `keys`, the cluster keys.
+    The node must store the serialized corosync.conf (`record`) and the cluster's keys (`keys`).
     """
 
     # The keys are encrypted with the joining node's public key if the node was asked to prove its identity.

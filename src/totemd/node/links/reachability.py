@@ -27,19 +27,17 @@ BEAT_S: Final = 2.0
 # Each member multiplies this by the number of other members to get its own sending interval. That limits the wake-ups
 # of an idle daemon in a large ring.
 HEARD_S: Final = 1.0
-"""The target interval, in seconds, between the link quality probes that arrive at one node."""
+"""A node should receive about one probe in this many seconds, counting the probes of all members together."""
 
 SAMPLES_MIN: Final = 10
 """Number of link quality probes needed from a peer before its packet loss is estimated."""
 # This many probes take a minute, or longer in large rings.
 WINDOW: Final = 30
-"""Approximate number of link quality probes over which loss and latency are averaged."""
+"""Loss and latency are averaged over roughly this many of a member's latest probes."""
 SENT_MAX: Final = 8
 """Number of recent link quality probes whose send time is kept for measuring round-trip times."""
 REORDER_MAX: Final = 5
-"""The largest backward step in the sequence numbers of a peer's link quality probes that counts as reordering. A
-larger step means that the peer has restarted.
-"""
+"""How far behind a probe's sequence number may be for it to count as late. Beyond that, its sender has restarted."""
 
 U32_MAX: Final = 0xFFFFFFFF
 
@@ -63,7 +61,7 @@ class _Peer:
         self.losses = Losses(WINDOW)
         """The moving average of packet loss from this peer to the local node, measured with link quality probes."""
         self.reported_loss: dict[NodeId, float] = {}
-        """The fraction of packets that this peer says it fails to receive, by the node id of their sender."""
+        """The packet loss that this peer has measured: sender's node id -> fraction lost on the way to the peer."""
 
     def heard(self, number: int, now: float) -> bool:
         """Update the loss estimate from the sequence number of a received link quality probe. Return False if the
@@ -206,9 +204,7 @@ class LinkQuality:
         return found
 
     def _losses_of_links(self) -> dict[Way, float]:
-        """Return the fraction of pings lost between each member and this node, on whichever of their links loses
-        least.
-        """
+        """Return the fraction of pings lost, keyed by (member, this node). Only the best link to each member counts."""
         found = {}
         links, membership = self._envelope.monitored_links(), self._context.membership
         if links is None or membership is None:

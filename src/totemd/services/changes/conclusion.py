@@ -10,7 +10,7 @@ from totemd.wire.changes import FLAG_CONFIRMED, FLAG_FIRM, FLAG_REVERTED, FLAG_U
 
 @record
 class Conclusion:
-    """The configuration version chosen for a new ring, and any interrupted change that the ring must still decide."""
+    """What the members of a new ring agree on: which corosync.conf to use, and which interrupted change to resume."""
 
     version: int
     ident: bytes
@@ -18,29 +18,31 @@ class Conclusion:
     reverted: bool
     highest: int
     holder: NodeId
-    """The member that sends the chosen configuration to outdated members: the up-to-date member with the lowest id."""
+    """The lowest id among the members that have the chosen corosync.conf. That member sends it to those that lack
+    it.
+    """
     lacking: frozenset[NodeId]
     doubtful: bytes | None
-    """The id of a configuration change whose two-phase commit was interrupted and must be repeated, or None."""
+    """The id of the corosync.conf change that is in doubt: prepared, but with no known outcome. None if there is none.
+
+    The new ring must repeat its two-phase commit.
+    """
     doubtful_holders: tuple[NodeId, ...]
     # If true, the new ring must commit the change too and cannot reject it.
     firm: bool
-    """Whether the configuration change left undecided by an earlier ring may already be committed on some node."""
+    """Whether a node outside this ring may already have committed the interrupted change (`doubtful`)."""
     # This can happen after a split brain that a quorum option or an operator allowed.
     conflict: bool
-    """Whether members have different configurations with the same version number."""
+    """Whether two members have the newest config_version, but with different contents."""
     spares: bool
-    """Whether a configuration change may be committed although a member fails to write it to disk.
-
-    This is true only if every member's software supports it.
-    """
+    """Whether a commit can do without a member whose disk write fails. Every member's release must support this."""
 
 
 def conclude(states: dict[NodeId, State]) -> Conclusion:
-    """Choose the configuration version for a new ring: the highest that any member has committed.
+    """Choose the corosync.conf for a new ring: the committed one with the highest config_version.
 
-    `states` holds the message in which each member reported its version. The result also names any proposed change that
-    is still undecided.
+    `states` holds each member's report of what it has stored. The result also names any change whose two-phase commit
+    was interrupted.
     """
     latest = max(state.version for state in states.values())
     of_latest = {nodeid: state for nodeid, state in states.items() if state.version == latest}
@@ -76,9 +78,9 @@ def _holder_count(states: dict[NodeId, State], ident: bytes) -> int:
 
 
 def _in_doubt(states: dict[NodeId, State]) -> tuple[bytes | None, tuple[NodeId, ...], bool]:
-    """Find the latest configuration change whose two-phase commit was interrupted after the prepare phase.
+    """Find the latest change to corosync.conf that was prepared but has no known outcome.
 
-    Return (the change's id, the nodes that have stored it, whether another partition may have committed it).
+    Return its id (None if there is none), the members that prepared it, and whether it may be committed elsewhere.
     """
     accepted = {nodeid: state for nodeid, state in states.items() if state.accepted_seq}
     if not accepted:

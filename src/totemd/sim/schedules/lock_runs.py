@@ -1,8 +1,10 @@
 """Simulation schedules that test how cluster-wide locks are renewed and expire.
 
-First, the nodes that do not hold the lock suffer tolerable faults, and the holder must keep its lock. Then the holder
-fails, and the lock must be freed in time, even though the other nodes' file store processes keep restarting. The holder
-may lose its lock early only if a file store runs an older release or quorum leases are off.
+One node takes a lock. The other nodes then suffer temporary faults, and the holder must keep its lock. Next the holder
+fails. Its lock must be freed in time, even while totemd-files keeps restarting on the other nodes.
+
+Two kinds of run allow the holder to lose its lock early: those with an older release of totemd-files, and those with
+totem.silence set to 0, which turns quorum leases off.
 """
 
 from random import Random
@@ -17,11 +19,11 @@ TOKENS_MS: Final = (400, 1000, 2000)
 
 # This covers the expiry timer's safety margin, a resynchronization of the replicas, and the write that frees the lock.
 SLACK_S: Final = 1.0
-"""The extra time that the simulation allows for freeing a failed holder's lock after its lease has run out."""
+"""The fixed part of the grace period within which an expired lock must be freed."""
 
 # The nodes try to expire the lock one after another.
 TURN_S: Final = 1.0
-"""The seconds added, per surviving node, to the test's deadline for freeing a failed holder's lock."""
+"""The time that each surviving node is given to try to free an expired lock."""
 
 
 class LockRun:
@@ -46,8 +48,7 @@ class LockRun:
         self._actions.append(Action(round(self._now + after_s, 6), verb, nodeid, words))
 
     def schedule(self) -> Schedule:
-        """Generate the schedule: faults that the lock holder must survive, followed by a failure of
-        the holder itself."""
+        """Generate a schedule in which one node takes a lock, other nodes suffer faults, and then the holder fails."""
         random = self._random
         for nodeid in self._nodes:
             self._add("start", nodeid)
@@ -80,8 +81,7 @@ class LockRun:
         )
 
     def _disturb(self, nodeid: NodeId) -> None:
-        """Schedule one fault on a node that does not hold the lock, and advance the schedule's time past its
-        recovery."""
+        """Schedule a random temporary fault on `nodeid`, which does not hold the lock, and leave time for recovery."""
         random = self._random
         seconds = random.uniform(0.5, 2.0) * self._lease_s
         self._add("work", random.choice(self._nodes), random.choice((1, 10)), after_s=random.uniform(0.0, 0.2))
@@ -115,10 +115,7 @@ class LockRun:
         self._add("heal", 0, after_s=seconds)
 
     def _fail(self) -> bool:
-        """Schedule a permanent or brief failure of the node that holds the lock.
-
-        Return whether the failure kills the client process that holds the lock.
-        """
+        """Schedule a random failure of the lock holder. Return True if it kills the client that took the lock."""
         random, holder, lease_s = self._random, self._holder, self._lease_s
         how = random.choice(("killed", "off", "off", "freeze", "cut", "pause", "respawn"))
         if self._kind == "no lease" and random.random() < 0.5:
