@@ -47,12 +47,12 @@ class ConfigurationVersion:
     digest: str
     """The digest of the configuration text, as 32 hex digits. Equivalent texts have the same digest."""
     committed_version: int
-    """The latest configuration version that the cluster has committed.
+    """The number of the latest configuration version that the cluster has agreed on.
 
-    This node may be running an older version: a node can roll back by itself if a change makes it lose quorum.
+    This node may be running an older one, because it can undo a change locally if the change costs it quorum.
     """
     confirmed: bool
-    """Whether the latest configuration version has proven to work: the cluster has had quorum while running it."""
+    """Whether the cluster has had quorum with its latest configuration, which shows that this configuration works."""
     file: str
     """The path of this node's corosync.conf."""
     edited: bool
@@ -75,7 +75,7 @@ class ChangeOutcome:
     undecided: bool
     """True if the outcome of the configuration change is not known yet. Look it up later with `config_history`."""
     quorate: bool
-    """False if the change was rejected for lack of quorum."""
+    """False if the change was rejected because the cluster had no quorum. True does not mean that it was accepted."""
     after_restart: tuple[str, ...] = ()
     """Keys whose new values take effect only when the daemons are restarted."""
 
@@ -87,7 +87,10 @@ class ChangeOutcome:
 
 @record
 class HistoryEntry:
-    """A configuration change and its outcome: committed, rejected, aborted, rolled-back, superseded or reverted."""
+    """One proposed change of corosync.conf, as listed by `config_history`.
+
+    `outcome` is committed, rejected, aborted, rolled-back, superseded or reverted.
+    """
 
     version: int
     base_version: int

@@ -28,10 +28,10 @@ class Trial:
 
 @record
 class TrialResult:
-    """One member's result of the connectivity test of a new link.
+    """Whose test datagrams one member received on a new link.
 
-    `alone` holds the nodes whose unicasts arrived, and `to_all` those whose multicasts arrived. `problem` is the error
-    text if the member could not listen on the link.
+    `alone` lists the nodes that reached it by unicast, and `to_all` those that reached it by multicast. If the member
+    could not listen on the link, `problem` says why.
     """
 
     alone: frozenset[NodeId] = frozenset()
@@ -41,7 +41,7 @@ class TrialResult:
 
 @record
 class TriedLink:
-    """The port, multicast address and datagram size for testing a new link. `group` is None without multicast."""
+    """The settings for testing a new link. `group` is its multicast address, or None if it uses only unicast."""
 
     port: int
     group: str | None
@@ -131,9 +131,8 @@ def trial_problems(
 def _lost_kinds(
     one: NodeId, other: NodeId, heard: Mapping[NodeId, TrialResult]
 ) -> tuple[Collection[int], Collection[int]]:
-    """Return which test datagrams (unicast, multicast) were lost between two nodes, as one set per direction.
-
-    The direction from node `one` to node `other` comes first.
+    """Return the kinds of test datagram (unicast, multicast) lost from `one` to `other`, and those lost the other
+    way.
     """
 
     def kinds(sender: NodeId, receiver: NodeId) -> set[int]:

@@ -6,9 +6,9 @@ from itertools import accumulate
 
 
 def candidates(text: str, prefix: str) -> Iterator[str]:
-    """Find `prefix` in pasted `text`, and yield the first word after it, then the first two words joined, and so on.
+    """Yield ever longer guesses at the code that follows `prefix` in pasted `text`: one word, two words joined, etc.
 
-    One of the results should be the pasted join ticket or `totemctl cluster adopt` code.
+    The code is a join ticket or the code for `totemctl cluster adopt`.
     """
     # The code may be wrapped over several lines and followed by prose, so its end is unknown.
     # The caller tries to parse each candidate.

@@ -55,7 +55,7 @@ class Ended:
 
 @record
 class Configured:
-    """A transitional or regular configuration was delivered."""
+    """An event: a daemon delivered a Totem membership change (a transitional or regular configuration)."""
 
     time: float
     node: NodeId
@@ -131,10 +131,10 @@ class QuorumChanged:
 
 @record
 class VersionInForce:
-    """An event: a node activated a version of the cluster's replicated configuration.
+    """An event: a node started to use version `version` of the cluster-wide corosync.conf.
 
-    `version` is the active version, and `committed` is the newest that the node knows to be committed. They differ only
-    if the node has rolled back.
+    `committed` is the newest version that the cluster has agreed on, as far as the node knows. The two differ only if
+    the node has rolled back.
     """
 
     time: float
@@ -149,8 +149,10 @@ class VersionInForce:
 
 @record
 class ChangeAnswered:
-    """An event: the client that proposed a configuration change was told the outcome (accepted,
-    refused or undecided)."""
+    """An event: a client learned the outcome of the corosync.conf change that it had proposed.
+
+    `word` is that outcome: accepted, refused or undecided.
+    """
 
     time: float
     node: NodeId
@@ -182,10 +184,10 @@ class Stopping:
 
 @record
 class LinksStay:
-    """An event that announces a period in which the same links stay cut and no other fault occurs.
+    """An event: the network faults will not change before the time `until`.
 
-    Up to `until`, `nodes` keep running and each (sender, receiver) pair in `cuts` is blocked. The ring must have
-    adapted to the cuts after `within_s`.
+    Packets are blocked for each (sender, receiver) pair in `cuts`. All `nodes` keep running, and no other fault occurs.
+    The ring membership must adapt to this within `within_s` seconds.
     """
 
     time: float
@@ -197,9 +199,9 @@ class LinksStay:
 
 @record
 class LinksChanged:
-    """An event: a knet link was cut or repaired.
+    """An event: a knet link between two nodes was blocked or restored.
 
-    `links` is the number of links per node. `cuts` lists all current cuts as (sender, receiver, link number).
+    `cuts` lists every path that is blocked now, as (sender, receiver, link number). Each node has `links` links.
     """
 
     # Recorded only for rings with production timeouts. Links that are not listed deliver nearly all packets.
@@ -211,9 +213,9 @@ class LinksChanged:
 
 @record
 class Watched:
-    """An event that starts a test period for the failure detector, which lasts up to the time `until`.
+    """An event: failure detection is checked from now to the time `until`.
 
-    In this period, the ring must exclude the nodes that crash, and keep all others.
+    In this period, every node that crashes must be removed from the ring, and no other node may be.
     """
 
     # The only other faults in the period are stalls that are short enough to tolerate. The ring uses production
@@ -271,7 +273,7 @@ class Violation:
 
 @record
 class Exemption:
-    """A period in which the split brain check ignores a node, because its daemon was stalled or its clock was wrong."""
+    """A period in which a node is excused from the split brain check, because it was stalled or its clock was wrong."""
 
     node: NodeId
     time: float
@@ -279,12 +281,12 @@ class Exemption:
     # Set if the node's clock ran fast. The node then considers the quorum leases that it granted expired too early, and
     # may give its vote to a new ring while the old ring still counts it.
     as_grantor: bool = False
-    """Whether the split brain check ignores not only this node, but every ring that has this node as a member."""
+    """Whether the exemption covers any node that claims quorum in a new ring of which `node` is a member."""
 
 
 @record
 class Health:
-    """The nodes that, from `time` on, run without stalls and have fault-free links between them."""
+    """The set of nodes that are healthy from `time` on: none is stalled, and the network between them has no faults."""
 
     time: float
     nodes: frozenset[NodeId]
@@ -297,7 +299,7 @@ class Limits:
     """The deadlines, votes and known faults of a test run, which tell the checkers what to require of its events."""
 
     quorum_gives_up: str = ""
-    """The quorum options that may let two partitions be quorate at once; empty if there are none."""
+    """The configured quorum options that give up the guarantee of a single quorate partition; empty if none do."""
     votes: tuple[int, ...] = ()
     """The number of votes of each node, in node id order. Empty if the votes are unknown or change during the run."""
     majority_decides: bool = False
@@ -310,7 +312,10 @@ class Limits:
     # real daemons, rings with corosync members or a quorum device, and `silence 0`. A weaker split brain check always
     # applies.
     leases: bool = False
-    """Whether to check strictly that two partitions never claim quorum at the same instant."""
+    """Whether to check that two partitions are never quorate at the same instant, not even briefly.
+
+    totemd ensures this with leases: a node's vote counts only for a limited time unless the node renews it.
+    """
     exemptions: tuple[Exemption, ...] = ()
     quorum_wait_s: float = 0.0
     """The time within which a synchronized ring with enough votes must become quorate."""

@@ -17,7 +17,7 @@ from totemd.totem.core import State
 from totemd.totem.membership.gather import give_up
 
 GUEST_PID: Final = 1_000_000
-"""The base of the pids of short-lived simulated clients, high enough not to collide with other simulated clients."""
+"""Short-lived simulated clients ("guests") get pids above this, so that they cannot collide with other clients."""
 
 DOWNCHECK_S: Final = 0.1
 """The longest delay before a node notices a change of its interface."""
@@ -36,9 +36,10 @@ def off(world: Cluster, life: Incarnation, survives: float) -> None:
 
 
 def will(world: Cluster, life: Incarnation, survives: float, late_s: float, older: float) -> None:
-    """Crash a daemon, and `late_s` seconds later send the other nodes its last will (a prepared crash notice).
+    """Crash a daemon, and send its crash notice ("last will") to the other nodes `late_s` seconds later.
 
-    `older` selects an outdated notice: 0 is the latest that the daemon prepared, 1 the one before, and so on.
+    A daemon prepares this notice in advance and replaces it as it runs. `older` picks which one is sent: 0 is the
+    latest, 1 the one before, and so on.
     """
     crash(world, life, survives)
     send_will(world, life, late_s, int(older))
@@ -65,7 +66,7 @@ def rekey(world: Cluster, life: Incarnation, which: float) -> None:
 
 
 def _direct(world: Cluster, host: Host, yes: float) -> None:
-    """Set the option `totem.direct_token` in a node's configuration file, and reload the file."""
+    """Turn `totem.direct_token` on (`yes` is nonzero) or off in the host's corosync.conf, and reload the file."""
     world.set_totem(host.nodeid, "direct_token", "yes" if yes else "no")
     _reload_file(world, host)
 
@@ -77,7 +78,7 @@ def write_nodelist(world: Cluster, host: Host, listed: str, version: str) -> Non
 
 
 def renumber(world: Cluster, host: Host, nodeid: str, other: str) -> None:
-    """Change a node id in the node's configuration file, and reload it."""
+    """Replace the node id `nodeid` with `other` in the host's corosync.conf, and reload the file."""
     world.files.set_nodeid(host.nodeid, int(float(nodeid)), int(float(other)))
     _reload_file(world, host)
 
@@ -325,13 +326,13 @@ LINK_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "lag": lambda network, seconds: network.delay(float(seconds)),
     "narrow": lambda network, mtu_bytes: network.narrow(int(float(mtu_bytes))),
 }
-"""The schedule actions that affect the network of a single knet link, by name."""
+"""The simulator actions that affect only one of the redundant knet links, by name."""
 FILE_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "list": write_nodelist,
     "renumber": renumber,
     "device": write_device,
 }
-"""The schedule actions that edit a node's configuration file, by name. A running daemon then reloads the file."""
+"""The simulator actions that edit a node's corosync.conf, by name. If its daemon is running, it reloads the file."""
 HOST_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "pause": _pause,
     "stall": _stall,

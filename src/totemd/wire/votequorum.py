@@ -37,16 +37,14 @@ RECONFIGURE_EXPECTED_VOTES: Final = 1
 RECONFIGURE_NODE_VOTES: Final = 2
 RECONFIGURE_CANCEL_WAIT_FOR_ALL: Final = 3
 RECONFIGURE_FORCED: Final = 4
-"""The type of RECONFIGURE message that temporarily overrides the expected votes; a totemd extension that corosync
-ignores.
+"""The RECONFIGURE `param` that overrides expected_votes for `value` seconds. corosync ignores this totemd extension.
 
-The message's `value` field is the duration in seconds. Its `nodeid` field is reused for the new expected votes, where 0
-stands for the sender's own votes.
+The `nodeid` field does not hold a node id here, but the new expected_votes. 0 means the sender's own number of votes.
 """
 RECONFIGURE_WINDOW_OVER: Final = 5
-"""The type of RECONFIGURE message that says that the sender's last_man_standing_window has ended; a totemd extension.
+"""The RECONFIGURE `param` with which a node announces that its last_man_standing_window has expired.
 
-The message's `value` field holds the low 32 bits of the sender's ring number at that time.
+`value` holds the low 32 bits of its ring sequence number at that time. This is a totemd extension.
 """
 
 # Operations of QDEVICE_REG.
@@ -74,7 +72,7 @@ class NodeInfo:
     expected_votes: int
     flags: int
     ring_seq: int = 0
-    """The number of the ring for which these votes and flags are reported, or 0 if unspecified. corosync lacks this
+    """The sequence number of the ring in which these votes and flags apply; 0 if not given. corosync lacks this
     field.
     """
 

@@ -295,7 +295,7 @@ def _check_offset(peer: Peer, name: str) -> Iterator[Finding]:
 def _check_snooping(
     status: Status | None, members: set[int], heard: bool, lasted_s: float, *, ipv6: bool = False
 ) -> Finding:
-    """Check that multicast has kept working for longer than a snooping switch's membership timeout."""
+    """Check that multicast has worked for longer than the IGMP snooping timeout, after which a switch may block it."""
     if status is not None and members and status.last_change is not None:
         age_s = status.last_change.time_ago_s
         if age_s > IGMP_TIMEOUT_S:

@@ -24,7 +24,7 @@ CLOCK: Final = "clock"
 
 # Omitting further gaps is harmless: one is enough to show that a restore would be inexact.
 GAPS_MAX: Final = 100
-"""Maximum number of gaps (periods with unrecorded changes) that one reply about the file history lists."""
+"""A reply to a history query lists at most this many gaps, which are periods whose changes were not logged."""
 
 _TABLES: Final = (
     """CREATE TABLE IF NOT EXISTS history (
@@ -42,9 +42,9 @@ _FIELDS: Final = attrgetter("ident", "parent", "name", "kind", "version", "mtime
 
 @record
 class Gap:
-    """A period whose individual changes are missing from the file history.
+    """A period for which the undo log does not have every change.
 
-    `version` is the file system version at the end of the period.
+    `version` is the value of the file system's change counter at the end of the period.
     """
 
     reason: str
@@ -101,7 +101,7 @@ class History:
             self._query_int("SELECT max(version) FROM entries") > (recorded or 0)
         )
         self.is_prepared = self._exists and not self._missed_changes
-        """Whether the undo log's database tables exist and are up to date, so that no setup is needed before use."""
+        """Whether the undo log can be used without calling `prepare`: its tables exist and are up to date."""
         self._unrecorded_ns = (self._fact("unrecorded_ns") or 0) if self.is_prepared else now_ns
         if not self._exists and not self._missed_changes:
             self._unrecorded_ns = 0
@@ -146,9 +146,9 @@ class History:
         self._connection.execute("INSERT INTO history_gaps VALUES (?, ?, ?, ?)", (reason, since_ns, until_ns, version))
 
     def write(self, new: Unwritten, version: int, digest_of: Callable[[bytes], bytes]) -> None:
-        """Append a batch of file changes to the undo log, and save the ctimes of the changed files.
+        """Append the changes in `new` to the undo log, and save the ctimes of the changed files.
 
-        `version` is the file system version after the batch.
+        `version` is the value of the file system's change counter after these changes.
         """
         run_all = self._connection.executemany
         if new.dropped is not None:
@@ -187,7 +187,9 @@ class History:
         self._drop(kept - 1 if kept else self._query_int("SELECT max(number) FROM history"))
 
     def _drop(self, number: int) -> None:
-        """Delete the undo log records up to `number`, and mark the whole period that they covered as one gap."""
+        """Delete the undo log's records up to and including `number`, and note that the log is incomplete until
+        then.
+        """
         run = self._connection.execute
         last = run("SELECT until_ns, until_version FROM history WHERE number = ?", (number,)).fetchone()
         if last is not None:
@@ -228,9 +230,7 @@ class History:
         )
 
     def _is_ambiguous(self, time_ns: int, number: int, now_ns: int) -> bool:
-        """Return whether the clock was set back, so that it is unclear which logged changes happened before
-        `time_ns`.
-        """
+        """Return whether it is unclear which changes happened before `time_ns`, because the clock was set back."""
         # `number` is the last record with a timestamp up to `time_ns`. Timestamps that are out of order or in the
         # future reveal the clock change.
         next_ns = self._query_int("SELECT until_ns FROM history WHERE number = ?", number + 1)

@@ -59,7 +59,10 @@ GOODBYE_S: Final = 0.2
 """Timeout for telling a client why its connection is closed."""
 
 CHANGES_MAX: Final = 16
-"""Maximum number of file and lock operations in flight for all unprivileged users together. Further ones wait."""
+"""How many file changes and lock operations may be in progress at once; further ones wait.
+
+The limit is shared by all unprivileged users.
+"""
 
 BOUNDS: Final = FrameBounds(array_entries_max=STEPS_MAX, map_entries_max=16)
 
@@ -86,7 +89,7 @@ class Server:
         """The number of connections, by uid."""
         # It keeps such users from starving replication with many reads.
         self._read_lock = trio.Lock()
-        """The lock that lets only one read request of unprivileged users run at a time."""
+        """Shared by all unprivileged clients, so that only one of their read requests runs at a time."""
         self._changes = trio.Semaphore(CHANGES_MAX)
 
     async def run(self) -> None:
@@ -182,15 +185,14 @@ class _Connection:
         self._frame_bytes = 0
         """The size in bytes of the last frame received from the client."""
         self._interface: Interface | None = None
-        """The handler that answers a privileged client's requests directly in the socket's read callback, for speed.
+        """The request handler for the fast path, which answers from the socket's read callback without a trio task.
 
-        None for an unprivileged client, whose requests always go through a trio task.
+        None for unprivileged clients, which never use the fast path.
         """
         self._wakeup = trio.Event()
         """An event that wakes the connection's trio task when the socket's read callback has work for it."""
         self._postponed: Frame | None = None
-        """A request that the socket's read callback could not answer directly, and has left to the connection's trio
-        task."""
+        """A request that could not be answered on arrival, and now waits for this connection's trio task."""
         self._fault: Exception | None = None
         self._has_ended = False
         self._writing = trio.Lock()

@@ -96,17 +96,18 @@ class Services:
         self.readers: dict[object, None] = {}
         """The connections of read-only users, on both the native and the libqb sockets."""
         self.waiting: dict[QueueWaiter, None] = {}
-        """The clients that wait for the send queue to accept messages again after a try_again error, in request
-        order."""
+        """The clients to notify when the daemon's send queue has room again, in the order in which they began
+        waiting.
+        """
         # The daemon's socket code removes the entries.
         self.resumable: dict[Client, None] = {}
-        """The clients whose requests were blocked by a full send queue and can now be retried."""
+        """The clients with a request that the daemon held back while its send queue was full, and should now retry."""
         # The daemon's socket code removes the entries.
         self.with_output: dict[Client, None] = {}
         """The clients that have new output to be written to their sockets."""
 
     def has_room_for(self, *, reader: bool) -> bool:
-        """Return whether the limit on read-only connections allows a new client. Always True unless `reader` is set."""
+        """Return whether another client may connect. Only read-only clients (`reader`) are limited here."""
         return not reader or len(self.readers) < READERS_MAX
 
     def queue_became_ready(self) -> None:

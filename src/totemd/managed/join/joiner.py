@@ -42,7 +42,7 @@ from totemd.managed.join.ticket import Ticket
 from totemd.record import record
 
 JOIN_TIMEOUT_S: Final = 300
-"""How long a joining node has to appear in the ring before its new nodelist entry is removed again."""
+"""A newly added node must enter the ring within this time, or it is removed from the nodelist again."""
 
 
 @record
@@ -59,10 +59,10 @@ class Close:
 
 @record
 class Propose:
-    """An instruction to the caller to propose the configuration change that adds a joining node or aborts its join.
+    """Tells the caller to propose a change of corosync.conf that adds the joining node or aborts its join.
 
-    The caller gets the new text from `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or
-    `Sponsor.rejected`.
+    This happens on the member that admits the node (the `Sponsor`). The caller gets the new corosync.conf from
+    `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or `Sponsor.rejected`.
     """
 
     kind: str
@@ -90,9 +90,9 @@ class Store:
 
 @record
 class Finish:
-    """An instruction to the caller to start the daemon, as the last step of a join.
+    """Tells the caller to start the new node's daemon, which is the last step of joining the cluster.
 
-    If the node does not enter the ring within `patience_s` seconds, the cluster removes it from the nodelist.
+    The node has `patience_s` seconds to enter the ring. After that, the cluster removes it from the nodelist.
     """
 
     nodeid: NodeId
@@ -138,9 +138,9 @@ class Joiner:
         self._reservation: Reservation | None = None
 
     def connected(self) -> list[JoinerAction]:
-        """Return the action that sends the joining node's first message to the admitting member.
+        """Begin the join by returning the action that sends `Hello`.
 
-        Call this once connected, after checking the member's certificate against the join ticket.
+        The caller must have connected to a cluster member, and checked that its certificate matches the join ticket.
         """
         return [Send(self._hello)]
 

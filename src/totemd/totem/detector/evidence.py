@@ -21,7 +21,10 @@ _REASONS: Final = {
 
 
 def peers(core: Core) -> list[NodeId]:
-    """Return the other nodes of the current or forming ring, except those known to run no failure detector."""
+    """Return the nodes that take part in totemd's failure detection with this node.
+
+    These are the other members of the current or forming ring, except any that are known not to support it.
+    """
     membership = core.membership
     return [
         nodeid
@@ -31,7 +34,7 @@ def peers(core: Core) -> list[NodeId]:
 
 
 def responsive(core: Core, nodes: Collection[NodeId]) -> list[NodeId]:
-    """Return the nodes that have recently responded to this node, by heartbeat or by forwarding the token."""
+    """Return those of `nodes` that have recently answered this node's heartbeats or forwarded the token."""
     detector = core.detector
     since = core.now - detector.timing.responsive_s
     by_token = core.membership.new_memb if detector.lease.lap_begun_at >= since else ()
@@ -39,14 +42,19 @@ def responsive(core: Core, nodes: Collection[NodeId]) -> list[NodeId]:
 
 
 def report_of(core: Core, reporter: NodeId, about: NodeId) -> PeerReport | None:
-    """Return the link quality that node `reporter` has recently reported for packets from node `about`, or None."""
+    """Return how well node `reporter` says it receives packets from node `about`; None if it has not said so
+    recently.
+    """
     link = core.detector.links.get(reporter)
     return None if link is None else link.report_on(about, core.now, core.detector.timing)
 
 
 def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> bool:
-    """Return whether node `nodeid` appears to be down: the token has stopped arriving, and neither this node nor any of
-    the peers in `witnesses` hears it."""
+    """Return whether node `nodeid` appears to be down, rather than just cut off from this node.
+
+    That is the case if the token has stopped arriving, this node receives nothing from `nodeid`, and none of the nodes
+    in `witnesses` reports receiving anything from it.
+    """
     detector = core.detector
     if core.now - detector.visited_at <= detector.timing.silent_s:
         return False
@@ -57,7 +65,7 @@ def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) 
 
 
 def gets_long_timeout(core: Core, nodeid: NodeId) -> bool:
-    """Return whether an unresponsive node gets extra time before eviction because its host still answers pings."""
+    """Return whether to wait longer before declaring an unresponsive node failed, because its host is still up."""
     # The node then gets corosync's token and consensus timeouts. Its daemon must also seem merely stalled, unless the
     # node is fenced by a watchdog.
     detector = core.detector
@@ -66,9 +74,10 @@ def gets_long_timeout(core: Core, nodeid: NodeId) -> bool:
 
 
 def paths(core: Core, nodes: Collection[NodeId], ends: Collection[NodeId] = ()) -> dict[Cut, Measurement]:
-    """Return the measured quality of the network paths among this node and `nodes`, keyed by (sender, receiver).
+    """Return the measured network quality between each pair of `nodes` and this node, keyed by (sender, receiver).
 
-    If `ends` is not empty, a path between two other nodes is included only if one of them is in `ends`.
+    `ends`, if given, narrows the result: the report of one of the `nodes` on a path is then used only if the path
+    starts or ends at a node in `ends`. This node's own measurements are always included.
     """
     detector, now = core.detector, core.now
     found: dict[Cut, Measurement] = {}
@@ -101,7 +110,10 @@ def faults_of(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> dict[Cut, 
 
 
 def reason_for(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
-    """Return the kind of link fault (such as loss, delay or MTU) to report as the reason for quarantining a node."""
+    """Return the main kind of network fault (such as loss, delay or MTU) on the paths to and from node `nodeid`.
+
+    It is given as the reason when the node is temporarily excluded from the ring.
+    """
     faults = faults_of(nodeid, measured).values()
     reasons = Counter([_REASONS[path.condition] for path in faults if path.condition in _REASONS])
     if reasons:

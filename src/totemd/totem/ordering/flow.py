@@ -9,19 +9,19 @@ BURST_PACKETS: Final = 44
 
 # Members support it if they support token lending. WIDE_WINDOW_BYTES reduces the window if packets are large.
 WIDE_WINDOW_PACKETS: Final = 4 * BURST_PACKETS
-"""The enlarged flow control window, in packets per token rotation, that totemd uses if all members support it."""
+"""Packets per token rotation. totemd raises a smaller totem.window_size to this if all members support that."""
 
 WIDE_WINDOW_BYTES: Final = 1 << 19
-"""Maximum bytes per token rotation when totemd raises the flow control window above totem.window_size.
+"""totemd enlarges the flow control window beyond totem.window_size only up to this many bytes per token rotation.
 
-It is half the size of a node's receive buffer.
+The value is half the size of a node's receive buffer.
 """
 
 
 def visit_packets(parameters: TotemParameters, *, wide: bool) -> int:
-    """Return the maximum number of packets that a node may send per token visit.
+    """Return how many packets a node may send per token visit.
 
-    `wide` selects totemd's higher limit, which all members must support (protocol rule [DIR-22]).
+    This is totem.max_messages. With `wide`, which all members must support, it is at least BURST_PACKETS ([DIR-22]).
     """
     return max(parameters.max_messages_packets, BURST_PACKETS) if wide else parameters.max_messages_packets
 

@@ -18,7 +18,10 @@ LAP_TIMEOUT_FACTOR: Final = 2
 UNSET_TOKEN_SEQ: Final = 0xFFFFFFFF
 
 Outgoing: TypeAlias = tuple[bytes, bool, bool]
-"""A send queue entry: (payload, whether it needs SAFE delivery, whether more fragments of the same message follow)."""
+"""A packet in the send queue, as (payload, safe, more).
+
+`safe` asks for SAFE delivery. `more` says that further fragments of the same message follow.
+"""
 
 
 class Ordering:
@@ -43,24 +46,24 @@ class Ordering:
         # Retransmission
         self.miss_counts: dict[int, int] = {}
         self.unserved: dict[int, tuple[float, int]] = {}
-        """The token's retransmit requests that this node cannot serve, because it lacks the message too.
+        """The messages in the token's retransmit list that this node is missing too.
 
-        Each sequence number maps to when the request was first seen, and to the number of token visits since.
+        Maps each sequence number to (when the request was first seen, token visits since then).
         """
         self.resent: set[int] = set()
-        """Sequence numbers of the messages that this node retransmitted the last time the token carried retransmit
-        requests."""
+        """The sequence numbers that this node resent in answer to the latest nonempty retransmit list in the token."""
         self.gap_high = 0
-        """The highest sequence number whose retransmission this node has requested by unicast, rather than through
-        the token.
+        """The highest sequence number that this node has asked another node directly to resend.
+
+        Such requests are unicasts, and do not wait for the token's retransmit list.
         """
         self.gap_awaited_until = -inf
         # Sending and flow control
         self.queue: deque[Outgoing] = deque()
         self.transitional_queue: deque[Outgoing] = deque()
         self.started: list[Outgoing] = []
-        """The fragments already sent of a partly sent message. They are kept for resending after a membership
-        change.
+        """If a message is only partly sent, the fragments sent so far. A membership change may require resending
+        them.
         """
         self.waiting_trans_ack = True
         self.this_seqno = 0
@@ -88,15 +91,16 @@ class Ordering:
         self.lap_begun_at = inf
         """When this node, as the representative, last started a token rotation."""
         self.searches = 0
-        """The number of times that this node, as the representative, has retransmitted the token in the current
-        rotation."""
+        """How often this node has resent the token because it is overdue in this rotation. Used by the
+        representative.
+        """
         self.lap_s = LAP_ANSWER_S / LAP_TIMEOUT_FACTOR
         """The estimated duration of the next token rotation, in seconds."""
         self.copied_at = -inf
-        """When this member last resent its token in response to a duplicate token from its predecessor."""
+        """When this node last passed a token retransmission along: it received a duplicate, and resent its own copy."""
         # A duplicate token soon after this time shows that the original was only slow, not lost.
         self.found_at = -inf
-        """When the token last returned to the representative after a retransmission."""
+        """When an overdue token last came back, after this node had retransmitted it as the ring's representative."""
         # Timers
         self.token_deadline = inf
         self.retransmit_deadline = inf
@@ -120,8 +124,8 @@ class Ordering:
         return self.transitional_queue if self.waiting_trans_ack else self.queue
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """Requeue a partly sent message so that it is sent again from its first fragment, after the packet
-        `preface`.
+        """If a message is only partly sent, queue it to be sent again from its start. `preface` is sent just before
+        it.
         """
         if self.started:
             self.current_queue().extendleft(reversed([(preface, False, False), *self.started]))
@@ -156,9 +160,9 @@ class Ordering:
         self.aru_count = self.seq_unchanged = self.last_seq = self.passed_seq = 0
 
     def begin_ring(self, last_recovered: int) -> None:
-        """Switch to the new ring's message buffer when recovery ends.
+        """Start ordinary message delivery on the new ring, at the end of RECOVERY.
 
-        Delivery continues after `last_recovered`, the sequence number of the last message used for recovery.
+        Sequence numbers up to `last_recovered` were used to resend old messages, so delivery starts after it.
         """
         self.window, self.recovery_window = self.recovery_window, Window()
         self.window.release(last_recovered)
@@ -195,19 +199,27 @@ class Ordering:
         self.retransmit_deadline = deadline
 
     def keep_token(self, successor: NodeId, data: bytes) -> None:
-        """Save the encoded token for sending to `successor` later, and stop the heartbeat timer while it is held."""
+        """Store the encoded token, to be sent to `successor` later. Stop corosync's optional heartbeat timer
+        meanwhile.
+        """
         self.token_copy = successor, data
         self.heartbeat_deadline = inf
 
     def expect_traffic(self) -> None:
-        """Reset the count of token rotations without new messages, so that the token is not held as on an idle ring."""
+        """Stop treating the ring as idle, so that the token is forwarded without the totem.hold delay."""
         self.seq_unchanged = 0
 
     def take_loan(self, token_seq: int) -> None:
-        """Record the token_seq of a token that this node got out of turn, so that duplicates of it are recognized."""
+        """Record the token_seq of a borrowed token, so that duplicates of it are recognized.
+
+        In totemd, a node that wants to send can borrow the token instead of waiting for its turn.
+        """
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:
-        """Add packets that were sent between two token rotations to this node's flow control count."""
+        """Account for `packets` that were sent outside the token's normal rotation, and that took its seq to `seq`.
+
+        Flow control counts them as this node's.
+        """
         self.trc += packets
         self.passed_seq = seq
