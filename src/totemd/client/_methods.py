@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 def awaited(make: Callable[P, Request[T]]) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
-    """Turn the request builder `make` into an async client method that sends the request and returns its reply."""
+    """Create an async client method that builds a request with `make`, sends it and returns the reply."""
 
     async def method(self: Any, /, *arguments: P.args, **named: P.kwargs) -> T:
         answer: T = await self.call(make(*arguments, **named))
@@ -28,8 +28,10 @@ def awaited(make: Callable[P, Request[T]]) -> Callable[Concatenate[Any, P], Coro
 
 
 def answered(make: Callable[P, Request[T]], *, timeout_s: float | None = None) -> Callable[Concatenate[Any, P], T]:
-    """Turn the request builder `make` into a blocking client method. `timeout_s` defaults to the connection's
-    timeout."""
+    """Create a blocking client method that builds a request with `make`, sends it and returns the reply.
+
+    `timeout_s` defaults to the connection's timeout.
+    """
 
     def method(self: Any, /, *arguments: P.args, **named: P.kwargs) -> T:
         answer: T = self.call(make(*arguments, **named), timeout_s=timeout_s)

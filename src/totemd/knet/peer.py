@@ -21,14 +21,14 @@ class Peer:
         self.nodeid = nodeid
         self.links: dict[int, Link] = {}
         self.ways: list[Link] = []
-        """The links over which packets for this peer are sent."""
+        """The subset of `links` that is currently selected for sending to this peer."""
         self.turn = 0
         # That ping told the peer that this node's sequence numbers have started over.
         self.knows_start = False
-        """Whether the peer knows that this daemon has started or restarted, as shown by its reply to a ping."""
+        """Whether the peer has answered the ping that announced this node's startup."""
         self._highest = SEQUENCE_MAX
-        """The highest sequence number seen from the peer, as a counter that keeps growing across 16-bit wraparounds
-        and peer restarts.
+        """The highest sequence number seen from the peer, extended beyond 16 bits. It never decreases, even if the
+        peer restarts.
         """
         self._window = Window(0)
         self._unfinished: dict[tuple[int, int], Unfinished] = {}
@@ -57,7 +57,9 @@ class Peer:
             self._highest += ahead
 
     def take(self, number: int) -> bool:
-        """Mark a sequence number as seen, and return whether it was new."""
+        """Record a received packet's sequence number. Return True to accept the packet, or False to drop it as a
+        duplicate.
+        """
         counter = self._counter(number)
         if counter > self._highest:
             self._highest = counter

@@ -75,8 +75,8 @@ class LiveSettings:
             self._context.timers.set("settings", self._context.now, self._apply_changes)
 
     def forget(self) -> None:
-        """Discard the pending cmap change notifications. A reload calls this, because it applies the changed
-        settings itself.
+        """Skip the cmap changes that are waiting to be applied. Used when corosync.conf is reloaded, since the
+        reload applies them itself.
         """
         self._changed.clear()
 

@@ -18,26 +18,28 @@ GRANT_POLL_S: Final = 0.02
 # Their agreement lets the node keep quorum during the pause. After the last check, the client that announced the pause
 # gets its reply even without that agreement.
 GRANT_POLLS_MAX: Final = 150
-"""Maximum number of times that a node polls for the other members' agreement to its `totemctl pause`."""
+"""How many times a node checks whether the members have agreed to wait for it, before it replies to `totemctl
+pause`.
+"""
 
 PAUSE_FUNCTION: Final = 2
 _SECONDS: Final = Struct("<H")
 
 
 class PausableRing(Protocol):
-    """The failure detector operations that let a ring wait for a node that has announced a stall of its host."""
+    """The interface through which `Pauses` makes the ring tolerate a node's planned stall."""
 
     @property
     def notices_silence(self) -> bool:
-        """Whether the ring uses totemd's heartbeat failure detector, which is required for announcing pauses."""
+        """Whether the ring detects silent nodes by heartbeats, rather than only by the token timeout. Pauses need
+        that.
+        """
 
     def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
         """Extend the failure timeout for a node that has announced a pause of `seconds`."""
 
     def pause_is_granted(self) -> bool:
-        """Return whether the members have promised that this node keeps its quorum during the stall that it
-        announced.
-        """
+        """Return whether the members have agreed to this node's pause, so that it keeps quorum while it is stalled."""
 
 
 class Pauses:

@@ -7,7 +7,7 @@ from typing import Final
 from totemd.ids import NodeId
 
 CLOCK_GRAIN_S: Final = 1e-6
-"""The delay before a timer is retried if rounding made it fire just before its deadline."""
+"""Rounding can make a simulated timer fire just before its deadline. It then fires again after this delay."""
 
 
 LOOK_AGAIN_S: Final = 0.05
@@ -22,23 +22,23 @@ class Host:
         self.busy_until = 0.0
         """The simulation time until which the daemon cannot run, because it is still busy or is not scheduled."""
         self.slowness = 1.0
-        """The factor by which an event loop iteration is slower than usual."""
+        """A multiplier for the duration of the daemon's event loop iterations. 1 is normal speed."""
         # The disk: durable state.
         self.ring_seq: int | None = None
         self.files: dict[str, bytes] = {}
         self.changes: dict[str, bytes] = {}
-        """The simulated disk files in which the daemon stores the cluster configuration, as content by file name."""
+        """The files in which the daemon stores the cluster configuration and changes to it, as {file name: content}."""
         self.disk_delay_s = 0.0
         """The extra latency of the disk."""
         self.disk_has_spikes = True
         """Whether the disk has occasional latency spikes."""
         self.disk_refuses = False
-        """Whether the next write of a ring sequence number fails."""
+        """An injected fault: the daemon's next attempt to save its ring sequence number to disk fails."""
         self.full_until = 0.0
-        """The time until which the disk is full, so that the replicated configuration cannot be stored."""
+        """The end of an injected disk-full fault. Until then, the daemon cannot save the cluster configuration."""
         # The daemon replaces files by renaming, so a write takes effect either completely or not at all.
         self.in_flight_survives = True
-        """Whether a disk write that is in progress during a crash takes effect."""
+        """Whether a write that is interrupted by a crash still reaches the disk."""
         self.rejects_config_until = 0.0
         """The time until which this host rejects every new configuration."""
         self.is_on = True
@@ -94,12 +94,14 @@ class Host:
         return now < max(self.choke_until, self.full_until, self.rejects_config_until)
 
     def free_at(self, now: float) -> float:
-        """Return the simulation time at which to check again whether this host's busy or paused daemon can run."""
+        """Return when the simulator should next try to run this host's daemon, which is busy or paused at `now`."""
         # Poll a long pause at short intervals, because it may end sooner than planned.
         return min(self.busy_until, now + LOOK_AGAIN_S)
 
     def chokes(self, now: float) -> bool:
-        """Return whether a packet that is sent now is lost to a full send buffer."""
+        """Decide at random whether to drop an outgoing packet. Always False unless a full send buffer is being
+        simulated.
+        """
         return now < self.choke_until and self.random.random() < self.choke_share
 
     def draw_write_latency_s(self) -> float:

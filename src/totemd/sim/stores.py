@@ -44,7 +44,7 @@ from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.cpg import MCAST_OVERHEAD
 
 PID: Final = 2_000_000
-"""The base of the pids of simulated file store processes, high enough not to collide with other simulated clients."""
+"""Simulated file stores get pids from this number upwards, so that they do not collide with other simulated clients."""
 
 IPC_LATENCY_S: Final = 0.00005, 0.0005
 """The minimum and maximum simulated latency between a daemon and the file store process on the same host."""
@@ -120,19 +120,21 @@ class FileChecker:
         """The most recently started file store of each node."""
         self.disks: dict[int, Disk] = {}
         self._applied: dict[int, tuple[bytes, int]] = {}
-        """The id of the operation that produced each version of the shared files."""
+        """The order in which replicas applied operations, as {sequence number: (submitting store's id, request
+        number)}.
+        """
         self._answered: dict[tuple[bytes, int], int] = {}
         self._refused: set[tuple[bytes, int]] = set()
         self._held: dict[str, tuple[int, float]] = {}
-        """The latest holder of each lock, as lock name -> (fencing token, time at which the holder's lease ends)."""
+        """The most recent acquisition of each lock, as {lock name: (fencing token, expiry time)}."""
         self.aside = 0
-        """The number of files that replicas have saved as conflict copies, because their contents had diverged."""
+        """How many files were set aside as conflict copies because their contents differed between replicas."""
         self.caught_up = 0
         """The number of times that an outdated replica has caught up by a state transfer."""
         self.answers = 0
 
     def current_stores(self) -> list["SimulatedStore"]:
-        """Return the latest file store process, alive or killed, of each node whose daemon runs, sorted by node id."""
+        """Return one file store for each running daemon, sorted by node id. A killed store counts until it restarts."""
         return [store for _, store in sorted(self.stores.items()) if store.life.alive]
 
     def disk(self, host: Host) -> Disk:
@@ -140,14 +142,17 @@ class FileChecker:
         return self.disks.setdefault(host.nodeid, Disk(host.nodeid.to_bytes(16, "big")))
 
     def applied(self, version: int, life: bytes, number: int) -> None:
-        """Check that a replica has applied the same operation at `version` as all others."""
+        """Check that all replicas apply operations in the same order.
+
+        A replica has just applied request `number` of store `life` at position `version` in that order.
+        """
         if self._applied.setdefault(version, (life, number)) != (life, number):
             self._sim.violated(
                 "one order of files", "FIL-1", f"replicas applied different operations as version {version}"
             )
 
     def answered(self, store: "SimulatedStore", number: int, version: int, code: str) -> None:
-        """Record the result that a client received for a file operation, and check that an acknowledged write is
+        """Record a store's reply to a client. If it acknowledges a write, check that the write is replicated and
         durable.
         """
         # If the operation got a `version`, all synchronized replicas must have applied it, and a majority must have it
@@ -235,7 +240,7 @@ class FileChecker:
 
 
 class _LocksEndpoint:
-    """The endpoint through which a simulated file store receives the events of the process group `totemd.locks`."""
+    """A simulated store's listener for the CPG group `totemd.locks`. It forwards all events to the store."""
 
     def __init__(self, store: "SimulatedStore") -> None:
         self.push = store.push
@@ -247,10 +252,10 @@ _DISCONNECTED: Final = object()
 
 
 class SimulatedStore:
-    """A simulated file store: the process that holds a node's replica of the shared files and locks.
+    """A simulated totemd-files process, which holds one node's replica of the shared files and locks.
 
-    `restarts` counts the store's restarts since its daemon started. With `is_old`, the store handles locks like an
-    earlier totemd release.
+    `restarts` is how often this process has been restarted while the node's daemon kept running. `is_old` selects the
+    lock handling of an earlier totemd release.
     """
 
     # Releases up to commit 7ea02d0 never renew a lock locally, time every lease on their own, and restart the lease
@@ -281,7 +286,7 @@ class SimulatedStore:
         self._locks: dict[str, int] = {}
         """The fencing tokens of the locks that this node's clients hold, by lock name."""
         self._known_tokens: set[int] = set()
-        """The fencing tokens of all locks that this node's clients have ever held."""
+        """The fencing tokens already issued to this store's clients, kept so that each acquisition is handled once."""
         self.replica = Replica(
             self.identity,
             self._disk.state(),
@@ -545,7 +550,9 @@ class SimulatedStore:
         self._set_timer()
 
     def ended(self, *, survives: bool) -> None:
-        """Handle the end of the file store's process. A disk write in progress completes only if `survives` is true."""
+        """Finish the disk write that was in progress when the process ended, if `survives` is set and the store had
+        not already been killed.
+        """
         if survives and not self._is_killed:
             self._disk.write(self._writing)
 
@@ -649,14 +656,15 @@ class SimulatedStore:
     # Queries for the simulator
 
     def companions(self) -> list["SimulatedStore"]:
-        """Return the file stores that must apply a write before this store may acknowledge the write to the client."""
+        """Return the stores that this one waits for: each must apply a write before the client is told that it
+        succeeded.
+        """
         # These are all stores with an up-to-date replica, except those that have been marked as too slow to wait for.
         return [store for store in self._witness.current_stores() if self.replica.awaits(store._me)]
 
     @property
     def settled(self) -> bool:
-        """Whether the store is idle: no operation, message or disk write is in progress, and no
-        lock has yet to expire."""
+        """Whether the store has nothing left to do: no pending requests, messages, disk writes or lock expiries."""
         replica = self.replica
         idle = not (self._pending or self._outbox or self._writing or self._unwritten or self._inbox)
         if not idle or not self._is_connected or replica.behind or replica.reason in ("comparing", "apart"):

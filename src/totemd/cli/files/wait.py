@@ -51,7 +51,10 @@ class _NotReady(Exception):
 
 
 def _caught_up(socket: str | None, answer_s: float) -> int:
-    """Wait until the local replica has all writes completed so far on any node, and return its version number."""
+    """Wait until the local replica has every write completed anywhere in the cluster, and return its change counter.
+
+    Raise _NotReady if the replica is not writable or the other replicas do not answer.
+    """
     with open_files(socket, name="totemctl", timeout_s=answer_s) as files:
         status = files.status()
         if not status["writable"]:

@@ -45,7 +45,10 @@ TURN_S: Final = 0.001
 DESCRIPTORS_EACH: Final = 7
 """File descriptors per libqb client: one socket, plus a header and a data file for each of three ring buffers."""
 DESCRIPTORS_OTHERS: Final = CLIENTS_MAX + PENDING_HANDSHAKES_MAX + OPEN_MAX
-"""File descriptors reserved for native clients, pending handshakes and zero-copy multicast buffers."""
+"""The number of file descriptors that established libqb connections must leave free.
+
+They are needed for clients of totemd's own protocol, unfinished handshakes and zero-copy multicast buffers.
+"""
 RETRY_S: Final = (0.002, 0.05)
 """The (shortest, longest) interval for polling a client's full shared-memory buffer for free space.
 

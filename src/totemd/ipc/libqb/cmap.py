@@ -244,7 +244,7 @@ class _Request:
     size_min: int
     response_id: int
     body_size: int
-    """The number of zero bytes sent as the response body if this type of request fails."""
+    """The body length of an error response, in bytes. The body is filled with zeros."""
     serve: Callable[[CmapFront, bytes], bytes]
     for_readers: bool = False
 

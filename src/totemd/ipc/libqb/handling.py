@@ -33,7 +33,7 @@ def c_string(field: bytes) -> bytes:
 
 
 class DeferredResponse:
-    """A placeholder for the response to a libqb request whose operation may finish after its handler has returned."""
+    """Gets a response to a libqb client, whether the result is ready before or after the request handler returns."""
 
     def __init__(self, port: Port) -> None:
         self._port = port

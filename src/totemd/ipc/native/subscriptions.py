@@ -27,11 +27,10 @@ from totemd.wire.cpg import MCAST_OVERHEAD
 
 # Up to this size, the extra copy is cheaper than writing two buffers.
 JOINED_BYTES_MAX: Final = 16384
-"""The size in bytes up to which an event's header and data are copied into one buffer for sending to a client."""
+"""Events up to this size are sent as one buffer. Larger ones keep their header and data in separate buffers."""
 
 SHARED_BYTES_MIN: Final = 256
-"""The size above which a membership event's encoded data is shared by all local group members instead of being copied
-for each."""
+"""A CPG membership event larger than this is not copied for each local client. They all share one buffer."""
 
 
 class GroupSubscription:

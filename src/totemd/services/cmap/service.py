@@ -52,7 +52,7 @@ class Cmap:
         self._trackers = Trackers()
         self._live: list[LiveKeys] = []
         self.statistics = Statistics(host)
-        """The read-only map of the stats.* keys (CMAP_MAP_STATS in libcmap)."""
+        """The stats.* keys. They form a separate, read-only map, which libcmap clients select with CMAP_MAP_STATS."""
         self._file_keys: frozenset[str] = frozenset()
         self._members: tuple[NodeId, ...] = ()
         self._versions: dict[NodeId, int] = {}

@@ -11,11 +11,11 @@ from totemd.record import record
 from totemd.wire.heartbeat import Condition
 
 Cut: TypeAlias = tuple[NodeId, NodeId]
-"""One direction of the network path between two nodes, as (sender id, receiver id)."""
+"""A one-way network path, as (sender id, receiver id). Despite the name, the path need not be broken."""
 
 # Used to decide which end of a faulty link to exclude. Scores reflect packet loss or delay; 1 means unusable.
 CLEARLY_WORSE: Final = 0.1
-"""Minimum difference between two nodes' link quality scores (0 to 1) for one node to count as clearly worse."""
+"""How much higher one node's fault score (0 to 1) must be than another's for the score to decide which is evicted."""
 
 
 @record
@@ -31,12 +31,12 @@ class Measurement:
 
     @property
     def is_faulty(self) -> bool:
-        """Whether this network path was rated worse than GOOD, which counts towards evicting its sender or receiver."""
+        """Whether the path's condition is anything but GOOD. Such a path can get one of its two nodes evicted."""
         return self.condition is not Condition.GOOD
 
 
 def blocking_cut(nodes: Collection[NodeId], cuts: Collection[Cut]) -> Cut | None:
-    """Return the first broken network path that prevents `nodes` from forming a working ring, or None."""
+    """Return one of the broken paths in `cuts` that a ring of `nodes` would need, or None if it needs none of them."""
     # The token must get from each node to the next, and joins must reach the representative. Messages lost on other
     # paths are retransmitted by other nodes.
     ring = sorted(nodes)
@@ -49,9 +49,9 @@ def blocking_cut(nodes: Collection[NodeId], cuts: Collection[Cut]) -> Cut | None
 
 
 def culprits(votes: Mapping[NodeId, int], paths: Mapping[Cut, Measurement]) -> list[NodeId]:
-    """Return the nodes to exclude so that the rest can form a ring despite faulty links.
+    """Choose the nodes to leave out of the ring, so that it does not depend on any faulty network path.
 
-    `votes` maps every node under consideration to its number of quorum votes.
+    `votes` lists all candidate members, each with its quorum votes.
     """
     ring, found = set(votes), []
     cuts = {cut for cut, path in paths.items() if path.is_faulty}

@@ -23,7 +23,9 @@ from typing import Final
 from totemd.ids import NodeId
 
 DRIFT: Final = 0.01
-"""The fraction by which a node shortens each quorum lease that it receives, to allow for clock drift between nodes."""
+"""The tolerated difference between the nodes' clock rates, as a fraction. Received leases are shortened by this
+much.
+"""
 
 
 class Lease:
@@ -36,22 +38,26 @@ class Lease:
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self.members: tuple[NodeId, ...] = ()
-        """The members of the installed ring; empty if that ring does not use quorum leases."""
+        """The members of the current ring. Empty if the ring computes quorum without leases, as corosync does."""
         # A member's vote starts to count when it grants this node a quorum lease in the current ring.
         self.withheld: set[NodeId] = set()
-        """Members whose votes do not count yet, because a node outside the ring may still be counting those votes."""
+        """The members whose votes cannot count towards quorum yet, because they are still promised to nodes outside
+        the ring.
+        """
         self.forfeited = False
-        """Whether this node must stay inquorate until the next ring is installed, whichever votes it receives."""
+        """Whether this node has given up quorum until the next ring forms. Renewed leases do not restore it."""
         self._ring_seq = 0
         self._held: dict[NodeId, float] = {}
         # Quorum leases that the member granted before that ring are ignored, because it may have cancelled them while
         # the two nodes were apart.
         self._together_since: dict[NodeId, int] = {}
-        """For each live member, the ring number since which it has always been in the same ring as this node."""
+        """For each member whose vote may count, the sequence number of the ring in which it last came together with
+        this node.
+        """
         self._truncated_at = self._truncated_to = -inf
         self._given: dict[NodeId, tuple[float, int]] = {}
-        """For each node to which this node has granted a quorum lease: the expiry time, and the number of the newest
-        ring in which the lease was renewed.
+        """The nodes that were allowed to count this node's vote, as {node id: (expiry time, ring sequence number at
+        the latest renewal)}.
         """
         # The ring whose token circulates: the installed one, or one in recovery.
         self._token_members: tuple[NodeId, ...] = ()
@@ -61,10 +67,10 @@ class Lease:
         self._visited_at = -inf
         self._rested_s = 0.0
         self.lap_begun_at = -inf
-        """The start of the last complete token rotation. Every member has handled the token since then."""
+        """When the token left this node for its last complete rotation. Every member has handled it since then."""
 
     def check(self) -> None:
-        """Assert that the quorum lease state is consistent."""
+        """Assert that only members' votes are counted or withheld, and that the token timestamps are in order."""
         assert self.withheld.issubset(self.members), "a node outside the ring withholds its vote"
         assert self._held.keys() <= self._together_since.keys() <= set(self.members), "an outsider's grant is held"
         assert self.lap_begun_at <= self._passed_at, "the token proves more than this node has sent"
@@ -72,29 +78,32 @@ class Lease:
     # The token
 
     def token_begins(self, members: tuple[NodeId, ...], ring_seq: int, length_s: float) -> None:
-        """Start treating each token rotation of a new ring as a renewal of the quorum leases among `members`.
+        """Start tracking a new ring's token. Each rotation lets `members` count each other's votes for `length_s`
+        seconds.
 
-        Pass no members for a ring that does not use quorum leases.
+        Pass no members if the ring does not use quorum leases.
         """
         self._record_token()
         self._token_members, self._token_ring_seq, self._token_length_s = members, ring_seq, length_s
         self._passed_at = self.lap_begun_at = -inf
 
     def token_arrived(self, now: float, rested_s: float) -> None:
-        """Record the token's arrival at this node, which renews the quorum leases.
+        """Record that the token is back. That shows that every member has handled it, and so renews the leases.
 
-        `rested_s` is a lower bound on how long the ring's representative held the token before this rotation.
+        Before this rotation, the representative held the idle token for at least `rested_s` seconds.
         """
         self.lap_begun_at = self._passed_at
         self._passed_at = self._visited_at = now
         self._rested_s = rested_s
 
     def token_released(self, now: float) -> None:
-        """Record that this node forwards the token now, after holding it while the ring was idle."""
+        """Time the next rotation from `now`, because this node held the token of an idle ring and only now forwards
+        it.
+        """
         self._passed_at = now
 
     def _record_token(self) -> None:
-        """Extend the quorum leases that this node has granted and received, as each token rotation renews them."""
+        """Bring the expiry times of granted and received leases up to date with the latest token rotation."""
         # This is done on demand rather than at each visit, to keep token handling fast.
         self._record_promises()
         if self._token_ring_seq == self._ring_seq:
@@ -112,9 +121,10 @@ class Lease:
     # The grantor
 
     def restarted(self, nodes: Collection[NodeId], until: float, ring_seq: int) -> None:
-        """After a restart, assume that all `nodes` may still count this node's vote up to time `until`.
+        """Treat this node's vote as promised to all `nodes` up to time `until`, because a restart has lost the record
+        of the actual promises.
 
-        `ring_seq` is a ring number above any that this node used before the restart.
+        `ring_seq` must exceed every ring sequence number used before the restart.
         """
         for nodeid in nodes:
             self._promise(nodeid, until, ring_seq)
@@ -140,19 +150,21 @@ class Lease:
             self._given[holder] = max(until, known_until), max(ring_seq, known_seq)
 
     def promised_until(self, holder: NodeId) -> float:
-        """Return the time until which `holder` may count this node's vote."""
+        """Return when node `holder` must stop counting this node's vote towards quorum; -inf if it has no lease."""
         self._record_promises()
         return self._given[holder][0] if holder in self._given else -inf
 
     def owes(self, ring: Collection[NodeId]) -> float:
-        """Return the time until which any node outside `ring` may count this node's vote."""
+        """Return until when this node's vote is promised to nodes outside `ring`. It cannot count in `ring` before
+        then.
+        """
         self._record_promises()
         return max([until for holder, (until, _) in self._given.items() if holder not in ring], default=-inf)
 
     def release(self, holder: NodeId, ring_seq: int) -> bool:
-        """Cancel the quorum lease granted to node `holder`, which gave the lease up in ring number `ring_seq`.
+        """Record that node `holder` has stopped counting this node's vote, as of the ring numbered `ring_seq`.
 
-        If the lease has since been renewed in a newer ring, keep it and return False.
+        Return False, and keep its lease, if a newer ring has renewed the lease since.
         """
         self._record_promises()
         if holder in self._given and ring_seq < self._given[holder][1]:
@@ -163,18 +175,18 @@ class Lease:
         return True
 
     def shorten(self, holder: NodeId, ring_seq: int, until: float) -> None:
-        """Shorten the quorum lease granted to node `holder`, so that it expires by time `until`.
+        """Record that node `holder` will stop counting this node's vote by time `until`.
 
-        `ring_seq` is the ring in which `holder` requested this. A lease renewed in a newer ring is left unchanged.
+        It said so in the ring numbered `ring_seq`. That is ignored if a newer ring has renewed its lease since.
         """
         self._record_token()
         if holder in self._given and ring_seq >= self._given[holder][1]:
             self._given[holder] = min(until, self._given[holder][0]), ring_seq
 
     def release_outsiders(self) -> None:
-        """Cancel the quorum leases that this node has granted to nodes outside the ring.
+        """Free this node's vote for the current ring, without waiting for non-members' leases on it to expire.
 
-        The caller must ensure that no outside node can still have quorum.
+        Call this only if no node outside the ring can still have quorum.
         """
         # That is certain once other members with a majority of the votes have granted this node leases.
         self._record_token()
@@ -185,9 +197,10 @@ class Lease:
     def install(
         self, members: tuple[NodeId, ...], ring_seq: int, stayed: Collection[NodeId], withheld: Collection[NodeId]
     ) -> None:
-        """Update the quorum lease state for a newly installed ring.
+        """Switch to a new ring.
 
-        Keep only the leases received from `stayed`, the members that come from the same previous ring as this node.
+        This node keeps counting only the votes of `stayed`, the transitional members. The others must grant a new lease
+        first. `withheld` lists the members whose votes are still promised outside the ring.
         """
         self._record_token()
         self.members, self._ring_seq, self.withheld = members, ring_seq, set(withheld)
@@ -214,27 +227,30 @@ class Lease:
         self._held[grantor] = max(until, self._held.get(grantor, -inf))
 
     def truncate(self, now: float, length_s: float) -> None:
-        """Shorten the quorum leases that this node holds or has requested, so that they expire within `length_s`
-        seconds.
+        """Make this node's leases on other members' votes expire within `length_s` seconds.
+
+        This also applies to leases that were requested before `now` but arrive later.
         """
         self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
 
     def renounce(self, grantor: NodeId) -> None:
-        """Stop counting member `grantor`'s vote until the next ring.
+        """Give up the right to count the vote of member `grantor`, for the rest of this ring.
 
-        Call this before telling `grantor` that it is free to use its vote in another ring.
+        Call this before telling that member that it may use its vote in another ring.
         """
         self._together_since.pop(grantor, None)
         self._held.pop(grantor, None)
 
     def held_until(self) -> dict[NodeId, float]:
-        """Return the expiry time of the quorum lease that each other member has granted to this node."""
+        """Return, for each other member, when this node's right to count its vote expires; -inf if there is no
+        lease.
+        """
         self._record_token()
         return {nodeid: self._held.get(nodeid, -inf) for nodeid in self.members if nodeid != self._me}
 
     def granted(self, now: float) -> set[NodeId]:
-        """Return the members whose votes this node may count, itself included."""
+        """Return the members whose votes count towards this node's quorum at `now`. That can include this node."""
         if self.forfeited:
             return set()
         self._withholds(now)
@@ -242,7 +258,7 @@ class Lease:
         return (valid | {self._me}) - self.withheld
 
     def forfeit(self) -> None:
-        """Give up quorum until the next ring is installed."""
+        """Count no votes, not even this node's own, until the next ring is installed."""
         # Needed when this node's quorum leases expire during a membership change: another partition may then gain
         # quorum, so a late renewal must not restore it here.
         self.forfeited = True

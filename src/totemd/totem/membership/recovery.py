@@ -120,9 +120,9 @@ def unwrap(message: Mcast) -> Mcast | None:
 
 
 def count_rotations(core: Core, retrans_flg: int, token_seq_high: int, token_aru: int) -> tuple[int, bool]:
-    """Update the recovery counters for one token visit.
+    """Detect the end of RECOVERY by counting token rotations in which no member had old messages to resend.
 
-    Return the token's new retrans_flg, and whether to install the ring at this visit.
+    Call this at each token arrival. Return the token's new retrans_flg, and whether to install the ring now.
     """
     # All members must count identically. One that installed the ring too early would send ordinary messages to others
     # that are not ready for them.
