@@ -28,9 +28,9 @@ def report_interrupt(arguments: Namespace, what: Callable[[], str]) -> Iterator[
 
 @contextmanager
 def report_pending_change(arguments: Namespace) -> Iterator[None]:
-    """Tell the user whether a configuration change is still pending after the `with` block was interrupted.
+    """Wrap a `with` block that changes corosync.conf.
 
-    An interruption is either Ctrl-C or a lost connection to the daemon.
+    On Ctrl-C or a lost connection to the daemon, tell the user whether the change is still pending.
     """
     with report_interrupt(arguments, lambda: _query_pending_change(arguments)):
         try:

@@ -48,9 +48,9 @@ class Pressure:
                 os.close(descriptor)
 
     def look(self) -> float:
-        """Return the daemon's mean scheduling latency since the last call, in seconds, and start a new measurement.
+        """Return how many seconds the daemon has waited for a CPU per time slice, on average, since the last call.
 
-        Call this regularly, so that the reported CPU, memory and disk waits cover only the recent past.
+        This also resets the baseline for the CPU, memory and disk figures of `during`, so call it regularly.
         """
         # Without a fresh baseline, `during` would attribute old waits to a later stall.
         waits = self._cpu_waits()

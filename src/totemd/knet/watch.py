@@ -19,8 +19,9 @@ DOUBT_S: Final = 0.5
 # If the borrower of the token has nothing to send, it acknowledges only the second copy. So one retransmission is
 # normal.
 LOAN_POLLS: Final = 1
-"""Number of retransmissions tolerated before loss is suspected, for a token sent directly to a node that asked for
-it.
+"""How often a lent token may be retransmitted before packet loss is suspected.
+
+A token is lent when it is sent out of ring order, directly to a node that asked for it.
 """
 
 _TYPE: Final = 3
@@ -36,8 +37,7 @@ class LinkMonitor:
     def __init__(self, wire: Wire, choose: Callable[[], None]) -> None:
         """Create a link monitor that sends pings through `wire`.
 
-        The callback `choose` reselects the links to send on. It runs whenever a suspicion of packet loss begins or
-        ends.
+        It calls `choose` whenever it starts or stops suspecting packet loss, so that the caller can switch links.
         """
         self.next_deadline = inf
         """The time at which the monitor's earliest timer is due."""

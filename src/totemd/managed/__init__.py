@@ -1,4 +1,4 @@
-"""The logic of node identities, joining and corosync.conf edits, for clusters that replicate their configuration.
+"""Logic for managed clusters, in which totemd itself distributes corosync.conf to all nodes.
 
-Such clusters are called managed. This package does no IO.
+It covers node identities, joining a cluster and editing the file. This package does no IO.
 """

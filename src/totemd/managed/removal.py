@@ -25,9 +25,9 @@ class Removal:
     is_member: bool
 
     def edit(self, text: str, version: int) -> str:
-        """Return the corosync.conf `text` with the node removed, noting `version` as the version that removed it.
+        """Return the corosync.conf `text` without the node. Raise OperatorError if it is not in the nodelist.
 
-        Raises OperatorError if the node is not in the nodelist.
+        `version` is the config_version of the resulting file. It is recorded with the node in the section `removed`.
         """
         return remove_node(text, self.nodeid, version)
 

@@ -59,10 +59,13 @@ class HandshakeState:
         """The rate limiter for authentication requests to the peer."""
         # Handshakes with that daemon are retried less often.
         self.refused = b""
-        """The session id that the peer presented when this node last rejected its handshake."""
+        """The id of the peer's most recently rejected session. A session is one run of the peer's daemon."""
         # Only its control messages are accepted, so that the node with the older configuration can fetch the newer one.
         self.limited: Session | None = None
-        """The session of a peer daemon that was rejected because its configuration is older or newer than ours."""
+        """A session in which the peer is authenticated but may not join the ring, or None.
+
+        This happens when the peer's corosync.conf is older or newer than this node's.
+        """
         # An admission or rejection from the peer is valid only if it quotes one of these nonces.
         self.answered: list[bytes] = []
         """The nonces of the peer's recent authentication requests that this node has answered."""
@@ -81,22 +84,25 @@ class Peer:
     def __init__(self, nodeid: NodeId) -> None:
         self.nodeid = nodeid
         self.full: Session | None = None
-        """The peer's encryption session whose Totem packets this node accepts; None unless one has passed the
-        handshake.
-        """
+        """The fully accepted session with this peer, or None. Only this session may carry Totem packets."""
         # It takes over unless the admitted daemon proves in time that it is alive.
         self.candidate: Session | None = None
-        """A second daemon that claims this peer's node id and is waiting to replace the admitted daemon; or None."""
+        """A new session that uses this peer's node id while an accepted session (`full`) still exists, or None."""
         self.candidate_nonce = b""
         self.candidate_until_s = inf
         self.probe_at_s = inf
         self.dealings = (HandshakeState(), HandshakeState())
-        """The two handshake states for this peer: one for current cluster keys, one for keys retired by rotation."""
+        """The state of the handshakes with this peer. Index 0 is for current cluster keys, and index 1 for replaced
+        keys.
+        """
         self.shunned_until_s = -inf
         """The time until which the peer's packets are ignored, because it has rejected this node."""
         # Configuration updates for the peer are sent to this session.
         self.talking: Session | None = None
-        """The encryption session that this peer used for its latest control (non-Totem) message."""
+        """The session to use for control messages to this peer, such as corosync.conf updates.
+
+        It is the session that was most recently accepted, or that most recently carried such a message from the peer.
+        """
         self.told: dict[tuple[Reason, bool], float] = {}
         """The time at which each kind of handshake rejection was last logged for this peer.
 
@@ -104,9 +110,9 @@ class Peer:
         """
 
     def session(self, ident: bytes, retired: bool) -> Session | None:
-        """Return the peer's authenticated session (one run of its daemon) with the id `ident`, or None.
+        """Return the authenticated session with the id `ident`, or None.
 
-        `retired` says whether the session uses a key that was retired by rotation.
+        `retired` is true if the peer uses an old cluster key that has since been replaced.
         """
         # `candidate` is not returned, because it has yet to replace the admitted session.
         full = self.full
@@ -116,7 +122,7 @@ class Peer:
         return limited if limited is not None and limited.ident == ident else None
 
     def sessions(self) -> list[Session]:
-        """Return the peer's authenticated sessions with which this node may exchange configuration updates."""
+        """Return this peer's authenticated sessions, including those that may only be used to update corosync.conf."""
         # These are the admitted session, and any that were rejected only for an older or newer configuration.
         found = (self.full, self.dealings[False].limited, self.dealings[True].limited)
         return [session for session in found if session is not None]

@@ -164,7 +164,7 @@ class Incarnation(Daemon):
             self.store.start()
 
     def invite(self, pid: int, seconds: float) -> None:
-        """Start an extra client that joins the process group, and kill that client after `seconds`."""
+        """Start a short-lived client that joins the simulation's cpg group and is killed after `seconds`."""
         guest = Guest()
         self.call(lambda: self.node.cpg.join(guest, GROUP, pid))
         self.guests.append(guest)
@@ -185,7 +185,10 @@ class Incarnation(Daemon):
 
     @property
     def awaits_quorum(self) -> bool:
-        """Whether the ring has enough votes but is not quorate yet, for example just after a member has restarted."""
+        """Whether the members have enough votes for quorum, but some of those votes do not count yet.
+
+        For example, a restarted member's vote counts only after a delay.
+        """
         votequorum = self.node.votequorum
         if votequorum is None or votequorum.quorate or self.sim.schedule.quorum:
             return False

@@ -46,7 +46,7 @@ def _send_will(world: Cluster, life: Incarnation, data: bytes) -> None:
 
 
 def kill_each(world: Cluster) -> None:
-    """Kill and restart each node in turn, to test the notices (last wills) that tell the other nodes of a crash."""
+    """Kill and restart each daemon in turn. Check that the crash notice sent on its behalf (its last will) works."""
     # There are no other faults. The will must let the other nodes form a new ring without waiting for a timeout. The
     # node must then rejoin as fast as usual, although stale copies of its will keep arriving.
     living = world.living

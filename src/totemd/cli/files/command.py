@@ -44,7 +44,9 @@ def connected(arguments: Namespace, *, at_once: bool = True) -> Iterator[Files]:
 
 
 def kind_of(files: Files, path: str) -> str:
-    """Return "file", "directory" or "link" for `path` in the shared files, or "" if the path does not exist."""
+    """Return the type of `path` in the replicated file system: "file", "directory", "link" (symbolic), or "" if
+    missing.
+    """
     try:
         return files.stat(path).kind
     except Refused as error:

@@ -28,7 +28,7 @@ The limit is needed because a server that has died can no longer invalidate the 
 
 @record
 class Stat:
-    """The metadata of a file, directory or link. `path` becomes stale if a parent directory is renamed later."""
+    """The metadata of a file, directory or symbolic link. `path` is not updated when a parent directory is renamed."""
 
     ident: int
     path: str
@@ -43,7 +43,7 @@ class Stat:
     to: str = ""
 
     def with_content(self, version: int, size: int, mtime_ns: int, ctime_ns: int) -> "Stat":
-        """Return a copy of this metadata with the given version, size, mtime and ctime."""
+        """Return a copy of this metadata that reflects a write to the file's content."""
         mode, owner, group = self.mode, self.owner, self.group
         return Stat(self.ident, self.path, self.kind, version, size, mode, owner, group, mtime_ns, ctime_ns, self.to)
 
@@ -200,7 +200,8 @@ class Entries:
         return answer
 
     def _follow_restart(self) -> None:
-        """Clear the metadata cache if the totemd-files server has restarted, and so has recreated its shared memory."""
+        """Clear the metadata cache if totemd-files has restarted."""
+        # A restarted server recreates its shared memory file, which changes the inode number.
         stamps = self._cache.stamps
         try:
             if stamps is None or stamps.inode != self._stamps_path.stat().st_ino:

@@ -274,8 +274,9 @@ class Interface(LockRequests, HistoryRequests):
     # Changing
 
     async def change(self, given: Arguments, ident: int) -> Answer:
-        """Apply a client's file operations atomically on all replicas. Return the new version and the transaction's
-        id.
+        """Apply a client's file operations as one transaction on all replicas.
+
+        The reply has the transaction's id and the file system's new version number.
         """
         number, outcome = await self._commit(self._parse_change(given), given["timeout_s"])
         return self._change_reply(number, outcome)
@@ -320,9 +321,9 @@ class Interface(LockRequests, HistoryRequests):
         return Change(steps, caller)
 
     def _private_step(self, step: Step) -> Step:
-        """Check a file operation under the root-only directory /private, and return the operation to replicate.
+        """Return a file operation on the root-only directory /private, ready to be sent to the other nodes.
 
-        Raise FileError if the ring is not encrypted.
+        Raise FileError if the ring is not encrypted, because /private exists only in encrypted rings.
         """
         # The operation may be adjusted for compatibility with older releases.
         if not self._store.sealed:
@@ -376,7 +377,10 @@ class Interface(LockRequests, HistoryRequests):
     # Watching
 
     def watch(self, given: Arguments, ident: int) -> Answer:
-        """Subscribe to all changes at a path and below it, starting now or after a given version."""
+        """Subscribe the client to changes at or below a path.
+
+        If the request gives a file system version number in `since`, first report what has changed after that version.
+        """
         if ident in self._watched or len(self._watched) >= SUBSCRIPTIONS_MAX:
             raise FileError(
                 "busy",
@@ -430,7 +434,7 @@ class Interface(LockRequests, HistoryRequests):
         return {}
 
     async def forget(self, given: Arguments, ident: int) -> Answer:
-        """Unregister a node's replica of the files, so that it no longer counts in the majority that writes need."""
+        """Remove a node from the list of replicas. Writes then need only a majority of the remaining replicas."""
         replicas = [copy for copy, one in self._store.state.copies.items() if one.nodeid == given["nodeid"]]
         if not replicas:
             raise FileError("not_found", f"node {given['nodeid']} has no replica of the shared files")
@@ -511,8 +515,8 @@ class Interface(LockRequests, HistoryRequests):
         return {"nodes": [{"nodeid": nodeid, "values": dict(known)} for nodeid, known in values.items()]}
 
     def set_value(self, given: Arguments, ident: int) -> Answer:
-        """Publish a key-value pair to all nodes as part of this node's status. It lasts until totemd-files stops
-        here.
+        """Publish a named status value of this node to the cluster. It disappears when this totemd-files process
+        stops.
         """
         self._store.notes.set(given["name"], given["value"])
         return {}

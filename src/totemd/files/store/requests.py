@@ -37,7 +37,9 @@ class Request:
     arguments: tuple[Argument, ...]
     handle: Callable[[Any, Arguments, int], Answer | Awaitable[Answer]]
     waits: bool = False
-    """Whether this type of request may wait, as for a commit. The client's later requests are answered meanwhile."""
+    """Whether the handler may have to wait, for example for other nodes. Later requests are then answered out of
+    order.
+    """
     for_root: bool = False
 
 

@@ -138,9 +138,9 @@ def add_node(text: str, node: ListedNode) -> str:
 
 
 def remove_node(text: str, nodeid: NodeId, version: int) -> str:
-    """Return `text` without the node, and with a tombstone for it in the section `removed`.
+    """Return the corosync.conf `text` with the node moved from the nodelist to the section `removed`.
 
-    The tombstone has the node's id, name and uuid, and the configuration `version` that removes it. Raises
+    That section keeps the node's id, name and uuid, and `version`: the config_version of the resulting file. Raise
     OperatorError if there is no such node.
     """
     block = EditedText(text).node(nodeid)
@@ -165,9 +165,9 @@ def remove_node(text: str, nodeid: NodeId, version: int) -> str:
 
 
 def drop_node(text: str, nodeid: NodeId) -> str:
-    """Return the configuration `text` without the node, leaving no record of it in the section `removed`.
+    """Return the corosync.conf `text` without the node. Raise OperatorError if there is no such node.
 
-    This is for a node that never became a member. Raises OperatorError if there is no such node.
+    Unlike `remove_node`, this keeps no record of the node. Use it for a node that never became a member.
     """
     file = EditedText(text)
     block = file.node(nodeid)

@@ -17,31 +17,34 @@ from totemd.wire.heartbeat import OBJECTS, PROBED, REFUSES, WAITING, Condition
 from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
 
 IDLE_S: Final = 1.0
-"""Interval between the heartbeats that tell a quarantined node that it may not rejoin the ring yet."""
+"""Seconds between heartbeats to a node that is being kept out of the ring. They tell it that it must still wait."""
 
 _BROKEN: Final = (Condition.SILENT, Condition.DEAF, Condition.NO_UNICAST)
-"""The link faults that are so severe that a node must stay out of the ring even if quorum needs its vote."""
+"""The network conditions that keep a node out of the ring even if its vote is needed for quorum."""
 _NOTHING_ARRIVES: Final = (Reason.SILENT, Reason.CUT)
 
 
 def is_strict(core: Core) -> bool:
-    """Return whether this ring has a majority and quorum, and can therefore afford to keep faulty nodes out."""
+    """Return whether the strict rules for rejoining apply. They do if this ring is quorate and has a majority of all
+    votes.
+    """
     # A ring that needs the quarantined nodes' votes lets them rejoin without a waiting period.
     return core.detector.is_majority(core.membership.memb) and core.detector.voting.claims_quorum()
 
 
 def is_waiting(core: Core, case: Case) -> bool:
-    """Return whether an excluded node must still wait before its links are tested for a return to the ring.
+    """Return whether a node that was removed for network faults is still in its waiting period before it may rejoin.
 
-    The wait applies only while the ring has quorum without the excluded nodes.
+    The wait is waived unless the ring has quorum and a majority without that node.
     """
     return core.now < case.not_before and is_strict(core)
 
 
 def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
-    """Return whether to test a quarantined node's links now, to decide whether it may rejoin the ring.
+    """Return whether a node that was removed from the ring is due for the network test that lets it rejoin.
 
-    The node must have been heard recently, and neither side may still be in its quarantine waiting period.
+    It must have been heard recently. Both nodes may impose a waiting period on each other, and both periods must be
+    over.
     """
     if not case.is_present(core.now) or is_waiting(core, case):
         return False
@@ -65,7 +68,9 @@ def _has_reported(core: Core, sender: NodeId, about: NodeId, now: float, flag: i
 
 
 def bars(core: Core, nodeid: NodeId) -> bool:
-    """Return whether this node vetoes a quarantined node that its peers propose for a new ring."""
+    """Return whether to veto the return of a node that was removed for network faults, even if other members accept
+    it.
+    """
     # The veto lasts while the node's waiting period runs, or while its link to this node is faulty.
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted or core.now < case.passed_until:
@@ -77,9 +82,9 @@ def bars(core: Core, nodeid: NodeId) -> bool:
 
 
 def objects(core: Core, nodeid: NodeId) -> bool:
-    """Return whether this node's own link tests and timers require a quarantined node to stay out of the ring.
+    """Return whether this node opposes the return of a node that was removed for network faults.
 
-    The other members' opinions are not considered.
+    This uses only local measurements and timers. `refuses` also considers the other members' objections.
     """
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted or core.now < case.passed_until:
@@ -88,7 +93,7 @@ def objects(core: Core, nodeid: NodeId) -> bool:
 
 
 def refuses(core: Core, nodeid: NodeId) -> bool:
-    """Return whether this node or another ring member wants a quarantined node to stay out of the ring."""
+    """Return whether any ring member, including this node, opposes the return of a node removed for network faults."""
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted:
         return False
@@ -97,7 +102,10 @@ def refuses(core: Core, nodeid: NodeId) -> bool:
 
 
 def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
-    """Return whether to ignore a packet because its sender is quarantined and may not rejoin the ring yet."""
+    """Return whether to ignore a packet because its sender was removed for network faults and may not rejoin yet.
+
+    If the packet is a join message, pass it as `join`. It may cause the sender to be readmitted.
+    """
     detector = core.detector
     case = detector.quarantine.cases.get(sender)
     if case is None or case.admitted:
@@ -117,7 +125,10 @@ def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
 
 
 def admit(core: Core, nodeid: NodeId) -> bool:
-    """Allow a node to take part in forming the next ring. Return False if the node must stay in quarantine."""
+    """Let a node take part in forming the next ring, and return whether it may.
+
+    It may not if it was removed for network faults and this node still vetoes its return (see `bars`).
+    """
     if bars(core, nodeid):
         return False
     if nodeid in core.detector.quarantine.cases:
@@ -126,7 +137,7 @@ def admit(core: Core, nodeid: NodeId) -> bool:
 
 
 def note_present(core: Core, nodeid: NodeId) -> None:
-    """Update the time at which a quarantined node was last heard, directly or according to a peer's heartbeat."""
+    """Record a sign of life from a node that is being kept out of the ring. Another node's report of it counts too."""
     case = core.detector.quarantine.cases.get(nodeid)
     if case is not None:
         case.heard_at = core.now
@@ -134,9 +145,10 @@ def note_present(core: Core, nodeid: NodeId) -> None:
 
 
 def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
-    """Decide which quarantined nodes have had working links to this node for long enough to rejoin the ring.
+    """Evaluate the network tests of the nodes that are waiting to rejoin the ring, and record which have passed.
 
-    The nodes in `probed` must also have answered this node's test packets. For the others, heartbeats suffice.
+    A node passes when heartbeats have got through in both directions for long enough. A node in `probed` must also have
+    answered test packets.
     """
     detector, now, timing = core.detector, core.now, core.detector.timing
     strict = is_strict(core)
@@ -188,7 +200,9 @@ def _update_evidence(core: Core, tested: list[NodeId]) -> None:
 
 
 def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Measurement]) -> None:
-    """Record the link faults of an excluded node, and log newly broken links."""
+    """Record in `case` why a node is kept out of the ring. Log each newly found pair where one node cannot hear the
+    other.
+    """
     known = case.cuts
     case.reason, case.evidence = reason, faults
     for speaker, listener in sorted(case.cuts - known):
@@ -196,7 +210,7 @@ def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Meas
 
 
 def ready_to_return(core: Core) -> list[NodeId]:
-    """Return the quarantined nodes that may rejoin the ring now, and mark them as admitted."""
+    """Readmit the nodes that were removed for network faults and may now rejoin the ring. Return their ids."""
     # A node qualifies when it has passed its link test and no node objects. It waits briefly for other nodes that are
     # about to pass, so that they all rejoin in one membership change.
     now, timing, cases = core.now, core.detector.timing, core.detector.quarantine.cases

@@ -28,13 +28,14 @@ class Voting(Protocol):
         """Return whether this node currently reports itself as quorate."""
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Count only the votes of the `granted` members towards quorum. None means all members.
+        """Count only the votes of the members in `granted` towards quorum, or of all members if it is None.
 
-        A member is in `granted` while this node holds a valid quorum lease from it.
+        These members have promised not to vote in a ring without this node, and that promise has not expired.
         """
 
     def store_bound(self, seconds: float) -> None:
-        """Start writing `seconds` to disk as the limit on the duration of this node's quorum leases.
+        """Start saving to disk that this node may promise its vote for up to `seconds`. It needs to know after a
+        restart.
 
         The implementation must call `Ring.bound_stored` when the write has finished.
         """
@@ -53,10 +54,10 @@ class NoVoting:
         return False
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Do nothing: without a quorum service, there is no vote count to restrict."""
+        """Do nothing, because no votes are counted without a quorum service."""
 
     def store_bound(self, seconds: float) -> None:
-        """Do nothing: without a quorum service, no lease duration needs to be stored."""
+        """Do nothing, because a ring without a quorum service has no voting state to save."""
 
 
 class Detector:
@@ -76,44 +77,47 @@ class Detector:
         # The installed ring
         self.ring = NO_RING
         self.timeouts: dict[NodeId, float] = {}
-        """Each member's configured failure timeout, in seconds; empty if the ring does not use quorum leases."""
+        """Each member's setting for the seconds of silence after which a node is declared failed.
+
+        Empty if the ring runs without the failure detector.
+        """
         self.timing = Timing(timeout_s, 1)
         # True during startup, and in rings that use quorum leases.
         self.enabled = timeout_s > 0
         """Whether the failure detector may declare nodes failed."""
         self.guards = False
-        """Whether the failure detector monitors this ring. It does if the ring uses quorum leases and has several
-        members.
-        """
+        """Whether the failure detector is enabled and has at least one other ring member to monitor."""
         self.pauses: dict[NodeId, float] = {}
         """For each member that has announced a pause (`totemctl pause`), the time at which the pause ends."""
         self.pause_granted_at = inf
-        """When this node began to grant quorum leases long enough to cover the members' planned pauses (`totemctl
-        pause`).
-        """
+        """When this node began to promise its vote for long enough to outlast the members' `totemctl pause`."""
         # The quorum leases were extended for the pause. The announcement makes peers restore the normal duration.
         self.shorten_until = -inf
-        """The time until which this node's heartbeats announce that a `totemctl pause` has ended early."""
+        """When to stop announcing in heartbeats that a `totemctl pause` has ended early."""
         self.renounced = False
-        """Whether this node has stopped counting the other members' votes for the rest of this ring, and told them
-        so."""
+        """Whether this node has told the other members that it no longer counts their votes. This lasts until the
+        next ring.
+        """
         self.gone: set[NodeId] = set()
-        """The members known to have shut down or crashed. This node need not wait for their quorum leases to expire."""
+        """The members known to have shut down or crashed.
+
+        They no longer count this node's vote, so a new ring can use that vote without waiting.
+        """
         # The lease
         self.counted: frozenset[NodeId] | None = None
         """The members whose votes the quorum service was last told to count; None means all members."""
         self.lease_deadline = inf
-        """The earliest time at which a quorum lease held by this node may expire, so that quorum must be rechecked."""
+        """When to recheck quorum, because this node's right to count another member's vote may expire then."""
         # The failure timeout plus any planned pause. A restarted daemon uses it to wait for its earlier leases to
         # expire.
         self.stored_bound_s = 0.0
-        """The limit on the duration of this node's quorum leases that is currently stored on disk, in seconds."""
+        """The limit, as saved on disk, on how many seconds this node may promise its vote to other members."""
         # Progress
         # Visits do not count while rotations are persistently slow; see `note_progress`.
         self.progress_at = 0.0
-        """The time of the last token visit at which the ring was not stalled: the aru had advanced or equalled seq."""
+        """When the token last showed progress, meaning that its aru had advanced or was equal to its seq."""
         self.visited_at = -inf
-        """When the token last arrived at this node. Arrivals count only once all members have installed the ring."""
+        """When this node last received the token of a ring that all members had installed."""
         self.token_aru = 0
         self.token_seq = 0
         """The highest message number that the installed ring's token has carried."""
@@ -122,10 +126,11 @@ class Detector:
         self.assessed_at = -inf
         """When the failure detector last looked for the nodes that are stalling the ring."""
         self.judge_evidence_at = -inf
-        """The earliest time at which to reassess the link quality of nodes that were excluded for network faults."""
+        """When next to update the record of network faults for the nodes that are being kept out of the ring."""
         self.marks: dict[NodeId, list[tuple[float, bool]]] = {}
-        """For each node, the ring stalls that it was blamed for, as (time, whether the node was completely
-        unresponsive).
+        """The occasions on which each node was blamed for stalling the ring.
+
+        Each is a pair: the time, and whether the node was completely unresponsive.
         """
         self.suspects: list[NodeId] = []
         """The nodes suspected of currently keeping the ring from making progress."""
@@ -135,10 +140,13 @@ class Detector:
         """Whether the failure detector is currently sending heartbeats, as it does when the token is overdue."""
         self.answer_until = -inf
         self.measure_until = -inf
-        """The time until which heartbeats and probes continue after a stall, to collect evidence about faulty links."""
+        """The time until which heartbeats continue even if the ring works.
+
+        After a stall, they help to locate network faults. Before a `totemctl pause`, they extend the quorum leases.
+        """
         # Peers need time to reply after this node starts sending heartbeats, or resumes from a stall of its own.
         self.judge_after = -inf
-        """The time until which no peer is declared failed, so that peers can answer this node's first heartbeats."""
+        """The end of a grace period in which this node declares no other node failed."""
         self.send_at = -inf
         self.sent_at = -inf
         self.number = 0
@@ -159,7 +167,9 @@ class Detector:
         self.voting = voting
 
     def link(self, nodeid: NodeId, now: float) -> Link:
-        """Return the statistics of the link from node `nodeid` to this node, creating them on first use."""
+        """Return the measurements of the network path from node `nodeid` to this node, creating the record if
+        needed.
+        """
         if nodeid not in self.links:
             self.links[nodeid] = Link(now)
         return self.links[nodeid]
@@ -197,7 +207,7 @@ class Detector:
         self.watchdog_nodes = frozenset(nodes)
 
     def wake(self, now: float) -> None:
-        """Make the failure detector's timer fire now, unless the detector is already sending heartbeats."""
+        """Schedule an immediate run of the failure detector. Do nothing if it is already running to send heartbeats."""
         if not self.active:
             self.deadline = now
 

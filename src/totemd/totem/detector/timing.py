@@ -15,7 +15,7 @@ NODES_PER_INTERVAL_STEP: Final = 16
 RENEWAL_S: Final = 0.06
 """Time allowed for renewing a quorum lease (the time-limited right to count a peer's vote)."""
 RENEWAL_PER_MEMBER_S: Final = 0.002
-"""Time added to the duration of a quorum lease for each ring member, because renewal takes longer in a larger ring."""
+"""Seconds added to RENEWAL_S per ring member, because the token takes longer to go round a larger ring."""
 SAFE_LAPS_MARGIN_S: Final = 0.75
 SLOW_PER_MEMBER_S: Final = 0.005
 """Extra time that a token rotation may take for each ring member before the rotation counts as slow."""
@@ -37,7 +37,7 @@ class Timing:
         self.interval_s = step_s * crowding
         """The interval between heartbeats."""
         self.urgent_s = min(3 * self.interval_s, timeout_s / 2)
-        """The remaining quorum lease time below which a node requests renewals at four times the normal rate."""
+        """If the right to count a member's vote expires within this time, renewal is requested four times as often."""
         self.late_s = self.rest_s + step_s + RENEWAL_PER_MEMBER_S * members / 2
         """Time without ring progress after which the failure detector starts sending heartbeats."""
         self.silent_s = max(2.5 * self.interval_s, timeout_s / 3)
@@ -47,7 +47,7 @@ class Timing:
         self.outsider_slack_s = 2.5 * (INTERVAL_MAX_S - step_s) * crowding
         """Time added to the heartbeat timeout for nodes outside this ring, which may send heartbeats less often."""
         self.responsive_s = (self.silent_s + self.lease_s) / 2
-        """A peer counts as responsive if it has acknowledged a packet that this node sent at most this long ago."""
+        """The time window for judging a node responsive. It must have acknowledged a packet sent within this window."""
         self.stall_s = timeout_s - self.rest_s
         """A ring that makes no progress for this long is stalled, and the detector looks for the cause."""
         # With a failure timeout of one second, the three rotations of a SAFE message must fit into the timeout. With a
@@ -57,7 +57,9 @@ class Timing:
         self.slow_link_s = 0.75 * self.slow_lap_s
         """The highest round-trip time at which the failure detector still considers a link healthy."""
         self.memory_s = 15 * timeout_s
-        """How long the failure detector remembers that a node stalled the ring, when it decides whom to evict."""
+        """How long a ring stall counts against the node that was blamed, when deciding which node to remove from the
+        ring.
+        """
 
 
 def failover_s(parameters: TotemParameters, timeout_s: float, members: int) -> float:

@@ -1,4 +1,7 @@
-"""Merge detects, which let rings discover each other and carry reachability reports (protocol/, "Membership")."""
+"""Sends and handles merge detect packets, by which separate rings find each other (protocol/, "Membership").
+
+Within a ring, totemd also uses these packets to report which members each node can hear.
+"""
 
 from typing import Final
 
@@ -41,7 +44,10 @@ def answer_roll_call(core: Core) -> None:
 
 
 def handle_merge_detect(core: Core, packet: MergeDetect) -> None:
-    """Handle a merge detect packet: consider merging if it is from another ring, else record whom its sender hears."""
+    """Handle a merge detect packet.
+
+    A packet from another ring may start a merge. A packet from this ring may report which members its sender can hear.
+    """
     core.stats.memb_merge_detect_rx += 1
     sender, roll_call = packet.system_from, core.detector.roll_call
     if packet.ring != core.membership.ring:
@@ -57,7 +63,7 @@ def handle_merge_detect(core: Core, packet: MergeDetect) -> None:
 
 
 def handle_other_ring(core: Core, sender: NodeId, ring: RingId, what: str, *, installed: bool) -> None:
-    """Handle a packet from a node in another ring, normally by starting a gather that merges the two rings."""
+    """React to a packet from another ring. Normally this node enters the gather state, so that the two rings merge."""
     membership = core.membership
     if installed:
         gather.note_installed(core, sender, ring.seq)
