@@ -34,18 +34,18 @@ from totemd.seal.window import Window
 
 _COUNTER_SIZE: Final = HEADER_SIZE - PREFIX_SIZE
 OWN_MAX: Final = 1024
-"""Maximum number of cached per-receiver ciphers, so that a peer that invents node ids cannot exhaust the memory."""
+"""Maximum number of ciphers cached for sending. Each receiver needs one, so invented node ids could exhaust memory."""
 
 # These datagrams are encrypted in advance and sent after the crash. Ordinary datagrams never reach this value.
 WILL_COUNTER: Final = 1 << 62
-"""The start of the packet counter range that is reserved for the datagrams that announce this daemon's crash."""
+"""Packet counters from this value up are reserved for the daemon's "will": the leave message sent if it crashes."""
 
 Encrypt = Callable[[bytes, bytes, bytes], bytes]
 _counter_of: Final = Struct("<Q").unpack_from
 
 
 class Opener:
-    """The decryption context and replay window for the ring packets of one peer daemon under one key."""
+    """Decrypts ("opens") the Totem packets that one node sends with one key, and detects replays."""
 
     __slots__ = ("decrypt", "nodeid", "take")
 
@@ -92,14 +92,15 @@ class Seal:
         reply to the source address of the last received datagram.
         """
         self.on_control: Callable[[NodeId, bytes, Credentials], None] = _ignore_body
-        """Callback for a peer's configuration download request or reply, called with (node id, data, credentials)."""
+        """Called with (node id, body, sender's credentials) when a message sent with `send_control` arrives."""
         # Polled before each encryption or decryption.
         self.renewal: Callable[[], bytes | None] | None = None
-        """Callback that returns a new session id if this process may have been cloned, for example from a VM
-        snapshot.
+        """Callback that detects cloning, as from a VM snapshot.
+
+        It returns a new encryption session id if this process may be a clone, and otherwise None.
         """
         self.on_resealed: Callable[[], None] = _ignore_change
-        """Callback that runs when the keys or the session id change, so that prepared datagrams can be re-encrypted."""
+        """Called when the keys or the session id change. Datagrams encrypted in advance must be encrypted again."""
         self._log = log
         self._nodeid = nodeid
         self._session = session
@@ -108,7 +109,7 @@ class Seal:
         self._suite = Suite(suite, cluster_id)
         self._failures = self._suite.failures
         self._openers: dict[bytes, Opener] = {}
-        """The cached decryption contexts of admitted peers, keyed by the datagram header without its packet counter."""
+        """A cache that maps a datagram's header, minus its packet counter, to the object that decrypts it."""
         self._own: dict[tuple[bytes, NodeId], Aead] = {}
         """The cached ciphers that encrypt this node's datagrams, by (key id, receiving node)."""
         self._encrypt_to: dict[NodeId, Encrypt] = {}
@@ -228,10 +229,10 @@ class Seal:
         self.send_message(None, Hello(), self._keys.sending.ident)
 
     def send_control(self, nodeid: NodeId, body: bytes) -> bool:
-        """Queue up to CONTROL_SIZE_MAX bytes of a configuration update for a peer. Delivery is not guaranteed.
+        """Encrypt `body` and queue it for one node, bypassing the ring. Used for corosync.conf downloads.
 
-        Return False if the peer has not authenticated, or was rejected for a reason other than its configuration
-        version.
+        `body` is at most CONTROL_SIZE_MAX bytes, and may get lost. Return False if the node has not authenticated or
+        was rejected. A node rejected only for its version of corosync.conf can still be sent to.
         """
         if len(body) > CONTROL_SIZE_MAX:
             raise ValueError(f"control message payload too large: {len(body)} bytes, at most {CONTROL_SIZE_MAX}")
@@ -307,9 +308,9 @@ class Seal:
             self.renew(session)
 
     def recheck(self, activated: Collection[NodeId] = ()) -> None:
-        """Check the credentials of all admitted peers after a configuration change, and reject those no longer valid.
+        """After corosync.conf has changed, reject the authenticated nodes that it no longer allows in the ring.
 
-        `activated` lists the peers that are known to have switched to the same new configuration.
+        `activated` lists the nodes known to have switched to the new file too.
         """
         # Those peers made the change at the same position in the total order as this node.
         self._handshake.recheck(activated)
@@ -319,7 +320,7 @@ class Seal:
         self._handshake.forget(nodeid)
 
     def admitted(self, nodeid: NodeId) -> bool:
-        """Return whether the node has authenticated and been admitted, so that its ring packets are accepted."""
+        """Return whether this node accepts Totem packets from `nodeid`, which requires a successful handshake."""
         peer = self._handshake.peers.get(nodeid)
         return peer is not None and peer.full is not None
 
@@ -348,11 +349,11 @@ class Seal:
         self._handshake.on_judged = call
 
     def sending_key(self) -> bytes:
-        """Return the id of the key that encrypts the ring's packets. Called by the handshake."""
+        """Return the id of the cluster key with which this node currently encrypts Totem packets."""
         return self._keys.sending.ident
 
     def session_lost(self, session: Session) -> None:
-        """Discard the cached decryption contexts of a peer's ended session, so that its ring packets are rejected."""
+        """Stop accepting Totem packets from another node's encryption `session`, which has ended."""
         for key_ident, to_one in session.openers:
             kind = Kind.RING_TO_ONE if to_one else Kind.RING
             self._openers.pop(encode_prefix(kind, key_ident, session.nodeid, session.ident), None)
@@ -384,9 +385,9 @@ class Seal:
 
 
 def _control_session(peer: Peer) -> Session | None:
-    """Choose which session with `peer` carries configuration downloads; None if there is no session.
+    """Return the encryption session to use for a corosync.conf download to or from `peer`, or None.
 
-    A session belongs to one run of the peer's daemon. The one last heard from is preferred.
+    A node can have several, because each restart begins a new one. Prefer the session last heard from.
     """
     sessions = peer.sessions()
     if peer.talking in sessions:

@@ -17,7 +17,7 @@ from totemd.wire.cpg import MCAST_OVERHEAD, CpgReason
 
 GROUP: Final = b"simulation"
 RETRY_S: Final = 0.05
-"""The delay before retrying a request to join or leave the process group that the daemon was too busy for."""
+"""Seconds before a CPG join or leave is retried when the daemon is busy."""
 
 _HEAD: Final = Struct("<HIB")
 # The padding repeats these bytes. Their number is prime, so that each fragment of a message starts at a different
@@ -58,7 +58,7 @@ class Process:
 
     @property
     def settled(self) -> bool:
-        """Whether the process has no join or leave outstanding, and has received all its own messages."""
+        """Whether this client has finished joining or leaving its CPG group, and has received all that it sent."""
         return self.joined == self.wants_in and self.own_heard == self.accepted
 
     def join(self) -> None:
@@ -133,12 +133,12 @@ class Process:
         life.note(Accepted(life.sim.now, life.nodeid, life.number, message, safe, _digest(data)))
 
     def push_run(self, run: CpgRun) -> None:
-        """Record each message of a delivered batch in the history."""
+        """Receive a batch ("run") of CPG messages, and record each one for the simulation's checkers."""
         for head, body in zip(run.heads, run.bodies, strict=True):
             self.push(CpgDelivered(head.group, run.nodeid, head.pid, body[MCAST_OVERHEAD:]))
 
     def push(self, event: object) -> None:
-        """Record an event from the node in the history."""
+        """Receive a CPG, membership or quorum event from the daemon, and record it for the simulation's checkers."""
         life = self._life
         if not life.alive or life.node.stopping:
             return

@@ -34,11 +34,14 @@ class RingMembership:
     reason: str
     """The reason for the change, for people ("node 3 left", "token lost; node 2 did not answer")."""
     cause: Cause
-    """The event that started the change, in machine-readable form."""
+    """What triggered the membership change, in machine-readable form. See `reason` for a text."""
     departures: tuple[Departure, ...] = ()
     """For each node that has left the ring, how it departed (for example by clean shutdown or crash)."""
     largest_part: tuple[NodeId, ...] = ()
-    """The largest group of members that come from the same previous ring. Empty in a transitional configuration."""
+    """The largest set of members that were together in one ring before this change.
+
+    When partitions merge, this is the biggest partition. Empty in a transitional configuration.
+    """
 
 
 class Upper(Protocol):
@@ -57,11 +60,10 @@ class Upper(Protocol):
         """Run the next step of service synchronization, if any. The ring calls this at the end of a token visit."""
 
     def waits_for_token(self) -> bool:
-        """Return whether the upper layer needs a token visit, to flush packed messages or to run a synchronization
-        step."""
+        """Return whether the layer above needs the token, to send buffered messages or to advance service sync."""
 
     def switch_reassembly(self) -> None:
-        """Switch to separate buffers for reassembling fragmented messages, until service synchronization completes.
+        """Set partly reassembled messages aside, and use separate buffers until service synchronization completes.
 
-        The ring calls this during a membership change, after it has delivered the old ring's last packets.
+        Called during a membership change, after the old ring's last packets have been delivered.
         """

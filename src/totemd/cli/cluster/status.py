@@ -95,7 +95,9 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
 
 
 def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iterable[tuple[str, str]]:
-    """Yield status lines about pending or unconfirmed configuration versions, rollbacks and manual edits."""
+    """Yield status lines about corosync.conf: a change in progress or on trial, a rollback, a local edit or an
+    error.
+    """
     if version is None:
         return
     if version.pending is not None:

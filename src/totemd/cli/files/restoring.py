@@ -159,9 +159,9 @@ class _Plan:
         return False
 
     def execute(self, path: str) -> None:
-        """Perform the planned writes, which restore `path` in the shared files to its past state.
+        """Restore `path` by performing the planned writes.
 
-        If `path` no longer exists, the whole tree is recreated in one atomic change where possible.
+        If `path` was deleted, recreate it with everything below it, atomically where possible.
         """
         above, uploader = parent(path), Uploader(self._files, self._progress)
         if kind_of(self._files, above) != "directory":

@@ -23,7 +23,7 @@ DEBOUNCE_S: Final = 0.5
 DELAY_FACTOR: Final = 10
 # The actual time is DELAY_FACTOR times --debounce, if that is longer.
 DELAY_MIN_S: Final = 1.0
-"""The time after which `totemctl files watch` runs its --exec command even though files keep changing."""
+"""Seconds for which a steady stream of file changes can postpone the --exec command, given a short --debounce."""
 
 # Linux guarantees only 128 KiB for the arguments and the environment together.
 ARGUMENT_BYTES_MAX: Final = 64 * 1024
@@ -124,7 +124,7 @@ def _collect(changes: Watch, changed: _Changed, debounce_s: float) -> None:
 
 
 def _readable_version(files: Files) -> int | None:
-    """Return the version number of this node's replica of the shared files.
+    """Return the change counter of the shared file system, as this node's replica has it.
 
     Return None if the replica is empty, is still catching up, or cannot be reached.
     """

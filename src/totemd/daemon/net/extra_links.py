@@ -1,4 +1,4 @@
-"""The sockets for an encrypted ring's redundant links (link 1 and above). Each link has its own sockets."""
+"""The sockets for link 1 and above, when an encrypted ring runs over redundant networks. Links share no sockets."""
 
 import select
 import socket
@@ -23,10 +23,10 @@ class ExtraLinks:
     when the address appears."""
 
     def __init__(self, lost: Callable[[int, str, str, int], None], cannot_open: Callable[[int, str], None]) -> None:
-        """Start with no additional links open, and store two error callbacks.
+        """Create the object without opening sockets; `configure` opens them.
 
-        `lost(link, address, reason, count)` reports datagrams that the kernel refused to send. `cannot_open(link,
-        reason)` reports a link whose sockets could not be opened.
+        `lost(link, address, reason, count)` is called when the kernel refuses to send datagrams. `cannot_open(link,
+        reason)` is called when a link's sockets cannot be opened.
         """
         self._lost = lost
         self._cannot_open = cannot_open

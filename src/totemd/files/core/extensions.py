@@ -18,10 +18,10 @@ Within these bounds, the timeout is half the shortest lock lease on the node.
 """
 
 POLLS: Final = 4
-"""The number of keepalive requests that totemd-files sends to the local daemon per watchdog timeout."""
+"""How many times totemd-files polls the daemon within `Extensions.timeout_s`, to show that it is not frozen."""
 
 AGAIN_S: Final = 0.05
-"""Seconds between attempts to extend a lock's lease locally while the cluster has not answered a renewal request."""
+"""Seconds between this node's attempts to renew a lock by itself, while it waits for the cluster to renew it."""
 
 
 @record
@@ -47,12 +47,12 @@ class Extensions:
         self._leases = leases
         self._held_locks: dict[str, HeldLock] = {}
         self.term = 0
-        """A counter from the daemon that changes whenever this node loses quorum, as last reported."""
+        """The id of the latest unbroken period of quorum that the daemon has reported. 0 if none can be relied on."""
         self._is_confirmed = False
         self._shortest_s = inf
         """The shortest lease, in seconds, among the locks that local clients hold or wait for."""
         self._requested_s = inf
-        """The shortest lock lease, in seconds, that a local client has requested since the last periodic check."""
+        """The shortest lock lease passed to `expect` since `review` last ran, in seconds."""
 
     @property
     def timeout_s(self) -> float:
@@ -60,14 +60,14 @@ class Extensions:
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
-        """Record the lease duration that a local client is about to request for a lock."""
+        """Shorten `timeout_s` if necessary, before a client requests a lock that expires after `lease_s` seconds."""
         # The daemon must detect a hang of this process within the shortest lease, so the lease can shorten `timeout_s`.
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Forget the expired locks of local clients, and recompute the shortest lease among the remaining locks.
+        """Forget expired locks, and adjust `timeout_s` to the locks that local clients still hold or wait for.
 
-        Call this periodically, POLLS times per watchdog timeout.
+        Call this every `timeout_s / POLLS` seconds.
         """
         # The shortest lease determines `timeout_s`, after which the daemon disconnects this process if it hangs.
         self._held_locks = {name: hold for name, hold in self._held_locks.items() if now < hold.until}
@@ -78,9 +78,9 @@ class Extensions:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
-        """Record the daemon's reply to a poll of whether this node still has quorum.
+        """Record the daemon's answer to "does this node still have quorum?".
 
-        `term` is a counter that changes after each loss of quorum, or 0 if the daemon cannot confirm quorum now.
+        `term` identifies the current unbroken period of quorum. It is 0 if the daemon cannot confirm quorum now.
         `nodes` are the nodes whose votes make up the quorum.
         """
         self.term, self._is_confirmed = term or self.term, term != 0
@@ -90,9 +90,9 @@ class Extensions:
             self.term, self._held_locks = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
-        """Record that the cluster has granted a lock lease to a local client, so that this node may extend the lease.
+        """Record that the cluster has granted a lock to a local client. This node may then renew it by itself.
 
-        `term` is the daemon's quorum generation number, which the caller must read before it requests the lease.
+        `token` is the lock's fencing token. `term` is the value that `self.term` had before the lock was requested.
         """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:

@@ -6,9 +6,8 @@ RETENTION_S: Final = 14 * 86400
 """The longest time that a node keeps older versions of files, and so how far back a restore can go."""
 
 AWAY: Final = "away"
-"""The reason code for a gap in the file history that arose because this replica was offline or cut off.
-
-Only the net effect of the missed changes is recorded.
+"""Marks a gap in the file history: this node was offline or cut off, and recorded only the net effect of the changes
+it missed.
 """
 
 # Such a release still kept the overwritten contents.

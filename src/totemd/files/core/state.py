@@ -36,7 +36,7 @@ from totemd.record import record
 # The epoch increases after every membership change. Versions are therefore unique even across partitions, and a larger
 # one is always later.
 EPOCH_BITS: Final = 36
-"""The bit position of the epoch (like a Raft term) in a file system version. The bits below it count operations."""
+"""Number of low bits in `State.version` that count operations. The rest hold the epoch, which is like a Raft term."""
 
 EPOCH_MAX: Final = (1 << 63 - EPOCH_BITS) - 1
 
@@ -50,19 +50,19 @@ REPLICAS_MAX: Final = 64
 
 # These versions show where a returning replica diverged from the others. Epochs without writes are not counted.
 EPOCHS_MAX: Final = 1000
-"""Maximum number of past epochs (periods between membership changes) whose last file system version is remembered."""
+"""A replica remembers the final `State.version` of at most this many epochs (periods between membership changes)."""
 
 LIMITS_MAX: Final = Limits(1024 * 1024, 4 * 1024 * 1024 * 1024, 4_000_000)
 
 
 def first_version(epoch: int) -> int:
-    """Return the lowest file system version of a replication epoch. The epoch forms the high bits of a version."""
+    """Return the value at which the change counter `State.version` starts in `epoch` (like a Raft term)."""
     return epoch << EPOCH_BITS
 
 
 @record
 class VotingReplica:
-    """The node id and name of a replica that counts towards the write majority."""
+    """The id and name of a node whose copy of the file system counts towards the majority needed for a write."""
 
     nodeid: int
     name: str
@@ -107,7 +107,7 @@ class Stored:
     replaced: tuple[tuple[str, Entry], ...] = ()
     """The files, directories and links that were overwritten, moved or removed, as (path, old entry) pairs."""
     previous: tuple[tuple[int, Entry | None], ...] = ()
-    """The previous state of every changed entry, by entry id; None for a new entry."""
+    """An (entry id, entry before these changes) pair for each changed entry. The entry is None if it did not exist."""
     is_transfer: bool = False
     """Whether the changes come from a state transfer, and so are the net effect of all operations that the replica
     missed."""
@@ -143,12 +143,12 @@ class State:
         # The set must not change again until a majority has this version on disk. Otherwise replicas could be two
         # changes apart, and a majority of the old set need not overlap a majority of the new one.
         self.copies_since = 0
-        """The file system version at which the set of voting replicas last changed, or replication last resumed."""
+        """The value of `version` when a replica was last added or removed, or at the last `begin_epoch` if later."""
         self._epochs: dict[int, int] = {}
         self._outcomes: dict[tuple[bytes, int], Outcome] = {}
         self._slots: dict[int, tuple[bytes, int]] = {}
         self.count = 0
-        """The total number of operations ever applied."""
+        """Number of operations handled since the file system was created, including rejected ones."""
         self._items: dict[str, bytes] = {}
         """The replicated state other than files (locks, limits, ...), serialized as key-value pairs."""
         self._items_digest = 0
@@ -165,9 +165,10 @@ class State:
     # Operations
 
     def apply(self, life: bytes, number: int, time_ns: int, operation: Operation) -> tuple[Outcome, Stored]:
-        """Apply or reject a replicated operation, and return its result and the changes to write to disk.
+        """Apply or reject an operation. Return its outcome and the changes to write to disk.
 
-        Duplicates are recognized by the sender's incarnation (`life`) and sequence number, and not applied again.
+        `life` identifies the totemd-files process that sent it, and `number` is that process's sequence number. If the
+        same pair was seen recently, return the saved outcome and change nothing.
         """
         known = self._outcomes.get((life, number))
         if known is not None:
@@ -284,10 +285,10 @@ class State:
     def begin_epoch(
         self, epoch: int, lives: Collection[bytes], copies: Mapping[bytes, VotingReplica] | None = None
     ) -> Stored:
-        """Start a new replication epoch (like a Raft term) after a change of membership or quorum.
+        """Start a new epoch (like a Raft term) after a change of membership or quorum.
 
-        `lives` are the ids of the connected totemd-files processes; only their clients stay in the lock wait queues. If
-        given, `copies` becomes the new set of voting replicas.
+        `lives` are the ids of the totemd-files processes still connected. Clients of any other process stop waiting for
+        locks. `copies`, if given, replaces the set of replicas that count towards a write majority.
         """
         # The epoch forms the high bits of the version, which so rises above any version that an absent replica can
         # have.
@@ -303,13 +304,16 @@ class State:
         return self._collect_changes(b"", 0, None, common=True)
 
     def common_with(self, version: int) -> int:
-        """Return the newest version that this replica has in common with a replica at `version`; 0 if unknown."""
+        """Return the last point at which this replica and another had the same history, or 0 if unknown.
+
+        The result is a value of the change counter `State.version`. The argument is the other replica's current value.
+        """
         epoch = version >> EPOCH_BITS
         ends = (end for past, end in self._epochs.items() if past <= epoch)
         return min(version, self.version if epoch == self.version >> EPOCH_BITS else max(ends, default=0))
 
     def found(self, copies: Mapping[bytes, VotingReplica]) -> Stored:
-        """Create the file system, with `copies` as its initial replicas."""
+        """Initialize ("found") a new file system. `copies` are the replicas that count towards its write majority."""
         self.copies, self.copies_since = dict(copies), 0
         return self._collect_changes(b"", 0, None, common=True)
 
@@ -367,11 +371,10 @@ class State:
         return dict(self._items)
 
     def load(self, version: int, items: Mapping[str, bytes], buckets: Mapping[int, Iterable[Entry]]) -> Stored:
-        """Load replicated state that comes from disk or from another replica, and return what has changed.
+        """Load a snapshot from disk or from another replica, and return what it has changed.
 
-        `items` is the complete non-file state, such as locks and limits. `buckets` has the new entries for each hash
-        partition of the file tree that is to be replaced. If the data is inconsistent, raise BadPacket and change
-        nothing.
+        `items` replaces all data other than files, such as locks and limits. Files are grouped into hash buckets, and
+        only those named in `buckets` are replaced. If the snapshot is inconsistent, raise BadPacket and change nothing.
         """
         copies_since, copies, epochs, limits, locks, outcomes = 0, dict[bytes, VotingReplica](), {}, Limits(), {}, {}
         for name, value in items.items():

@@ -23,12 +23,12 @@ from totemd.files.mount.rescue import Rescue
 from totemd.files.mount.snapshots import Budget, Fingerprint, Snapshot, fingerprint_of
 
 WRITE_CONFIRMED_S: Final = 0.1
-"""Seconds after a successful commit during which write(2) does not check again that the cluster is writable."""
+"""For this many seconds after a successful commit, write(2) assumes that the cluster still accepts writes."""
 
 # sendfile(2) queues the cached pages themselves on the socket. If the size shrank, the kernel would zero the pages
 # beyond the new end, and the socket would send zeros.
 IN_FLIGHT_S: Final = 60.0
-"""Seconds for which a file's size in stat(2) is frozen after sendfile(2), whose data may still be unsent."""
+"""Seconds that data from sendfile(2) is assumed to stay in flight. The file's size in stat(2) is frozen that long."""
 
 FMODE_EXEC: Final = 0x20
 """The open flag that the kernel sets when it opens a file for execution."""
@@ -92,7 +92,7 @@ class Handle:
         self.has_read = False
         # Set when the handle creates the file with O_TRUNC. Cleared when this node next commits the file.
         self.replaces = False
-        """Whether writes through this handle replace the whole file, overwriting concurrent writes from other nodes."""
+        """Whether this handle's writes start from an empty file, and overwrite what other nodes write meanwhile."""
         self.has_written = False
         """Whether the file has been written through this handle since it was last committed to the cluster."""
         # A truncation without writes is committed only when the last descriptor is closed. A shell redirection closes
@@ -120,7 +120,7 @@ class Handle:
             self.snapshot = snapshot
 
     def pin(self) -> None:
-        """Make fstat(2) keep reporting the size and mtime of the file version that this handle reads.
+        """Freeze the size and mtime in fstat(2), so that they match the content that this handle reads.
 
         The caller must hold `Backend.lock`.
         """
@@ -131,10 +131,7 @@ class Handle:
             inode.pins += 1
 
     def unpin(self) -> None:
-        """Stop making fstat(2) report the size and mtime of the file version that this handle reads.
-
-        The caller must hold `Backend.lock`.
-        """
+        """Undo `pin`, which froze the size and mtime in fstat(2). The caller must hold `Backend.lock`."""
         if self.is_pinning:
             self.is_pinning = False
             self.inode.pins -= 1
@@ -178,7 +175,7 @@ class SharedFile:
         return self.adopt(*entries.content(self._entry.ident))
 
     def adopt(self, entry: Stat, data: bytes) -> Snapshot:
-        """Remember the given metadata and content as the file's newest committed version, and return that version."""
+        """Cache `entry` and `data` as the file's latest committed state, and return the snapshot that holds them."""
         with self._backend.lock:
             latest = self.latest
             if latest is not None and latest.equals(data):
@@ -254,7 +251,7 @@ class SharedFile:
     # Writing
 
     def empty(self, handle: Handle) -> None:
-        """Truncate the file for open(2) with O_TRUNC."""
+        """Handle O_TRUNC by starting an empty write buffer. Other nodes see the truncation once it is committed."""
         with self._write_lock:
             self._set_draft(Draft(None, 0))
             handle.has_truncated = True
@@ -379,7 +376,10 @@ class SharedFile:
                 self._commit_or_rescue(draft)
 
     def discard(self, handle: Handle) -> None:
-        """Discard the file's buffered writes after a failure, unless some came from a handle other than `handle`."""
+        """Give up on the writes of `handle` after a failure.
+
+        All handles share one write buffer. It is dropped only if no other handle has written to it.
+        """
         # The process that uses `handle` has already been told of the failure.
         with self._write_lock:
             handle.has_written = handle.has_truncated = False

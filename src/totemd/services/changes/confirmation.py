@@ -23,7 +23,7 @@ from totemd.wire.changes import ChangesMessage, Confirm, Revert
 CONFIRM_AFTER_MIN_S: Final = 0.1
 # The required time is one token timeout, capped at this value. A working configuration is safe from automatic rollback.
 CONFIRM_AFTER_MAX_S: Final = 5.0
-"""A new corosync.conf counts as working after the ring has kept quorum with it for at most this many seconds."""
+"""Upper limit, in seconds, of the trial period in which the ring must keep quorum with a new corosync.conf."""
 
 ROLLBACK_AGAIN_S: Final = 10.0
 
@@ -37,14 +37,14 @@ class Confirmation:
         self._environment = environment
         self._store = store
         self._stable_since = inf
-        """When a ring last formed or the active version of corosync.conf last changed, whichever is later."""
+        """The start of the trial period for a new corosync.conf. Reset when a ring forms or the file changes."""
         self._inquorate_since: float | None = None
         self._decision_sent = False
         self._revert_deferred = False
         self._rolled_back_at = -inf
 
     def ring_formed(self) -> None:
-        """Restart the period for which the ring must be stable before a new configuration counts as working."""
+        """Restart the trial period in which the ring must keep quorum before a new corosync.conf is confirmed."""
         self._stable_since = self._host.now
         self._decision_sent = False
 
@@ -95,16 +95,16 @@ class Confirmation:
         )
 
     def ring_begins(self) -> None:
-        """Perform any overdue automatic rollback of the configuration when a new ring starts to synchronize.
+        """Roll corosync.conf back if an automatic rollback is due.
 
-        Call this before the members exchange their configuration versions.
+        Call this at the start of service synchronization, before the members compare their versions of the file.
         """
         if self._revert_is_due or self._revert_deferred:
             self._revert_deferred = False
             self._revert()
 
     def decided(self, message: Confirm | Revert) -> None:
-        """Confirm or revert the current configuration version when the ring delivers a CONFIRM or REVERT message."""
+        """Carry out the ring's decision on a new corosync.conf: keep it (CONFIRM) or roll it back (REVERT)."""
         ledger = self._store.ledger
         self._decision_sent = False
         if ledger.confirmed or ledger.reverted or message.ident != ledger.current.ident:
@@ -124,9 +124,9 @@ class Confirmation:
             self._environment.form_ring(Cause(CauseKind.VERSION_REVERTED, (), (message.version,)))
 
     def rollback(self, members: tuple[NodeId, ...], version: int) -> Change | None:
-        """Build a change that commits the previous configuration again, making an automatic rollback permanent.
+        """Return a proposal that makes an automatic rollback permanent: the restored text, renumbered to `version`.
 
-        Return None if there is no rollback for this node to propose.
+        Return None if another member should propose it, if changes are blocked, or if this node has just tried.
         """
         ledger, now = self._store.ledger, self._host.now
         if (

@@ -47,7 +47,7 @@ class History:
     service_id: ClassVar[int] = ServiceId.HISTORY
 
     def __init__(self, host: Host, unix_time: Callable[[], float], takes_part: Callable[[NodeId], bool]) -> None:
-        """Load the history. `takes_part` returns whether a node has announced support for this service."""
+        """Load the event history from disk. `takes_part(nodeid)` tells whether a node runs the history service."""
         self._host = host
         self.unix_time = unix_time
         self.logs: dict[NodeId, NodeLog] = {}
@@ -58,9 +58,9 @@ class History:
         self._noted = 0
         """Number of history events that this node has recorded since startup."""
         self._stored = 0
-        """Number of history events recorded since startup whose disk write has finished, successfully or not."""
+        """How many of its own events this node has written to disk since startup. Failed writes count too."""
         self._settled = 0
-        """Number of events recorded since startup that have been replicated or discarded."""
+        """How many of this node's events have left the queue `_unreplicated` since startup, replicated or dropped."""
         self._others_dirty = False
         """Whether some events from other nodes are not on this disk yet."""
         self._listeners: list[Listener] = []
@@ -202,7 +202,7 @@ class History:
         return [*log.after(0), *self._numbered(self._unreplicated)] if log is self.own else log.after(0)
 
     def _numbered(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Return `entries` with consecutive sequence numbers that follow this node's last replicated history event."""
+        """Renumber `entries` consecutively, continuing from the last event that this node has replicated."""
         return (
             Entry(number, entry.time, entry.kind, entry.data) for number, entry in enumerate(entries, self.own.last + 1)
         )

@@ -26,17 +26,16 @@ RING_SEQ_END = 0x70000000
 """The message sequence number at which a new ring is formed, so that numbering restarts long before it could wrap."""
 
 CALM_VISITS = 3
-"""Number of token visits without any traffic after which an excessive flow control count (fcc) is treated as
-corrupt.
-"""
+"""If the token's `fcc` still exceeds the window size after this many idle token visits, it is treated as corrupt."""
 
 # Fewer visits could just mean repeated packet loss, which is common for large, fragmented messages.
 UNSERVED_VISITS_MIN: Final = 20
 """Minimum number of token visits with a retransmit request unanswered before the message counts as lost for good."""
 
 SLOWER_S: Final = 0.005
-"""The longest time by which a multicast is assumed to lag behind the token. A message missing for longer counts as
-lost.
+"""Seconds by which a multicast is assumed to lag behind the token at most.
+
+If a rotation takes at least this long, miss_count_const is capped at 2, so missing messages are requested sooner.
 """
 
 
@@ -124,7 +123,10 @@ def handle_token(core: Core, token: OrfToken) -> None:
 
 
 def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
-    """Report a token visit to the failure detector, and return the retrans_flg value for the outgoing token."""
+    """Tell the failure detector that the token has arrived. Return the `retrans_flg` to forward with the token.
+
+    Outside recovery, totemd may use that field to carry timing data for the detector.
+    """
     # Outside recovery, rings that use quorum leases repurpose retrans_flg. It then carries the time, in microseconds,
     # for which the representative held the token before this rotation.
     membership, detector = core.membership, core.detector
@@ -168,9 +170,9 @@ def _allowance(core: Core, token: OrfToken, operational: bool) -> int:
 
 
 def share(core: Core, token_backlog: int, fcc: int) -> int:
-    """Return how many packets flow control lets this node send at this token visit.
+    """Return this node's share of the flow control window: how many packets it may send while it has the token.
 
-    The caller must first update this node's backlog count (`ordering.cbl`).
+    The caller must first update this node's backlog, `ordering.cbl`.
     """
     return allowance(
         max_messages=visit_packets(core.parameters, wide=core.lending.in_ring),
