@@ -73,11 +73,11 @@ class Subscription(Generic[E]):
 
     @property
     def end(self) -> Request[None]:
-        """The request that cancels this subscription."""
+        """The request to send to the daemon in order to unsubscribe."""
         return self._end or requests.untrack(self.id)
 
     def begun(self, value: object) -> None:
-        """Queue the events that describe the initial state, if the daemon's reply to the subscribe request has any."""
+        """Handle `value`, the daemon's reply to the subscribe request, by queueing any initial events in it."""
         for event in self.begin.decode(value) or ():
             self.put(event, EVENT_COST_BYTES)
 
@@ -113,7 +113,7 @@ class Subscription(Generic[E]):
         self._wakeup.set()
 
     def drop(self) -> None:
-        """Discard the queued events. Called by the connection."""
+        """Discard the unread events, so that they no longer count towards the connection's memory limit."""
         self._backlog.remove(sum(cost_bytes for _, cost_bytes in self._queue))
         self._queue.clear()
 
@@ -201,7 +201,7 @@ class Group(Subscription[GroupEvent]):
 
 
 class MergedSubscription(Subscription[E]):
-    """A subscription whose events are interleaved, in order, into another subscription's queue."""
+    """A subscription that forwards its events to `other`, so that the application reads both as one ordered stream."""
 
     def __init__(self, backlog: Backlog, begin: Request[Any], other: Subscription[Any]) -> None:
         super().__init__(backlog, begin)
@@ -230,7 +230,9 @@ class BaseClient:
         self._backlog = Backlog()
         self._connection: Connection | None = None
         self._posted_on: Connection | None = None
-        """The connection on which multicasts were sent that the daemon has not confirmed yet, or None."""
+        """The connection that `settle` must check: the one used for the oldest unconfirmed `post`. None if there is
+        none.
+        """
         self._connection_changed = anyio.Event()
         self._failure: TotemdClientError | None = None
         self._subscriptions: set[Subscription[Any]] = set()

@@ -56,9 +56,10 @@ class TryAgain(Refused):
 
 
 class Undecided(Refused):
-    """A write to the shared files timed out, and may or may not have been applied.
+    """A write to the replicated file system timed out, and may or may not have been applied.
 
-    To find out, pass the write's id, `change`, to the files client's `outcome` method on any node.
+    The attribute `change` identifies the write. To learn its result, call `outcome(change)` on a file system client
+    connected to any node.
     """
 
     def __init__(self, code: str, message: str, change: str) -> None:

@@ -19,15 +19,13 @@ from totemd.record import record
 PROTOCOL_VERSION: Final = 1
 
 POST: Final = 0
-"""The id shared by all requests that expect no reply."""
+"""The request id of every fire-and-forget request ("post"). The daemon replies to those only on error."""
 
 QUIET: Final = "quiet"
-"""The feature name with which the daemon announces that clients may send multicasts without getting a reply to each."""
+"""A feature in the daemon's handshake reply: it can accept multicasts without acknowledging each one."""
 
 WHISPER: Final = "whisper"
-"""The feature name with which the daemon announces that it can send a group message to one node, outside the total
-order.
-"""
+"""A feature in the daemon's handshake reply: it can unicast a cpg message to one node, outside the total order."""
 
 
 @record
@@ -80,7 +78,10 @@ class Reply:
 
 @record
 class Pushed:
-    """An event from the daemon. `of` is its subscription's id, and `cost_bytes` is the memory it takes while queued."""
+    """An event that the daemon has pushed to the subscription with the id `of`.
+
+    `cost_bytes` is the memory that the event takes until the application reads it.
+    """
 
     of: int
     event: object
@@ -108,7 +109,7 @@ class ClientProtocol:
         self._name = client_name
         self._decoder = FrameDecoder(REPLY_BOUNDS)
         self.first_id = self._next_id = first_id
-        """The id of this connection's first request."""
+        """The request id at which this connection starts counting. Lower ids were used before a reconnect."""
         self._closing_reason: str | None = None
         self.welcome: Welcome | None = None
 

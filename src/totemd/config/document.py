@@ -114,9 +114,9 @@ class Document:
             self.warnings.append(ConfigWarning(self.file, 0, warning.key, "further warnings are omitted"))
 
     def refuse_start(self, error: ConfigError) -> None:
-        """Report a configuration error that prevents a daemon from starting, but not from reloading.
+        """Raise `error` if the daemon is starting, but only warn if it is reloading.
 
-        At startup, raise `error`. On reload, record it as a warning and accept the rest of the file, as corosync does.
+        A reload then accepts the rest of the file, as in corosync.
         """
         if not self._running:
             raise error
@@ -281,7 +281,7 @@ class Document:
 
 
 def _transport(root: Section) -> str | None:
-    """Return the last value of totem.transport, before any validation."""
+    """Return totem.transport as written in the file, or None if it is unset. If it is repeated, the last value wins."""
     words = [
         setting.value
         for section in root.sections

@@ -44,11 +44,12 @@ class NodeShutdown:
         self._forming_until = 0.0
         # None until shutdown starts waiting for its cpg leave messages to be delivered.
         self._leave_now: Callable[[], None] | None = None
-        """Callback that cuts a clean shutdown short by leaving the ring at once."""
+        """A callback that leaves the ring without waiting any longer for the cpg leave messages."""
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
-        """Shut the node down, announcing to the other members that it leaves. With `at_once`, exit without that
-        announcement.
+        """Start a clean shutdown, in which this node tells the others that it is leaving the ring.
+
+        With `at_once`, exit immediately without telling them.
         """
         if self._context.ended:
             return
@@ -68,9 +69,9 @@ class NodeShutdown:
         return self._context.now < self._forming_until
 
     def _announce_leave(self, reason: str, status: int) -> bool:
-        """Announce the shutdown to local clients and to the other nodes' votequorum and cpg services.
+        """Disconnect local clients, and multicast the cpg and votequorum leave messages that are needed.
 
-        The node leaves the ring once the announcements are delivered. Return False if there is none to wait for.
+        Return True if the node must wait for their delivery. Its departure from the ring is then already scheduled.
         """
         context = self._context
 
@@ -98,7 +99,7 @@ class NodeShutdown:
         return votes or processes
 
     def look(self) -> None:
-        """Leave the ring at once if a membership change begins while this node is shutting down."""
+        """Finish a shutdown in progress early if the ring is no longer OPERATIONAL."""
         # Do not wait for the cpg leave messages. If several nodes are stopped together, they then all leave in the
         # membership change that the first one started, instead of causing a second.
         if self._leave_now is not None and self._ring.state is not State.OPERATIONAL:
@@ -111,8 +112,10 @@ class NodeShutdown:
             session.close(f"the daemon is stopping: {reason}")
 
     def end(self, reason: str, status: int, *, leave: bool) -> None:
-        """Disconnect clients and tell the daemon to exit. With `leave`, first announce the leave to the ring and wait
-        until the other nodes have received it."""
+        """Take the last step of a shutdown: disconnect the clients, and make the process exit with `status`.
+
+        If `leave` is true, send Totem's leave message, and exit only when the other nodes have received it.
+        """
         if self._context.ended:
             return
         self._context.ended = True

@@ -1,4 +1,7 @@
-"""The little-endian header of an encrypted datagram (chapter "Sealed datagrams", section "The datagram")."""
+"""The plaintext header of a sealed (encrypted and authenticated) datagram. Its numbers are little-endian.
+
+See protocol/, chapter "Sealed datagrams", section "The datagram".
+"""
 
 from enum import IntEnum
 from struct import Struct

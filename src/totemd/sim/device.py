@@ -1,7 +1,7 @@
-"""A simulated quorum device: an arbiter that all hosts reach, and a client beside each daemon that relays its vote.
+"""A simulated quorum device: an arbiter (like corosync-qnetd) and a client on each host (like corosync-qdevice).
 
-The arbiter votes for one ring at a time. It switches to another ring only when no daemon elsewhere still counts its
-vote. How a real arbiter learns that, by its own timeouts or by fencing, is not tested here.
+All hosts reach the arbiter. It gives its vote to one ring at a time, and only once no daemon outside that ring still
+counts the vote. How a real arbiter learns that, by its own timeouts or by fencing, is not tested here.
 """
 
 from collections.abc import Mapping
@@ -16,7 +16,7 @@ from totemd.wire.votequorum import NODE_QDEVICE_CAST_VOTE
 NAME: Final = b"simulated"
 # A real client polls less often, because it is also notified of each new ring.
 POLL_S: Final = 0.02
-"""The interval at which the simulated quorum device's client polls the daemon."""
+"""Seconds between the votequorum polls of the simulated corosync-qdevice."""
 TIMES_MS: Final = (1000, 2000)
 """The values of quorum.device.timeout and quorum.device.sync_timeout in simulated clusters."""
 
@@ -70,7 +70,10 @@ class Arbiter:
             return
 
     def _votes_for(self, life: Daemon, ring: RingId) -> bool:
-        """Answer a poll from the daemon `life`: return whether the quorum device votes for that daemon's `ring`."""
+        """Return whether `ring`, the ring of the simulated daemon `life`, gets the quorum device's vote.
+
+        The vote moves to that ring if no daemon outside it still counts the vote.
+        """
         assert life.node.votequorum is not None
         if ring == self._ring:
             return True

@@ -14,9 +14,9 @@ SCAN_INTERVAL_S: Final = 1.0
 
 
 class ConnectionQuota:
-    """A limiter for the number of browser connections to the web server's port.
+    """Limits the browser connections on `port` to `connections_max`.
 
-    It finds the connections by scanning this process's file descriptors below `files_max`.
+    It finds them by scanning this process's file descriptors, from 0 to `files_max` - 1.
     """
 
     def __init__(self, port: int, files_max: int, connections_max: int) -> None:
@@ -24,11 +24,15 @@ class ConnectionQuota:
         self._files_max = files_max
         self._connections_max = connections_max
         self._first_scan: dict[int, int] = {}
-        """The age of each browser connection: a map from its socket's inode to the periodic scan that first saw it."""
+        """The number of the scan that discovered each connection, by socket inode. A lower number means an older
+        one.
+        """
         self._scans = 0
 
     def make(self) -> None:
-        """Enforce the connection limit by dropping the oldest connections of the address that has the most."""
+        """Make room: while there are too many connections, drop the oldest one from the IP address that has the
+        most.
+        """
         self._scans += 1
         by_address: dict[str, list[tuple[int, int, int]]] = defaultdict(list)
         for descriptor in range(self._files_max):

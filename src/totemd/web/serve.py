@@ -188,7 +188,7 @@ class Tokens:
     """The bearer token that grants access to /metrics. There is only one at a time, and only its hash is stored."""
 
     def __init__(self, state_dir: Path) -> None:
-        """Load the token's hash. May raise MachineError."""
+        """Load the hash of the /metrics bearer token from `state_dir`, if one is saved. May raise MachineError."""
         from totemd.host.state import read_file
 
         self._file = state_dir / TOKEN_FILE

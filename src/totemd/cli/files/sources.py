@@ -112,9 +112,9 @@ def _item_of(path: Path, names: tuple[str, ...]) -> Item:
 
 
 def _unsupported(mode: int, mtime_s: float, *owners: tuple[int, str]) -> str:
-    """Return why a file's mode, time or owner cannot be preserved in the shared files, or "" if they can.
+    """Return why the replicated file system cannot store this mode, mtime or ownership, or "" if it can.
 
-    `owners` holds the (numeric id, name) of the file's user and group.
+    `owners` are (uid, user name) and (gid, group name).
     """
     if stat.S_IMODE(mode) > MODE_MAX:
         return "the setuid, setgid and sticky bits are not supported"
@@ -306,7 +306,7 @@ def _names_of(inode: int, found: dict[int, tuple[int, str]], path: Path) -> tupl
 
 
 def _map_pmxcfs_path(names: tuple[str, ...]) -> tuple[tuple[str, ...], bool]:
-    """Map a pmxcfs path to its path in the shared files, and return whether it is a secret."""
+    """Return (path in totemd's file system, whether the file is secret) for a path in Proxmox's pmxcfs."""
     if names[0] == "priv":
         return (PRIVATE, *names[1:]), True
     if names[0] == "nodes" and names[2:3] == ("priv",):

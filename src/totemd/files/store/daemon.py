@@ -56,8 +56,7 @@ class GroupMessage:
 
 @record
 class Countdowns:
-    """A message of the process group `totemd.locks`, in which another node shares the remaining lease times of
-    locks."""
+    """Another node's report of the time left until each lock expires, received in the cpg group `totemd.locks`."""
 
     data: bytes
 
@@ -80,10 +79,9 @@ _DAEMON: Final = ServerInfo(
 
 
 class Daemon:
-    """A connection to the local totemd daemon, at `path` or the default socket. Use it with `async with`.
+    """The connection from totemd-files to the local totemd, at `path` or the default socket. Use it with `async with`.
 
-    The callback `hear` receives each event from the daemon. The callback `room` is called when a full socket becomes
-    writable again.
+    `hear` is called with each event. `room` is called when a full socket has room for more data.
     """
 
     def __init__(
@@ -142,7 +140,7 @@ class Daemon:
 
     @property
     def confirms_presence(self) -> bool:
-        """Whether the daemon can monitor this process with a watchdog, which older daemons cannot."""
+        """Whether totemd has the "presence" feature, a watchdog for totemd-files. Older releases lack it."""
         # Renewing locks locally is safe only with the watchdog. Without it, every renewal goes through the other nodes.
         return "presence" in self.welcome.features
 
@@ -172,9 +170,10 @@ class Daemon:
     # Requests
 
     async def ask(self, request: Request[T], heed: Callable[[T], object] | None = None) -> T:
-        """Send a request to the daemon and return the result, retrying while the daemon is busy.
+        """Send a request and return its result, retrying while the daemon is busy.
 
-        If given, the callback `heed` is called with the result before any later event from the daemon is dispatched.
+        Events that follow the reply may be handled before this method returns. To see the result ahead of them, pass
+        the callback `heed`.
         """
         while True:
             ready = self._ready
@@ -213,10 +212,10 @@ class Daemon:
     # Sending
 
     def post(self, data: bytes, only: int = 0, *, more: bool = False) -> bool:
-        """Multicast `data` to the file replicas' process group. Return False if the daemon's socket is full or closed.
+        """Multicast `data` to the cpg group of the file replicas. Return False if the socket is full or closed.
 
-        If `only` is a node id, send an unreliable, unordered unicast to that node instead. If `more` is true, another
-        message follows immediately, and both may be written together.
+        A nonzero `only` sends to just that node, unreliably and unordered, if the daemon supports that. Set `more` if
+        another message follows at once, so that both can be written in one system call.
         """
         if self._unsent or self.failure is not None:
             return False
@@ -233,7 +232,10 @@ class Daemon:
         return True
 
     def share(self, data: bytes) -> None:
-        """Multicast the remaining lease times of locks to the other nodes. Drop the message if the socket is full."""
+        """Multicast `data`, a report of the time left until each lock expires.
+
+        Nothing is sent if the socket is full or closed, or if `confirms_presence` is false.
+        """
         if self.confirms_presence and not self._unsent and self.failure is None:
             request = requests.cpg_post(LOCKS, data, safe=False)
             self._send(encode_frame({"id": POST, "do": request.do, "with": request.arguments}))
@@ -319,9 +321,9 @@ class Daemon:
 
 
 def _request_prefix(only: int = 0) -> bytes:
-    """Encode the fixed header that precedes the payload in a request to the daemon to send a group message.
+    """Encode a request to send a cpg message, up to the point where the payload follows.
 
-    `only` is the destination node id of a unicast, or 0 for a multicast.
+    `only` is the id of the single node to send to, or 0 for a multicast.
     """
     request = requests.cpg_whisper(FILES, b"", only) if only else requests.cpg_post(FILES, b"", safe=False)
     arguments = {name: value for name, value in request.arguments.items() if name != "data"}

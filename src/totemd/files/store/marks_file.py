@@ -1,7 +1,7 @@
-"""Saves the newest version that each replica is known to have had on disk (its high-water mark), to detect rollbacks.
+"""Keeps the replicas' high-water marks across restarts, in a small file beside the database.
 
-The marks are kept in a small file beside the database. If the file is lost, outdated or corrupt, the only effect is
-that a rolled-back disk may go unnoticed.
+A mark is the highest file system version that a replica is known to have saved. It reveals a disk that was later rolled
+back. If the file is lost, outdated or corrupt, the only effect is that such a rollback may go unnoticed.
 """
 
 from collections.abc import Callable
@@ -26,9 +26,9 @@ def _with_checksum(body: bytes) -> bytes:
 
 
 class MarksFile:
-    """The file that records the newest version each replica is known to have had on disk, to detect lost writes.
+    """A file that records how far each replica has saved the file system, so that lost writes can be detected.
 
-    It consists of (replica id, version) pairs followed by a CRC-32.
+    It holds (replica id, file system version) pairs, followed by a CRC-32.
     """
 
     def __init__(self, database: Path) -> None:
@@ -41,7 +41,7 @@ class MarksFile:
                 self.saved = tuple(_MARK.iter_unpack(body))
 
     def save(self, marks: MarkItems) -> None:
-        """Save the newest known on-disk version of each replica, unless the file already has these values.
+        """Write the (replica id, file system version) pairs in `marks` to the file, if they have changed.
 
         A write error is ignored, and the next call tries again.
         """
@@ -55,10 +55,7 @@ class MarksFile:
             self.saved = marks
 
     async def keep_saved(self, current: Callable[[], MarkItems]) -> None:
-        """Save the newest known on-disk version of each replica periodically, and once more when cancelled.
-
-        The callback `current` returns the (replica id, version) pairs to save.
-        """
+        """Write the result of `current()` to the file periodically, and once more when this task is cancelled."""
         try:
             while True:
                 await trio.sleep(SAVE_EVERY_S)

@@ -1,7 +1,7 @@
-"""The interfaces that request handlers need from the node and the daemon, and the peer's credentials.
+"""The interfaces ("ports") through which client request handlers use the rest of the daemon, and client credentials.
 
-The node implements `NodePort`; sessions call it synchronously while the node handles their input. Everything it returns
-is plain data (dict, list, str, int, float, bool, bytes, None) in the formats of protocol/, chapter "Native socket".
+Handlers call `NodePort` synchronously, while the node is processing the request. It returns only plain data (dict,
+list, str, int, float, bool, bytes, None) in the formats of protocol/, chapter "Native socket".
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -61,7 +61,7 @@ class SharedBuffers(Protocol):
 
 
 class PresencePort(Protocol):
-    """The interface through which the daemon monitors the liveness of totemd-files, the server of the shared files."""
+    """The interface to the daemon's watchdog for totemd-files, the process that serves the replicated file system."""
 
     # totemd-files reports that it is alive, and checks that a majority of the nodes still counts it as a member.
     # Implemented in `node.presence`.
@@ -112,7 +112,7 @@ class NodePort(Protocol):
         """Return the node's statistics as a list of metrics, each with its description."""
 
     def flight_record(self) -> Sequence[Mapping[str, object]]:
-        """Return the node's recent record of token activity, one entry per second."""
+        """Return this node's flight recorder data: a summary of Totem token activity for each recent second."""
 
     def current_membership(self) -> RingMembership | None:
         """Return the ring's latest regular (not transitional) membership, or None if no ring has formed yet."""
@@ -149,10 +149,14 @@ class ClusterPort(Protocol):
         """
 
     def remove(self, node: str, force: bool, who: str, done: Done) -> None:
-        """Remove another node from the cluster. Reply: {nodeid, name, version}."""
+        """Remove another node from the nodelist. The reply has its `nodeid` and `name`, and the configuration
+        `version`.
+        """
 
     def leave(self, who: str, done: Done) -> None:
-        """Remove this node from the cluster and stop it. Reply: {nodeid, name, version}."""
+        """Remove this node from the nodelist, and stop its daemon. The reply has the same fields as that of
+        `remove`.
+        """
 
     def add_link(self, addresses: Mapping[str, str], force: bool, who: str, done: Done) -> None:
         """Add a link to all nodes. `addresses` maps each node's name or id to its address on the new link.
@@ -189,8 +193,9 @@ class ConfigurationPort(Protocol):
         text was derived from."""
 
     def roll_back(self, version: int | None, who: str, done: Done) -> None:
-        """Restore an earlier `version` of the cluster's configuration (default: the previous one) by proposing it as
-        a new version.
+        """Restore an earlier `version` of corosync.conf, by proposing its text as a new change.
+
+        None selects the version before the active one.
         """
 
     def rotate_key(self, who: str, done: Done) -> None:

@@ -20,7 +20,7 @@ class Outcome:
 
     accepted: bool
     version: int = 0
-    """The committed version, if the change was accepted."""
+    """The version number of the new cluster configuration, if the change was accepted."""
     reasons: Mapping[NodeId, str] = field(default_factory=dict)
     why: str = ""
     undecided: bool = False
@@ -42,9 +42,9 @@ class Environment(Protocol):
     service before it returns."""
 
     def check(self, ident: bytes, text: str) -> None:
-        """Start parsing `text` as this node's corosync.conf, asynchronously.
+        """Start checking in the background whether `text` is a valid corosync.conf for this node.
 
-        The node reports the result by calling `configuration_checked` with the request id `ident`.
+        The node passes the result, with `ident`, to the service's `configuration_checked` method.
         """
 
     def store(self, name: str, data: bytes, ident: bytes) -> None:
@@ -54,13 +54,13 @@ class Environment(Protocol):
         """
 
     def write(self, text: str, key_ring: bytes | None) -> None:
-        """Write `text` to corosync.conf, and the cluster keys in `key_ring`, if given, to the key file."""
+        """Write `text` to corosync.conf. If the encryption keys `key_ring` are given, write them to the key file."""
 
     def objections(self, configuration: Configuration) -> tuple[str, ...]:
-        """Return the reasons why a running node could not switch to this configuration."""
+        """Return the reasons, if any, why the settings in `configuration` cannot be applied to a running daemon."""
 
     def activate(self, configuration: Configuration) -> str | None:
-        """Apply `configuration` to the running daemon. Return None on success, or the reason why it needs a restart."""
+        """Apply `configuration` to the running daemon and return None. If that takes a daemon restart, return why."""
 
     def configuration(self) -> Configuration:
         """Return the active configuration."""
@@ -75,26 +75,29 @@ class Environment(Protocol):
         """Return whether this node's partition has quorum."""
 
     def obstacle(self) -> str:
-        """Return why this partition must not commit configuration changes now, or "" if it may.
+        """Return why this partition must not change corosync.conf now, or "" if it may.
 
-        Committing requires quorum without counting the votes of a quorum device.
+        The nodes' own votes must make a quorum. Those of a quorum device do not count.
         """
 
     def unix_time(self) -> int:
         """Return the wall-clock time in seconds, for display only."""
 
     def open_box(self, change: Change) -> bytes | None:
-        """Decrypt the new cluster keys that a configuration change carries for this node.
+        """Return the new encryption keys that `change` carries, or None if it carries none.
 
-        Return None if it carries none. Raise BadPacket if decryption fails.
+        They travel in a "box" that is encrypted for this node. Raise BadPacket if it cannot be decrypted.
         """
 
     def has_keys(self, key_ring: bytes) -> bool:
-        """Return True if this node already encrypts with the active key of `key_ring`, or if encryption is off."""
+        """Return whether `switch_keys(key_ring)` is unnecessary: its key is already in use, or encryption is off."""
 
     def accept_keys(self, key_ring: bytes) -> None:
-        """Accept packets encrypted with the new key in `key_ring`, in addition to those encrypted with the current
-        keys."""
+        """Prepare for a key rotation: also accept packets that are encrypted with the new key in the key set
+        `key_ring`.
+        """
 
     def switch_keys(self, key_ring: bytes) -> None:
-        """Start encrypting with the new cluster key in `key_ring`. Packets under old keys stay valid for a while."""
+        """Start sending with the new encryption key in the key set `key_ring`. Old keys are still accepted for a
+        while.
+        """

@@ -19,11 +19,11 @@ CLIENT_DISCONNECTED: Final = "the requesting client has disconnected"
 
 @dataclass(slots=True, eq=False)
 class Proposal:
-    """A configuration change that a local client has requested and that is not decided yet.
+    """A change to corosync.conf that a local client has requested, and that the cluster has yet to accept or reject.
 
-    - `on_its_way`: multicast, but not delivered yet.
-    - `uncertain`: some node may have stored the change, so it can no longer be modified.
-    - `elsewhere`: a node outside this ring may have stored it.
+    - `on_its_way`: it has been multicast, but not delivered yet.
+    - `uncertain`: some node may have saved it, so this node can no longer alter or simply discard it.
+    - `elsewhere`: the ring has changed since, so that node may be outside the current ring.
     """
 
     change: Change
@@ -61,9 +61,9 @@ class Proposals:
             self._queue.append(Proposal(change, done, now + WAIT_S))
 
     def drop(self, ident: bytes) -> None:
-        """Cancel the configuration change with the id `ident`, because the requesting client has disconnected.
+        """Cancel the change with the id `ident`, because the client that requested it has disconnected.
 
-        An unsent change is removed from the queue at once; one that was already multicast is marked for rejection.
+        If it has not been multicast, remove it from the queue. Otherwise mark it, so that this node votes against it.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == ident:
@@ -72,7 +72,7 @@ class Proposals:
                     self.finish(proposal, Outcome(False, why=CLIENT_DISCONNECTED))
 
     def ring_changed(self) -> None:
-        """Mark the outcome of all configuration changes in flight as unknown, because the membership has changed."""
+        """Handle a new ring: note that changes multicast earlier may have been saved by nodes that have now left."""
         # The new ring recovers such a change only if some node has stored it.
         for proposal in self._queue:
             proposal.uncertain |= proposal.on_its_way
@@ -85,10 +85,10 @@ class Proposals:
         proposal.done(outcome)
 
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
-        """Tell the local client that requested a configuration change whether the cluster accepted it.
+        """Report the cluster's decision on `change` to the local client that requested it, if any.
 
-        Set `forgettable` if the change was rejected but too few nodes could write the rejection to disk. Set
-        `remembered` if a member may still have the change on disk. With both, the outcome is reported as unknown.
+        `forgettable` means that the change was rejected, but too few nodes saved that decision for it to be final.
+        `remembered` means that a ring member may still have the change itself on disk.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:

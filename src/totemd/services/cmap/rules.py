@@ -78,7 +78,7 @@ def is_administrative(key: str) -> bool:
 
 
 def decides_quorum(key: str) -> bool:
-    """Return whether `key` is a votequorum setting in the cmap that a client could write to make this node quorate."""
+    """Return whether a client could make this node quorate by writing the cmap key `key`."""
     return key in _VOTING_KEYS
 
 
@@ -125,7 +125,10 @@ def check_prefix(prefix: str) -> None:
 
 
 def checked(entry: CmapEntry) -> CmapEntry:
-    """Return the entry with its value normalized. Raise INVALID_PARAM if the value does not fit the type."""
+    """Validate a cmap entry, and return it in the form in which it is stored.
+
+    Raise ServiceError (INVALID_PARAM) if its value does not fit its declared type.
+    """
     value = entry.value
     if entry.type in _INTEGER_BITS:
         low, high = _range(entry.type)
@@ -184,7 +187,9 @@ def adjusted(entry: CmapEntry, step: int) -> CmapEntry:
 
 
 def entry_of(value: CmapValue) -> CmapEntry:
-    """Return an entry with an inferred type. Integers get the first of U32, I32, U64 and I64 that fits."""
+    """Wrap a Python value in a cmap entry of a matching type. For an integer, try U32, I32, U64 and I64 in that
+    order.
+    """
     if type(value) is int:
         for kind in (CmapType.U32, CmapType.I32, CmapType.U64, CmapType.I64):
             low, high = _range(kind)

@@ -29,7 +29,7 @@ class McastHead:
         self.encoded = b""
         """The cached encoding of this cpg message header for libcpg clients."""
         self.mapped = b""
-        """This cpg message header as encoded for clients that use totemd's own protocol instead of libcpg (cached)."""
+        """The cached encoding of this header for clients of totemd's native socket. `encoded` is the one for libcpg."""
 
 
 class McastHeads:
@@ -81,8 +81,10 @@ class CpgRun:
     __slots__ = ("_data", "bodies", "encoded", "heads", "nodeid")
 
     def __init__(self, nodeid: NodeId, heads: list[McastHead], bodies: list[bytes]) -> None:
-        """Create a batch of at least one message from node `nodeid`. `bodies` are whole cpg messages, and `heads` their
-        decoded headers."""
+        """Create a non-empty batch of messages from node `nodeid`.
+
+        `bodies` are the raw cpg messages, headers included. `heads[i]` is the decoded header of `bodies[i]`.
+        """
         self.nodeid = nodeid
         self.heads = heads
         self.bodies = bodies
@@ -106,7 +108,7 @@ class CpgRun:
 
 # A listener without this method gets the messages one at a time.
 TakeRun: TypeAlias = Callable[[CpgRun], None]
-"""The type of a cpg listener's optional `push_run` method, which receives a batch of messages in one call.
+"""The type of `push_run`, an optional method with which a cpg listener takes a whole batch ("run") of messages.
 
 The method must not call back into the cpg service.
 """

@@ -95,7 +95,10 @@ def transitional_members(chronicle: IndexedHistory, limits: Limits) -> Iterator[
 
 
 def _origins(chronicle: IndexedHistory, ring: RingId) -> dict[NodeId, RingId | None]:
-    """Return the previous ring of each node that has installed `ring`, as far as it was recorded."""
+    """Map each node that installed `ring` to the ring that it came from, or to None if it had just started.
+
+    A node is omitted if the recorded events do not tell.
+    """
     result: dict[NodeId, RingId | None] = {}
     for span in chronicle.by_ring.get(ring, ()):
         if span.seen_to_form:
@@ -125,7 +128,7 @@ def ring_ids_grow(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def one_membership(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a ring id stands for one set of members and one incarnation of each node."""
+    """Check that all nodes agree on each ring's members, and that no node reuses a ring id after a restart."""
     for ring, spans in chronicle.by_ring.items():
         first = spans[0].configured
         assert first is not None

@@ -12,10 +12,12 @@ from totemd.wire.packets import FEATURE_DIRECT_TOKEN
 
 
 def install_ring(core: Core) -> None:
-    """End recovery and install the new ring.
+    """End RECOVERY and install the new ring, delivering the following in order.
 
-    Deliver, in order: the old ring's messages, the transitional membership, the old messages that can only be
-    guaranteed within the transitional membership, and the regular membership.
+    1. The old ring's messages that can still be delivered in the old configuration.
+    2. The transitional configuration.
+    3. The old ring's messages whose guarantees hold only among the transitional members.
+    4. The new regular configuration.
     """
     membership = core.membership
     membership.consensus = set()

@@ -1,7 +1,7 @@
 """The last will: a leave message that a helper process sends if the daemon crashes (protocol/, chapter "Membership").
 
-The daemon prepares it in advance and keeps its ring number current, because peers that are forming a ring ignore
-messages with older numbers.
+The daemon encodes the message in advance, and again when the ring sequence number changes. Nodes that are forming a
+ring would ignore a message with an outdated number.
 """
 
 from typing import Final
@@ -48,7 +48,7 @@ def _will(core: Core) -> LastWill:
 
 
 def counts(core: Core, will: Join) -> bool:
-    """Return whether `will`, a leave message sent on behalf of a crashed daemon, is new and names a known node."""
+    """Return whether to act on `will`, a leave message sent on behalf of a crashed daemon. If so, record it as seen."""
     # Reject duplicates and wills of unknown nodes. Also reject a will if its node has since used a higher ring number,
     # so that a delayed will cannot evict a restarted node.
     membership = core.membership
