@@ -101,7 +101,7 @@ class Files(Closing):
         return self._connection is not None and self._connection.has_ended()
 
     def call(self, request: Request[T], *, timeout_s: float | None = None) -> T:
-        """Send a request from `totemd.client.files` and return its reply."""
+        """Send `request` and return the reply. Build requests with the functions in `totemd.client.files`."""
         connection = self._connected()
         try:
             return connection.call(
@@ -142,9 +142,9 @@ class Files(Closing):
         return run_plan(_plans.entries(path, whole=whole), self.call)
 
     def copy(self) -> Iterator[FileEntry]:
-        """Yield a consistent snapshot of all shared files (with content), directories and links. Requires root.
+        """Yield a consistent copy of the whole replicated file system, including file contents. Requires root.
 
-        Each directory comes before the entries in it.
+        Directories and symbolic links are included. Each directory comes before its entries.
         """
         found: dict[int, tuple[FileEntry, int]] = {}
         more = True
@@ -221,9 +221,9 @@ class Watch(Closing):
 
     def __init__(self, connect: Open, path: str, since: int | None) -> None:
         self.version = since
-        """The version of the shared files up to which this watch has returned changes.
+        """How far this watch has read, as a value of the file system's change counter.
 
-        To continue from this point later, pass the version as `since` to `Files.watch`.
+        To resume from here later, pass it as `since` to `Files.watch`.
         """
         self._connect = connect
         self._path = path
@@ -280,7 +280,7 @@ class Lock:
 
     @property
     def lease(self) -> Lease:
-        """The lock's lease, which holds the fencing token and the expiry time."""
+        """The record of this client's hold on the lock: its fencing token, and when it expires unless renewed."""
         assert self._lease is not None, "the lock is held only inside its `with` block"
         return self._lease
 

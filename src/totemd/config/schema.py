@@ -47,13 +47,11 @@ class Directive:
     choices: tuple[str, ...] = ()
     """The values allowed for a string directive, or () if any text is allowed."""
     otherwise: str = ""
-    """The fallback that replaces an unrecognized value of this directive, as in corosync. If empty, an unrecognized
-    value is an error.
-    """
+    """The value to use when the configured one is not in `choices`, as corosync does. If empty, that is an error."""
     transports: tuple[str, ...] = ("udp", "udpu", "knet")
     status: Status = Status.OBEYED
     harmless: tuple[str, ...] = ()
-    """For an unsupported directive, the values that are accepted silently because they match what totemd does
+    """The values that need no warning although totemd does not support this directive. They match what it does
     anyway.
     """
     note: str = ""
@@ -84,9 +82,7 @@ _COMMON_MISTAKES = {
     },
     "totem": dict.fromkeys(("authkey", "auth_key", "authfile", "authkeyfile", "keypath", "key_path"), "keyfile"),
 }
-"""Maps commonly mistaken key names to the right ones ("ip" to "ring0_addr"), by section, for hints that fuzzy
-matching would miss.
-"""
+"""Wrong key names and their corrections, by section, such as "ip" for "ring0_addr". Fuzzy matching misses these."""
 
 # If a user followed a hint from a misspelled keyfile to totem.key, the file's path would become the cluster's secret.
 _NEVER_SUGGESTED = ("key",)

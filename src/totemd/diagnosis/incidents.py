@@ -22,7 +22,10 @@ def transient_incidents(events: Sequence[HistoryEvent], now: float) -> tuple[Exp
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ...]:
-    """Report recent failed writes to the replicated file system, whose data was saved to a local file instead."""
+    """Return an incident for each node that recently rescued a failed write.
+
+    To rescue a write is to save its data to a local file, because the replicated file system did not accept it.
+    """
     # Only each node's latest failure is reported, and only if the other nodes learned of it within the last ten
     # minutes.
     latest = {event.node: event for event in events if event.kind == "file_rescued"}
@@ -35,7 +38,7 @@ def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ..
 
 
 def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
-    """Return the earliest time at which a history event recorded by one node could have reached the other nodes."""
+    """Estimate when the rest of the cluster learned of `event` from the node that recorded it."""
     # Normally this is the event's own time. If the recording node was cut off, it is the time at which that node
     # rejoined.
     for change in events:
@@ -65,6 +68,6 @@ def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanatio
 
 
 def _left_cleanly(back: Explanation) -> bool:
-    """Return whether the node described by `back` had left the ring by a clean shutdown, rather than by failing."""
+    """Return whether a node's absence began with a clean shutdown. `back` is the report that the node has rejoined."""
     ways = [event.details.get("left") for event in back.evidence if event.kind == "membership"]
     return any(isinstance(left, dict) and back.nodes[0] in left.get("left", ()) for left in ways)

@@ -51,7 +51,7 @@ HELD_BYTES_MAX: Final = SEND_QUEUE_BYTES // 2
 
 # Sent before that message is resent from its start. It contains only an empty message to a group that nobody uses.
 _RESTART: Final = encode_group_packet(0, 0, [group_header(b"void")])
-"""The packet that tells receivers to discard their partly received message from this node."""
+"""The packet that aborts a fragmented message: receivers discard the fragments that they have from this node."""
 
 _SPARE_PACKETS: Final = 2
 _FLOW_CONTROL_OVERHEAD: Final = 24
@@ -277,9 +277,10 @@ class Groups:
         return available >= size // self._per_packet + 1
 
     def _may_send(self) -> bool:
-        """Return whether a new message can be sent without overtaking those postponed during service synchronization.
+        """Return False if a new message would overtake older ones that were postponed until after service
+        synchronization.
 
-        During synchronization, the result is always True. Afterwards, this first tries to send the postponed messages.
+        Try to send the postponed messages first. While synchronization is still running, just return True.
         """
         if self._held and self._synchronized:
             self._release()

@@ -9,7 +9,7 @@ SUITES: Final[dict[str, int]] = {"aes128": 16, "aes192": 24, "aes256": 32, "chac
 """Session key size in bytes, by cipher name in corosync.conf. AES uses GCM; chacha20 is ChaCha20-Poly1305."""
 
 TO_ALL: Final[NodeId] = 0
-"""The placeholder that key derivation uses as the receiver's node id when a datagram is addressed to all nodes."""
+"""The receiver id that stands for "all nodes" when an encryption key is derived."""
 
 
 class Aead(Protocol):
@@ -40,9 +40,10 @@ class Suite:
         self._extracted: dict[bytes, bytes] = {}
 
     def session(self, key: Key, nodeid: NodeId, session: bytes, receiver: NodeId = TO_ALL) -> Aead:
-        """Derive from cluster key `key` the cipher for datagrams that node `nodeid` sends to `receiver`.
+        """Return the cipher for datagrams from node `nodeid` to node `receiver`.
 
-        `session` is the random id of the sending daemon's run.
+        Its key is derived from the shared cluster key `key` and from `session`, a random id that the sender picks anew
+        at every start.
         """
         extracted = self._extracted.get(key.secret)
         if extracted is None:
@@ -52,6 +53,6 @@ class Suite:
         return aead
 
     def keep(self, keys: tuple[Key, ...]) -> None:
-        """Discard the cached secrets that were derived from any cluster key not in `keys`."""
+        """Prune the key derivation cache, keeping only the entries for the cluster keys in `keys`."""
         secrets = {key.secret for key in keys}
         self._extracted = {secret: made for secret, made in self._extracted.items() if secret in secrets}

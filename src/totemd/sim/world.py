@@ -56,7 +56,7 @@ LINGER_S: Final = 0.3
 
 # The rings are then watched for the same time again, to check that they no longer change.
 LINGER_APART_S: Final = 4.0
-"""Seconds that the simulator waits for membership to stop changing when the nodes have different nodelists."""
+"""Seconds that the membership gets to stabilize when some nodes must stay apart, as with mismatched nodelists."""
 
 HISTORY_S: Final = 10.0
 """The time that the nodes get at the end of a simulation to bring their logs of cluster events into agreement."""
@@ -64,11 +64,10 @@ HISTORY_S: Final = 10.0
 
 # This allows for two attempts to form a new ring.
 NOTICED_TOKENS: Final = 4.0
-"""The time that a ring gets to adapt to a cut link, in multiples of the token timeout."""
+"""How many token timeouts the membership may take to adapt after traffic between two nodes is blocked."""
 
 STOP_TOKENS: Final = 0.5
-"""The time, in token timeouts, within which the remaining nodes must form a ring without those that
-were told to stop."""
+"""After some nodes shut down cleanly, the others must form a new ring within this many token timeouts."""
 
 
 class World(Cluster):
@@ -79,8 +78,7 @@ class World(Cluster):
         self.settled_s: float | None = None
         """How long after the end of all faults the cluster was in one ring and idle; None if that never happened."""
         self.instability: str | None = None
-        """A description of the nodes' states if the cluster recovered from the faults but did not stay stable;
-        otherwise None."""
+        """What went wrong, if the cluster recovered from all faults and then became unsettled again. Otherwise None."""
         self.peaks: dict[str, int] = {}
         self._random = Random(f"{schedule.seed} farewells").random
         for action in schedule.actions:
@@ -125,8 +123,9 @@ class World(Cluster):
                     self._stop_together(stop, settle_s)
 
     def _check_rings_stable(self) -> None:
-        """Check that new rings stop forming after the last fault, even if a node is excluded or the nodelists
-        differ.
+        """Run the simulation a little longer, and report a violation if the membership still keeps changing.
+
+        This holds even if the nodes cannot all form one ring, for example because their nodelists differ.
         """
         self.run_until(self.now + LINGER_APART_S)
         rings = {life.nodeid: (life.node.ring.ring, set(life.node.ring.members)) for life in self.living}
@@ -154,7 +153,10 @@ class World(Cluster):
             self.violated("same events", "HIS-4", text)
 
     def _histories(self) -> dict[NodeId, tuple[tuple[NodeId, int, bytes], ...]]:
-        """Return the cluster event logs stored on each running node, as (author's node id, last event number, log)."""
+        """Return each running node's copy of the cluster's event history, by node id.
+
+        A copy has one tuple for each node that recorded events: (its id, its last event number, its encoded log).
+        """
         found = {}
         for life in self.living:
             assert life.node.reporter is not None
@@ -254,7 +256,7 @@ class World(Cluster):
             self.lives[host.nodeid].dies_in = phase, int(float(effects))
 
     def _note_lasting_cuts(self, seconds: float) -> None:
-        """Tell the simulation's checkers which network links are cut now, and that they will stay cut for `seconds`."""
+        """Record for the checkers which pairs of nodes cannot communicate, and that this will last for `seconds`."""
         nodes = tuple(life.nodeid for life in self.living if not life.leaving)
         cuts = tuple(sorted(pair for pair in self.network.blocked if set(pair) <= set(nodes)))
         within_s = NOTICED_TOKENS * self.living[0].node.configuration.totem.token_timeout_s if nodes else 0.0
@@ -329,8 +331,9 @@ class World(Cluster):
         return self.steps <= STEPS_MAX
 
     def _check_bounds(self) -> None:
-        """Measure each daemon's queues and buffers, and record those that have doubled in size or exceed their
-        limit.
+        """Sample the sizes of each daemon's queues and buffers, to detect unbounded growth.
+
+        Record a size if it exceeds its limit, or is at least twice the size last recorded for that kind of buffer.
         """
         for life in self.lives.values():
             if not life.alive:

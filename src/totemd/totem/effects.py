@@ -29,10 +29,10 @@ class Unicast:
 class PersistRingSeq:
     """A request to write ring sequence number `seq` to disk.
 
-    Later IO requests must wait for the write, unless `ahead` is set.
+    Later IO requests must wait for the write, unless `ahead` marks it as made in advance of need.
 
-    The `emit` callback may defer the write by returning True. In that case, call `Ring.effects_performed` after
-    performing the write and the requests queued behind it.
+    To write asynchronously, return True from `emit`, the callback that receives this request. Then call
+    `Ring.effects_performed` once the write and the requests queued behind it are done.
     """
 
     seq: int
@@ -41,9 +41,9 @@ class PersistRingSeq:
 
 @record
 class LastWill:
-    """A request to set the crash notice: the packet that a helper process sends to all nodes if this daemon dies.
+    """A request to set this daemon's last will: a packet that a helper process sends to all nodes if the daemon dies.
 
-    It replaces the previous notice. Empty `data` means send nothing. `repeat` allows sending it more than once.
+    `data` replaces any packet set earlier. If it is empty, nothing is sent. `repeat` allows sending it more than once.
     """
 
     data: bytes
@@ -52,10 +52,10 @@ class LastWill:
 
 @record
 class ProbeHosts:
-    """A request to probe the hosts of these nodes by ICMP, independently of their daemons.
+    """A request to ping `nodes` by ICMP, which tells a dead host from an unresponsive daemon.
 
-    Replies are reported to `Ring.machine_answered`. If `data` holds a packet, also send it to the ring's UDP port, to
-    learn whether a daemon is listening there.
+    Report replies to `Ring.machine_answered`. If `data` is not empty, also send it to each node's Totem UDP port, to
+    learn whether a daemon is listening.
     """
 
     nodes: tuple[NodeId, ...]

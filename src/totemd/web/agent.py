@@ -1,8 +1,8 @@
-"""Execution of the actions chosen in the web UI, by `totemctl web login --act` (the agent).
+"""The agent, a process that runs totemctl commands on behalf of the web UI.
 
-The web server is read-only. It forwards each action to the agent, which keeps running until its user stops it. The
-agent runs only commands on the web UI's allowlist, with the privileges of the user who started it. The daemon checks
-those privileges as usual.
+The web server itself is read-only. To enable actions, a user starts the agent with `totemctl web login --act` and
+leaves it running. The server forwards each action to it. The agent runs only allowlisted commands, with that user's
+privileges, which the daemon checks as usual.
 """
 
 import json
@@ -28,7 +28,7 @@ COMMAND_S: Final = 90.0
 
 # That process never replies while it is suspended with Ctrl-Z.
 ANSWER_S: Final = COMMAND_S + 10.0
-"""How long the web server waits for `totemctl web login --act` to report a command's result."""
+"""Seconds that the web server waits for a result from the process that runs the web UI's commands."""
 
 
 class Lines:
@@ -50,7 +50,7 @@ class Lines:
 
 
 class Agent:
-    """The web server's connection to a running `totemctl web login --act`."""
+    """The web server's connection to the agent: the `totemctl web login --act` process that runs commands for it."""
 
     def __init__(self, stream: trio.SocketStream, lines: Lines) -> None:
         self._stream = stream
@@ -61,7 +61,7 @@ class Agent:
         self.is_there = True
 
     async def serve(self) -> None:
-        """Receive command results from the connected `totemctl web login --act` process until it disconnects."""
+        """Read command results from the agent process until it disconnects."""
         try:
             while line := await self._lines.take():
                 await self._send_answer.send(line)
@@ -70,10 +70,7 @@ class Agent:
             self._send_answer.close()
 
     async def run(self, command: str, nodeid: object) -> str:
-        """Have the connected `totemctl web login --act` process run a command, and return the command's output.
-
-        Raise ConnectionLost if no valid reply arrives.
-        """
+        """Send a command to the agent process and return its output. Raise ConnectionLost if no valid reply arrives."""
         async with self._lock:
             self._number += 1
             request = {"number": self._number, "command": command, "nodeid": nodeid}

@@ -82,25 +82,30 @@ FEATURE_NODELIST: Final = 2
 """Feature bit that marks a join or merge detect packet as having the sender's nodelist appended."""
 # The data precedes any appended nodelist. The decoder clears this bit, so decoded packets do not show it.
 FEATURE_HEARING: Final = 4
-"""Feature bit that marks a join or merge detect packet as carrying data on which nodes can reach each other."""
+"""Feature bit: this join or merge detect packet also reports which nodes hear (receive packets from) which."""
 FEATURE_LAST_WILL: Final = 8
 """Feature bit in a leave message: the daemon has crashed, and a helper process sent the message on its behalf."""
 FEATURE_HISTORY: Final = 16
 """Feature bit: the sender takes part in replicating the log of cluster events."""
 FEATURE_BEATS: Final = 32
-"""Feature bit: the sender understands totemd's periodic link statistics packets and unordered unicast messages."""
+"""Feature bit: the sender understands `Beat` packets (keepalives with loss statistics) and `UnorderedUnicast`
+packets.
+"""
 FEATURE_AT_ONCE: Final = 64
 """Feature bit: after a membership change, the sender can synchronize all services together instead of one after
 another."""
 FEATURE_GAPS: Final = 128
-"""Feature bit: the sender answers retransmit requests that are sent to it by unicast, rather than in the token."""
+"""Feature bit: the sender accepts `Gap` packets, which request retransmissions without waiting for the token."""
 
 # Header byte 4 of a join, which corosync and older versions leave 0 and ignore.
 JOIN_LEASE: Final = 1
-"""Join flag: the sender runs totemd's failure detector and uses quorum leases."""
+"""Join flag: the sender runs totemd's failure detector. Its quorum vote is a lease, which expires unless renewed."""
 # The wait ends when the quorum lease that the sender granted to that node expires.
 JOIN_WAITS: Final = 2
-"""Join flag: do not form the new ring yet, because a departed node may still count the sender's vote for quorum."""
+"""Join flag: the sender asks to delay the new ring, so that its vote does not count in two partitions at once.
+
+A node that has dropped out may go on counting that vote for a limited time (a quorum lease).
+"""
 JOIN_UNILATERAL: Final = 4
 """Join flag: the sender has declared nodes failed on its own, without confirmation from a majority of nodes."""
 JOIN_QUORATE: Final = 8
@@ -109,13 +114,17 @@ JOIN_FRESH: Final = 16
 JOIN_FLAGS: Final = 31
 
 LEASES_MAGIC: Final = b"tot;"
-"""The magic bytes that start the list of the members' failure timeouts, which totemd appends to a commit token."""
+"""The marker that starts totemd's extension of the commit token. Each member's failure timeout follows it."""
 LEASE_WITHHELD: Final = 1 << 31
-"""Commit token flag: this member's vote does not count yet, because a node outside the ring may still count it."""
+"""A flag in a member's entry in `CommitToken.leases`: do not count this member's quorum vote yet.
+
+A node in another partition may still be counting it.
+"""
 
 DIRECT_LAP: Final = 0x0D12EC70
-"""A magic value in the token's target_nodeid field, announcing that the token stops at the representative after this
-rotation.
+"""A magic value for the token's target_nodeid field, which announces the last rotation (lap) before a pause.
+
+The ring's representative then holds the token, and hands it directly to members that ask to send.
 """
 
 
@@ -171,7 +180,7 @@ class MergeDetect:
     nodelist: bytes = b""
     """The encoded nodelist that the sender advertises; empty if it is not included."""
     heard: bytes = b""
-    """The encoded list of nodes whose packets reach the sender of this merge detect; empty if it is not included."""
+    """The nodes from which the sender receives packets, in wire format. Empty if the packet omits them."""
 
 
 @record
@@ -199,7 +208,7 @@ class Join:
     """A table of which nodes can reach each other, which older totemd versions append to a join. It is ignored."""
     # The lists are then no longer the sender's own, so the join does not count for consensus.
     clipped: bool = False
-    """Whether the receiver has edited this join's node lists, to remove nodes that it does not allow in its ring."""
+    """Whether the local node removed disallowed nodes from `proc_list` or `failed_list` after receiving this join."""
     flags: int = 0
     """The bit mask of totemd's join flags (the JOIN_* constants); 0 if the sender announces no totemd extensions."""
 
@@ -240,15 +249,18 @@ class CommitToken:
     entries: tuple[CommitEntry, ...]
     # The top bit of an entry is the flag LEASE_WITHHELD.
     leases: tuple[int, ...] = ()
-    """Each member's failure timeout in ms; 0 until filled in. Empty if any member does not use quorum leases."""
+    """Each member's failure timeout in ms, or 0 until that member fills it in.
+
+    Empty unless all members use leases, that is, quorum votes that expire unless renewed.
+    """
 
 
 @record
 class TokenAsk:
-    """A request by node `asker` to borrow the token of an idle ring, so that it can send without waiting for a
-    rotation.
+    """A request to send the token straight to node `asker`, which has a message to multicast.
 
-    `token_seq` is that of the last token that `asker` saw. `hops` counts how often the request has been forwarded.
+    It is used on an idle ring, where the token has stopped rotating. `token_seq` comes from the last token that `asker`
+    saw. `hops` counts how often the request has been forwarded.
     """
 
     sender: NodeId
@@ -259,7 +271,7 @@ class TokenAsk:
 
 
 class Lap(IntEnum):
-    """How the token should rotate after a member that borrowed it gives it back: not at all, once, or continuously."""
+    """Whether a token that has stopped rotating should go around the ring again: no, for one lap, or continuously."""
 
     NONE = 0
     ONE = 1
@@ -270,11 +282,12 @@ class Lap(IntEnum):
 
 @record
 class TokenLoan:
-    """The packet that passes an idle ring's token directly to a member that wants to send, or back to the
-    representative.
+    """A packet that hands over the token out of ring order.
 
-    `base` is the sequence number up to which all members have every message. `age_us` is the time since the token last
-    rotated.
+    On an idle ring, the representative holds the token. This packet lends it to a member that wants to send, and also
+    returns it.
+
+    All members have every message up to sequence number `base`. `age_us` is the time since the token last rotated.
     """
 
     sender: NodeId
@@ -309,9 +322,7 @@ class Gap:
 
 @record
 class Alive:
-    """The heartbeat packet of older totemd versions. It is decoded so that it does not count as an error, and then
-    ignored.
-    """
+    """An obsolete heartbeat packet. It is decoded only so that older totemd nodes do not cause packet errors."""
 
     sender: NodeId
     ring: RingId
@@ -320,9 +331,10 @@ class Alive:
     asks: bool
     """Whether the sender of this heartbeat asks each receiver to answer with a heartbeat."""
     seen: tuple[tuple[int, int], ...]
-    """One pair for each member, in order of node id: milliseconds since any node heard from it, and its host's status.
+    """An (age, host status) pair for each member, in order of node id.
 
-    The time is 0xFFFF for a member that no node has heard since the token became overdue.
+    The age is the milliseconds since any node received a packet from that member. It is 0xFFFF if none has since the
+    token became overdue.
     """
 
 
@@ -331,19 +343,19 @@ NOT_HEARD: Final = 0xFFFF
 
 @record
 class Beat:
-    """A periodic keepalive packet, with statistics on how well its sender receives each other member's keepalives."""
+    """A periodic keepalive with which members measure latency and packet loss between each other."""
 
     sender: NodeId
     ring: RingId
     number: int
-    """The sequence number of this link statistics packet, counted per sender."""
+    """A counter that the sender increments for each `Beat`."""
     asked_again: int
     """The number of packets whose retransmission the sender has requested since it started."""
     heard: tuple[tuple[int, int, int], ...]
-    """The sender's reception statistics for each member, in order of node id; empty if they do not fit into the packet.
+    """What the sender has received from each member, in order of node id. Empty if it does not fit in the packet.
 
-    An entry holds the number of the last statistics packet received from that member, that packet's age in µs, and the
-    loss rate in units of 0.5 % (255 if unknown).
+    Each entry is (number of the last `Beat` received, its age in µs, loss rate). The loss rate is in units of 0.5 %, or
+    255 if unknown.
     """
 
 
@@ -441,7 +453,7 @@ def pack_plain_token(*fields: int) -> bytes:
 
 
 PLAIN_MCAST_HEAD: Final = bytes((0x70, 0xC0, VERSION, PacketType.MCAST, ORDINARY))
-"""The fixed first bytes of every multicast message, except those that encapsulate an old message during recovery."""
+"""The bytes with which an ordinary multicast packet starts. Messages encapsulated during recovery start differently."""
 
 _MCAST_FIELDS: Final = Struct("<5xI4xIIiIQ4xi")
 _MCAST_NUMBERS: Final = Struct("<Ii")
@@ -638,7 +650,7 @@ def _decode_ask(data: bytes) -> TokenAsk:
 
 
 def encode_token_ask(ask: TokenAsk) -> bytes:
-    """Encode a member's request to borrow the token of an idle ring in order to send."""
+    """Encode a member's request to be sent the token directly, out of ring order."""
     ring = ask.ring
     return _ASK.pack(
         MAGIC, VERSION, PacketType.TOKEN_ASK, 0, ask.sender, 0, ring.rep, ring.seq, ask.asker, ask.token_seq, ask.hops
@@ -679,7 +691,7 @@ def _decode_taken(data: bytes) -> TokenTaken:
 
 
 def encode_token_taken(taken: TokenTaken) -> bytes:
-    """Encode the acknowledgement that a directly passed token has arrived."""
+    """Encode the acknowledgement of a `TokenLoan`, the packet that hands over the token out of ring order."""
     ring = taken.ring
     return _TAKEN.pack(MAGIC, VERSION, PacketType.TOKEN_TAKEN, 0, taken.sender, 0, ring.rep, ring.seq, taken.token_seq)
 
@@ -738,7 +750,6 @@ def _decode_beat(data: bytes) -> Beat:
 
 
 def encode_beat(beat: Beat) -> bytes:
-    """Encode a `Beat`, the periodic packet with a node's link statistics."""
     ring = beat.ring
     head = _BEAT.pack(
         MAGIC, VERSION, PacketType.BEAT, 0, beat.sender, 0, ring.rep, ring.seq,
@@ -788,7 +799,7 @@ def _decode_probe(data: bytes) -> Probe:
 
 
 def encode_probe(probe: Probe) -> bytes:
-    """Encode a probe, the unicast packet with which the failure detector tests a path."""
+    """Encode a probe, a unicast packet that tests whether this node can reach another."""
     return _HEADER.pack(MAGIC, VERSION, PacketType.PROBE, 0, probe.sender, 0) + pack_probe(probe)
 
 

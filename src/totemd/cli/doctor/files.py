@@ -12,7 +12,7 @@ from totemd.diagnosis.doctor.report import Finding, advice, ok, problem, unknown
 from totemd.errors import printable
 
 FULL: Final = 0.8
-"""The fraction of the shared files' size or entry limit above which the doctor warns that they are nearly full."""
+"""Warn when the replicated file system has used more than this fraction of its limit on bytes or on entries."""
 
 
 def check_files() -> Iterator[Finding]:
@@ -33,7 +33,7 @@ def check_files() -> Iterator[Finding]:
 
 
 def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield findings about disk errors, writability, replicas and limits from the status that totemd-files reports."""
+    """Check the status reported by totemd-files. Yield findings on disk errors, writability, replicas and limits."""
     if status["disk_error"]:
         text = f"this node's disk cannot store changes; the other replicas continue: {printable(status['disk_error'])}"
         yield problem("files", text, "check for a full disk (df -h) or disk errors (dmesg)")

@@ -20,7 +20,7 @@ def _short_hash(text: str) -> str:
 
 
 def prefix_for(destinations: Iterable[str]) -> str:
-    """Return how the name of an upload's temporary directory begins: ".arriving-" and a hash of the target paths."""
+    """Return the name prefix for an upload's temporary directory: ".arriving-" plus a hash of `destinations`."""
     return PREFIX + _short_hash("\0".join(sorted(destinations)))
 
 

@@ -49,10 +49,10 @@ class PathAllowlist:
         self._state_dir: str | None = None
 
     def open(self, configuration: Configuration) -> None:
-        """Record at startup which paths the cluster's configuration may make this host write to.
+        """Initialize the allowlist from the configuration with which the daemon starts.
 
-        The current state directory becomes the only one allowed. On the node's first start, its configured log files
-        are allowed too.
+        Later changes to corosync.conf must keep the same state directory. If no allowlist has been saved yet, save one
+        that allows the log files configured now.
         """
         self._state_dir = configuration.system.state_dir
         if self._allowed is None:

@@ -15,10 +15,10 @@ STEPS_MAX: Final = FILES_STEPS_MAX
 OPERATION_BYTES_MAX: Final = 32 * 1024 * 1024
 
 GROUPS_MAX: Final = 1000
-"""Maximum number of Unix groups that a file change may list for the user who makes it."""
+"""Maximum number of Unix groups in the credentials that accompany a file change."""
 
 TEXT_MAX: Final = 4096
-"""Maximum number of characters in a path or a link target."""
+"""Maximum number of characters in a path or in the target of a symbolic link."""
 
 NAME_MAX: Final = 64
 """Maximum number of characters in a user or group name."""
@@ -78,9 +78,10 @@ class Withdraw:
 
 @record
 class Expire:
-    """The operation that takes a lock from its holder because the lease has run out.
+    """The operation that frees a lock that its holder failed to renew in time.
 
-    It has no effect if the lock has been renewed or has changed holders in the meantime.
+    `token` and `renewals` are the lock's fencing token and renewal count when it timed out. If either has changed
+    since, nothing happens.
     """
 
     name: str
@@ -90,9 +91,10 @@ class Expire:
 
 @record
 class AddReplica:
-    """The operation that adds a replica to the set that counts towards the write majority.
+    """The operation that starts counting a replica towards the majority that writes need. `copy` is the replica's id.
 
-    It is rejected if the set has changed since version `since`, so only one of two concurrent updates succeeds.
+    `since` is the file system version on which the request is based. The request is rejected if replicas were added or
+    removed after that, so only one of two concurrent requests succeeds.
     """
 
     copy: bytes
@@ -103,9 +105,10 @@ class AddReplica:
 
 @record
 class RemoveReplica:
-    """The operation that removes a replica from the set that counts towards the write majority.
+    """The operation that stops counting a replica towards the majority that writes need. `copy` is the replica's id.
 
-    It is rejected if the set has changed since version `since`, so only one of two concurrent updates succeeds.
+    `since` is the file system version on which the request is based. The request is rejected if replicas were added or
+    removed after that, so only one of two concurrent requests succeeds.
     """
 
     copy: bytes

@@ -50,7 +50,7 @@ class Snapshot:
 
     def __init__(self, budget: Budget, entry: Stat, data: bytes) -> None:
         self.entry = entry
-        """The metadata of the newest file version that is known to have this content."""
+        """The file's metadata. It may be replaced by newer metadata as long as the content is the same."""
         self._budget = budget
         self._users = 0
         self._is_counted = False
@@ -62,8 +62,7 @@ class Snapshot:
         self._mark: Fingerprint | None = None
 
     def retain(self) -> None:
-        """Add a reference to this file version. If its content does not fit the memory budget, keep only a digest of
-        it."""
+        """Increment the reference count. If the content does not fit in the memory limit, keep only its digest."""
         self._users += 1
         data = self.data
         if data is not None and not self._is_counted:

@@ -14,8 +14,7 @@ from totemd.record import record
 
 
 class Port(Protocol):
-    """The interface through which a service's request handler (`Front`) sends responses and events to one libqb
-    client."""
+    """One libqb client's connection as a service sees it: a means to send that client responses and events."""
 
     @property
     def credentials(self) -> Credentials:
@@ -36,7 +35,7 @@ class Port(Protocol):
 
 
 class Front(Protocol):
-    """The interface of the object that handles one libqb connection's requests to a service, such as cpg or cmap."""
+    """The front end of a service such as cpg or cmap. Each libqb connection has one, which handles its requests."""
 
     # If the service has events, this object receives them too, by implementing `services.base.Listener`.
 

@@ -35,7 +35,7 @@ _NUMBERS: Final[dict[str, tuple[CmapType, Read]]] = {
 }
 _NAME: Final = "procname"
 _FIELDS: Final = (*list(_NUMBERS)[:5], _NAME, *list(_NUMBERS)[5:])
-"""The names of the stats.ipcs keys that each connection has, in the order in which trackers are notified of them."""
+"""The stats.ipcs keys of one connection. Clients that track cmap changes are notified in this order."""
 
 
 @record

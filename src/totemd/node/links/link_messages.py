@@ -58,9 +58,9 @@ def link_map(number: int, address: str, link: "Link | None" = None, now: float =
 
 
 def down_warnings(me: NodeId, ways: "Iterable[Collection[Link]]") -> Iterator[RingWarning]:
-    """Yield warnings for links that are down although another link to the same peer is up.
+    """Yield warnings about lost redundancy: a link to a node is down, but another link still reaches that node.
 
-    `ways` holds the links, grouped by peer.
+    Each item of `ways` holds all links to one node.
     """
     # Failures with the same link number and reason share one warning, because one cable may cause them all.
     down: dict[tuple[int, str], list[Link]] = {}
