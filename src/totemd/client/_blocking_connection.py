@@ -78,17 +78,20 @@ class Subscription(Closing, Generic[E]):
         end: Request[None] | None = None,
         first: Callable[[object], Iterable[E]] | None = None,
     ) -> None:
-        """Create a subscription. The function `first` turns the reply to the subscribe request into initial events."""
+        """Create a subscription on the connection `client`.
+
+        `end` is the request that unsubscribes. `first` extracts the initial events from the reply to subscribing.
+        """
         self._client = client
         self._first = first
         self._end = end
         self._queue: deque[tuple[Any, int, int]] = deque()
         """The events that the application has not read yet, as (event, size in bytes, client-wide sequence number)."""
         self._refusal: Refused | None = None
-        """The error with which the daemon rejected renewing this subscription after a reconnect."""
+        """The daemon's error, if resubscribing after a reconnect failed. It is raised once the queue is empty."""
         self.id = 0
         self.begin: Request[Any] | None = None
-        """The request that started this subscription. Set by the connection."""
+        """The subscribe request; None until the connection has sent it."""
 
     def _queue_initial_events(self, value: object) -> None:
         for event in self._first(value) if self._first else ():
@@ -166,7 +169,7 @@ class BlockingConnection(Closing):
         self._refused: Refused | None = None
         """The daemon's error for a rejected fire-and-forget multicast, kept until it is raised to the application."""
         self._posted_on: ClientProtocol | None = None
-        """The connection on which multicasts were sent that the daemon has not confirmed yet, or None."""
+        """The connection that has carried unacknowledged fire-and-forget multicasts; None if there are none."""
         self._poll: select.epoll | None = None
         """An epoll object that watches the current socket, for callers that use `select`."""
         self._use(connection, protocol)
@@ -233,7 +236,7 @@ class BlockingConnection(Closing):
             raise self._failure
 
     def has_ended(self) -> bool:
-        """Return whether the peer has closed the connection or announced that it will. Does not block."""
+        """Return whether the server has closed the connection or has said that it is closing it. Does not block."""
         try:
             self._wait(lambda: False, 0, at_least_once=True)
         except TotemdClientError:

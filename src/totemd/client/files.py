@@ -49,9 +49,10 @@ VERIFY_S: Final = 300.0
 
 @record
 class FileEntry:
-    """A file, directory or symbolic link in the shared files; `kind` says which.
+    """A file, directory or symbolic link (see `kind`) in the replicated file system.
 
-    `version` is the version of the entry's last change. `data` is None if only the metadata was requested.
+    The file system numbers its changes; `version` is the number of the latest change to this entry. `data` is None if
+    only the metadata was requested.
     """
 
     path: str
@@ -133,11 +134,11 @@ class OldPart:
 
 @record
 class PastEntry:
-    """A record in the shared files' history: an earlier state of one file, directory or link.
+    """A file, directory or symbolic link as it was before some change.
 
-    `ident` is the file's permanent id, and `parent` is the id of its directory. `until_version` is the version at which
-    this state was replaced. If the file still has the same content today, `same_as` is the file's current version;
-    otherwise `same_as` is 0.
+    - `ident`, `parent`: its id and its directory's id, comparable to inode numbers.
+    - `until_version`: the file system's change counter when this state was replaced.
+    - `same_as`: the file's current `version` if its content is still the same; otherwise 0.
     """
 
     number: int
@@ -156,10 +157,14 @@ class PastEntry:
 
 @record
 class HistoryGap:
-    """A period that is missing from this node's history of changes to the shared files.
+    """A period for which this node has no record of how the files changed.
 
-    `version` is the files' version at the end of the period. `reason` is "away" (this replica missed the changes),
-    "unrecorded" (an older totemd was running), "pruned" (the records were deleted) or "clock" (the clock was set back).
+    `version` is the file system's change counter at the end of the period. `reason` is one of:
+
+    - "away": this node missed the changes.
+    - "unrecorded": it ran an older totemd release, which did not record them.
+    - "pruned": the records were deleted.
+    - "clock": the clock was set back.
     """
 
     reason: str
@@ -170,10 +175,10 @@ class HistoryGap:
 
 @record
 class HistoryPart:
-    """One page of the shared files' change history since a requested time.
+    """One page of the reply to `history`.
 
-    `after` is the cursor for fetching the next page, or 0 on the last page. The first page also has `version`: the last
-    known version of the shared files at the requested time.
+    Pass `after` to `history` to get the next page; it is 0 on the last page. On page one, `version` is the last known
+    value of the file system's change counter at the requested time.
     """
 
     entries: tuple[PastEntry, ...]
@@ -184,10 +189,12 @@ class HistoryPart:
 
 @record
 class ChangeState:
-    """The outcome of a write to the shared files, as looked up after the write timed out.
+    """What became of a write that timed out, as returned by `outcome`. `state` is one of:
 
-    `state` is "done", "refused" (`code` gives the reason), "not_done" (never applied) or "unknown" (still in progress,
-    or too old to look up).
+    - "done": it was applied.
+    - "refused": it was rejected, for the reason in `code`.
+    - "not_done": it was never applied.
+    - "unknown": it is still in progress, or too old to look up.
     """
 
     state: str
@@ -208,10 +215,10 @@ class HeldLock:
 
 @record
 class VerifiedCopy:
-    """The result of an integrity check of one node's replica of the shared files.
+    """One node's reply to `verify`, which checks that node's copy of the replicated file system.
 
-    `problem` is empty if the replica is intact in memory and on disk, possibly after repair. `mended` is the number of
-    repaired entries.
+    `mended` counts the damaged entries that were repaired. `problem` is empty if the copy is now intact, both in memory
+    and on disk.
     """
 
     nodeid: int
@@ -302,9 +309,9 @@ def stat(path: str | int) -> Request[FileEntry]:
 
 
 def stat_to_write(path: str | int) -> Request[tuple[FileEntry, int | None]]:
-    """Return a file's metadata and the maximum size that it may be given, for a caller that is about to write it.
+    """Like `stat`, but also return the size limit for writing the file: (entry, limit in bytes).
 
-    The maximum is None if the shared files are currently read-only; the `status` request gives the reason.
+    The limit is None while the file system is read-only; `status` says why.
     """
     return Request("files_stat", {"path": path}, lambda value: (_entry(value), records.as_map(value).get("file_bytes")))
 
@@ -324,10 +331,10 @@ def entries(path: str | int = "/", *, whole: bool = False, after: str = "") -> R
 
 
 def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], ...], bool]]:
-    """Return one page of file metadata from a snapshot of the shared files, and whether more pages follow.
+    """List one page of a snapshot of the whole file system, for making a consistent copy. Return (items, more pages).
 
-    With `begin`, take a new snapshot and return its first page. Each item is (entry, id of its parent directory). An
-    entry's `path` holds only the base name.
+    `begin` takes a new snapshot; later calls continue in it. Each item is (entry without content, id of its directory).
+    The entry's `path` is only the base name.
     """
 
     def decode(value: object) -> tuple[tuple[tuple[FileEntry, int], ...], bool]:
@@ -338,7 +345,7 @@ def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], .
 
 
 def copy_contents(*, begin: bool) -> Request[Contents]:
-    """Return the next page of file contents from the snapshot taken by `copy_entries`."""
+    """Read one page of file contents from the snapshot that `copy_entries` took. `begin` selects page one."""
 
     def decode(value: object) -> Contents:
         found = {int(_field(one, "ident")): bytes(_field(one, "data")) for one in _field(value, "entries")}
@@ -350,9 +357,9 @@ def copy_contents(*, begin: bool) -> Request[Contents]:
 def change(
     steps: Sequence[Mapping[str, object]], *, timeout_s: float = TIMEOUT_S, caller: Sequence[str] = ()
 ) -> Request[int]:
-    """Apply several file operations (steps) atomically, and return the shared files' version after the last one.
+    """Apply all of `steps` or none of them. Return the resulting version (change counter) of the file system.
 
-    Each step is a map, for example:
+    Each step is a dict that describes one file operation, for example:
 
         {"do": "put", "path": ..., "data": ..., "if_version": ...}
         {"do": "directory", "path": ...}
@@ -361,8 +368,7 @@ def change(
         {"do": "rename", "path": ..., "to": ...}
         {"do": "rights", "path": ..., "mode": 0o640}
 
-    Root may pass `caller`, a user name followed by that user's group names, to have the change checked and applied as
-    that user.
+    Root may act as another user, with that user's permissions, by passing `caller=[user name, *group names]`.
     """
     if len(steps) > FILES_STEPS_MAX:
         raise Refused(
@@ -442,10 +448,9 @@ def old_versions(path: str) -> Request[tuple[OldVersion, ...]]:
 
 
 def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
-    """Return one page of the file versions at or below `path` that were current at the wall-clock time `time_ns`.
+    """List what has changed or been removed at or below `path` since `time_ns`, as it was at that wall-clock time.
 
-    Only files, directories and links that have since changed or been removed are included. `after` is the cursor from
-    the previous page.
+    Returns one page. To get the next page, pass this page's `after`.
     """
 
     def decode(value: object) -> OldPart:
@@ -462,10 +467,9 @@ def old_content(path: str, version: int) -> Request[bytes]:
 
 
 def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Request[HistoryPart]:
-    """Return one page of the earlier states of all shared files that have changed since `time_ns`, by this node's
-    clock.
+    """Return one page of the history since `time_ns`, by this node's clock.
 
-    A file that changed several times has several records. Its first record describes it as it was at `time_ns`.
+    Each record shows a file just before a change. So a file's oldest record shows it as it was at `time_ns`.
     """
 
     def decode(value: object) -> HistoryPart:
@@ -476,10 +480,9 @@ def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Re
 
 
 def history_contents(wanted: Sequence[PastEntry]) -> Request[tuple[bytes | None, ...]]:
-    """Return the old file contents or link targets for up to 1000 records of the file history, in the order given.
+    """Fetch the file content or symlink target for each record in `wanted`: at most 1000 records from `history`.
 
-    If the contents do not fit into one reply, only the first ones are returned. An item is None if its content is no
-    longer kept.
+    The result has the same order, but stops early if the reply is full. None stands for content that is no longer kept.
     """
     pairs = [[entry.number, entry.version] for entry in wanted]
     return Request("files_history_get", {"records": pairs}, lambda value: tuple(_field(value, "contents")))
@@ -501,10 +504,10 @@ def forget(nodeid: int) -> Request[None]:
 
 
 def go_on(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
-    """Force the shared files to accept writes although no majority of their replicas is online.
+    """Make the file system writable again after it has lost the majority of its replicas, by going on without them.
 
-    The offline replicas are abandoned, and writes that only they had are lost. Returns the current version of the
-    shared files. Raises Refused if a majority is online.
+    Writes that only the offline replicas had are lost. Returns the file system's version (change counter). Raises
+    Refused if a majority is online.
     """
     return Request("files_go_on", {"timeout_s": timeout_s}, _version)
 

@@ -33,7 +33,7 @@ _SOCKET_OPTIONS: Final = {
 }
 # The order matters because setting IP_TOS overwrites SO_PRIORITY.
 _SOCKET_OPTIONS_LAST: Final = ((socket.SOL_SOCKET, socket.SO_BROADCAST), (socket.SOL_SOCKET, socket.SO_PRIORITY))
-"""The SOL_SOCKET options that the crash notifier process copies from a ring socket, after the IP-level ones."""
+"""The socket options that are set last when the crash notifier duplicates the setup of a totem socket."""
 
 
 @record
@@ -57,7 +57,7 @@ class CrashNotifier:
     def __init__(self) -> None:
         """Start the helper process that tells the other nodes if the daemon crashes.
 
-        If the calling process is PID 1, it forks, and this call returns in the child.
+        If the daemon is PID 1, the helper takes over that pid, and the daemon continues in a forked child.
         """
         # In a container, no process outlives PID 1. The helper must outlive the daemon, so it takes over as PID 1.
         self.hindrance: str | None = None

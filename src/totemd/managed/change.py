@@ -48,13 +48,13 @@ _U32_MAX: Final = 2**32 - 1
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One version of the configuration: the complete text and its provenance.
+    """One revision of the replicated corosync.conf: its complete text, and who changed it when.
 
-    - `ident`: the change's id, 16 random bytes.
-    - `base_version`: the version that it was derived from.
-    - `when`: the proposer's wall-clock time, in Unix seconds.
-    - `boxes`: the new key ring, encrypted by `proposer` for each node; empty if the keys do not change.
-    - `rollback_after_s`: how long a node may be without quorum after activation before it rolls back on its own.
+    - `ident`: a random 16-byte id.
+    - `base_version`: the config_version of the text that was edited.
+    - `when`: the proposing node's wall-clock time, in Unix seconds.
+    - `boxes`: new cluster keys, if any. The node `proposer` encrypts one copy for each node.
+    - `rollback_after_s`: a node that has no quorum for this long after applying the revision undoes it.
     """
 
     ident: bytes
@@ -147,7 +147,7 @@ def entry_of(change: Change, outcome: str, reasons: Mapping[NodeId, str] = _NO_R
 
 
 def box_context(cluster_id: bytes, change: Change) -> bytes:
-    """Return the AES-GCM associated data for encrypting the new cluster keys in a configuration change."""
+    """Return the AES-GCM associated data that ties the encrypted keys in `change.boxes` to this cluster and change."""
     # The version number cannot be included, because it is assigned after the keys are encrypted.
     return b"totemd key ring" + cluster_id + change.ident
 

@@ -1,7 +1,7 @@
-"""Confirms to the local file store (totemd-files) that the other nodes have not declared it failed.
+"""Tells the local file system daemon (totemd-files) whether the cluster still counts it as alive.
 
-The other nodes let the locks of a store's clients expire only after that store has failed. So a store with this
-confirmation can safely renew those locks itself, even while the ring is stalled (docs/locks.md, "Why two holders never
+A cluster lock cannot expire on other nodes while the holder's totemd-files counts as alive. During that time,
+totemd-files can renew the lock without a multicast, even if the ring is stalled (docs/locks.md, "Why two holders never
 overlap").
 """
 
@@ -20,11 +20,11 @@ from totemd.totem.ring import Ring
 
 # However long the daemon itself stalls, only one step passes. So its own stall does not use up the timeout.
 TICKS: Final = 4
-"""Number of timer steps into which the timeout for an unresponsive totemd-files process is divided."""
+"""The keepalive timeout of totemd-files is counted down in this many steps, each with its own timer."""
 
 
 class Presence:
-    """Confirms to the local file store (totemd-files) that the other nodes have not declared it failed."""
+    """Monitors the local file store (totemd-files), and tells it whether the cluster still counts it as alive."""
 
     # The store needs this to extend its clients' locks. Each confirmation carries a term number, which changes whenever
     # the store may have been declared failed since the previous one.
@@ -39,13 +39,16 @@ class Presence:
         """The nodes that currently promise not to form a quorum without this node."""
         self._last_term = 0
         self._terms: dict[int, int] = {}
-        """A generation number ("term") for each local totemd-files process, by pid. It changes whenever the other
-        nodes may have declared that process failed.
+        """A number per local totemd-files pid. While it stays the same, no other node has declared that process
+        dead.
         """
         self._evict: dict[int, Callable[[], None]] = {}
 
     def grants_changed(self, granted: Collection[NodeId] | None) -> None:
-        """Record which nodes currently promise not to form a quorum without this node; None means all members."""
+        """Update the quorum lease: the nodes in `granted` promise not to form a quorum without this node.
+
+        None stands for all members.
+        """
         # Without promises from a majority, the other nodes may declare the local file stores failed. Each store then
         # gets a new term number, from which it learns of that risk.
         leased = self._ring.core.detector.lease.members
@@ -62,9 +65,9 @@ class Presence:
         return self._last_term
 
     def watch(self, pid: int, timeout_s: float, evict: Callable[[], None]) -> bool:
-        """Start monitoring a totemd-files process for liveness. Return False if it is already monitored.
+        """Expect keepalives from the totemd-files process `pid`. Return False if they are expected already.
 
-        The callback `evict` runs if the process sends no keepalive for `timeout_s` seconds.
+        After `timeout_s` without one, call `evict` to disconnect the process.
         """
         if pid in self._terms:
             return False
@@ -92,10 +95,10 @@ class Presence:
         evict()
 
     def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]:
-        """Handle a keepalive from the local totemd-files, and tell it whether it may renew locks without a multicast.
+        """Answer a keepalive from totemd-files: may it renew its clients' locks without a multicast?
 
-        Return (0, ()) if it may not. Otherwise return a generation number and the nodes that promise not to form a
-        quorum without this node. The number changes whenever other nodes may have declared that process failed.
+        (0, ()) means no. Yes is (term, the nodes that promise not to form a quorum without this node). If two answers
+        have the same term, the cluster has not declared the process dead between them.
         """
         # The keepalive also restarts the process's liveness timeout.
         if pid not in self._terms:
@@ -106,8 +109,8 @@ class Presence:
         return self._terms[pid], self._granted
 
     def _all_stores_defer(self, pid: int) -> bool:
-        """Return whether every totemd-files process, including the local `pid`, is recent enough to respect locks
-        that a node renews without a multicast.
+        """Return whether all totemd-files processes, including the local `pid`, support lock renewal without
+        multicast.
         """
         # A process with that support lets no lock expire while the holder's own totemd-files is still a member. Older
         # versions ignore that rule.

@@ -15,10 +15,9 @@ LOOK_S: Final = 0.1
 
 
 class Holder:
-    """A simulated client that acquires the test lock whenever the lock is free, and keeps renewing it.
+    """A simulated client that competes for a cluster lock, and keeps renewing the lock once it has it.
 
-    The client is killed at the time `killed_at`. It reports a violation if it loses the lock before the time
-    `survives_until`.
+    It dies at `killed_at`. The test fails if it loses the lock before `survives_until`.
     """
 
     def __init__(
@@ -86,12 +85,10 @@ class Holder:
 
 
 def expect_failover(sim: Simulation, witness: FileChecker, seconds: float) -> None:
-    """Check that the lock is taken from its current holder, which has failed, within `seconds`."""
+    """Fail the test if the lock still has the same holder after `seconds`. Call this when the holder fails."""
 
     def tokens() -> list[tuple[int, int]]:
-        """Return each running replica's data version and the test lock's fencing token there (0 if the lock is
-        free).
-        """
+        """Return (change counter, the lock's fencing token or 0 if it is free) for each running replica."""
         states = [store.replica.state for store in witness.current_stores()]
         return [(state.version, lock.token if (lock := state.locks.get(NAME)) else 0) for state in states]
 

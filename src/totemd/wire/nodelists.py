@@ -1,6 +1,6 @@
-"""Encoding of the nodelist that a node advertises in joins and in a service message (protocol/, chapter "Nodelists").
+"""The wire format in which a node tells the others its nodelist (protocol/, chapter "Nodelists").
 
-Peers that do not support this extension ignore both.
+This totemd extension appears in totem join messages and in a service message. Nodes without it ignore both.
 """
 
 from functools import lru_cache
@@ -45,17 +45,15 @@ class StatedNode:
 
 @lru_cache(4 * PROCESSOR_COUNT_MAX)
 def stated_node(nodeid: NodeId, votes: int, address: str) -> StatedNode:
-    """Return a cached nodelist entry with these values. Sharing one object speeds up the frequent comparison of
-    nodelists.
-    """
+    """Return an interned `StatedNode`. Equal entries then share one object, which makes comparing nodelists fast."""
     return StatedNode(nodeid, votes, address)
 
 
 @record
 class Nodelist:
-    """A nodelist that a node advertises to its peers: either its own, or one adopted from other nodes.
+    """A nodelist as sent to other nodes. The sender has it from its own corosync.conf or from another node.
 
-    `digest` is always the hash of the nodelist and quorum options in the sender's own configuration file.
+    In both cases, `digest` is the hash of the nodelist and quorum options in the sender's own corosync.conf.
     """
 
     transport: int
@@ -66,16 +64,14 @@ class Nodelist:
     nodes: tuple[StatedNode, ...]
     """The nodes, in ascending order of id."""
     quorate: bool = False
-    """Whether the sender belongs to a quorate ring that uses this nodelist."""
+    """Whether the sender's ring has quorum and runs with this nodelist."""
     ring: int = 0
-    """The low 16 bits of the sequence number of the ring that uses this nodelist, if any."""
+    """Identifies the ring that runs with this nodelist, by the low 16 bits of its sequence number; 0 for none."""
     unconfirmed: bool = False
-    """Whether the sender still waits for some configured node to confirm that it has the same nodelist and quorum
-    options.
-    """
+    """True until the sender knows that every configured node has the same nodelist and quorum options as it has."""
 
     def stated(self, *, unconfirmed: bool) -> "Nodelist":
-        """Return a copy of this nodelist with its `unconfirmed` field set to the given value."""
+        """Return the copy to send to other nodes, which differs only in the flag `unconfirmed`."""
         return Nodelist(self.transport, self.version, self.digest, self.nodes, self.quorate, self.ring, unconfirmed)
 
     def lists(self, nodeid: NodeId) -> bool:

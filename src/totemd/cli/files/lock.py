@@ -1,13 +1,13 @@
-"""`totemctl lock`: run a command while a lock is held, and stop it before another node can acquire the lock.
+"""`totemctl lock`: run a command under a cluster lock, and stop the command before anyone else can get the lock.
 
-It uses a chain of three processes, each the parent of the next:
+Three processes are involved, each the parent of the next:
 
     totemctl             waits for its child to exit
       holder             holds and renews the lock, even while the terminal has suspended the job
-        supervisor       stops the command before the lease expires (`supervisor.py`)
+        supervisor       stops the command if the lock is about to expire (`supervisor.py`)
           COMMAND ...
 
-As long as one of these three processes survives, it kills whatever the command has started.
+If one or two of them are killed, a survivor kills the command and everything that the command started.
 """
 
 import json
@@ -39,7 +39,7 @@ NOT_FOUND: Final = 127
 
 # With a long lease, the check still runs at least once per second.
 LOOK_SHARE: Final = 0.05
-"""How often `totemctl lock` checks for a renewal of its lock, as a fraction of the lock's lease time."""
+"""The interval between checks that the lock was renewed, as a fraction of --lease. It is capped at one second."""
 
 TOKEN: Final = "TOTEMD_LOCK_TOKEN"
 """The environment variable that passes the fencing token to the command run by `totemctl lock`.
@@ -134,9 +134,10 @@ def _hold_lock(arguments: Namespace, command: list[str], parent: int) -> int:
 
 
 class _SupervisorHandle:
-    """A handle on the supervisor, a child process that runs the user's command and stops it before the lock expires.
+    """Starts and controls the supervisor: the child process that runs the user's command.
 
-    Creating the handle starts the supervisor. The command is sent to it later, once the lock has been acquired.
+    The supervisor starts at once, but gets the command only after the lock is acquired. It stops the command if the
+    lock is about to expire.
     """
 
     def __init__(self, command: list[str], parent: int, *, pid_namespace: bool) -> None:

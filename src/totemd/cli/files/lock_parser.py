@@ -19,10 +19,7 @@ def add_lock(lock: argparse.ArgumentParser) -> None:
 
 
 def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
-    """Add --lease, --wait and --pid-namespace to a parser for `totemctl lock`.
-
-    `default` says whether the options get default values.
-    """
+    """Add --lease, --wait and --pid-namespace to a parser. With `default=False`, omitted options stay unset."""
     # Options after the lock's name are read by a second parser. That parser must have no defaults, because they would
     # overwrite the options given before the name.
     lock.add_argument(

@@ -20,7 +20,7 @@ from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
 
 NOBODY: Final[NodeId] = 0
-"""A placeholder node id that means "exclude no node" when a new cluster key is distributed."""
+"""The value of `new_key_without` that gives a new encryption key to every node. No node has this id."""
 
 ACTIVATED_OUTCOMES: Final = ("committed", "superseded", "reverted", "rolled-back")
 """The outcomes of a configuration change which mean that it took effect, even if it was later replaced or undone."""
@@ -38,9 +38,9 @@ class _StaleBase(OperatorError):
 
 
 def _based_on(base: int, text: str) -> Compose:
-    """Return a callback that supplies `text` for a configuration proposal.
+    """Return a callback that proposes `text` as corosync.conf, provided that config_version is still `base`.
 
-    The callback raises an error if the cluster's configuration has changed since version `base`.
+    Otherwise the callback raises an error, so that a concurrent edit is not overwritten.
     """
 
     def compose(current: Change) -> str:
@@ -223,7 +223,10 @@ class ConfigurationFront:
         return [change.key for change in compare(self._node.configuration, parsed).kept]
 
     async def _check(self, text: str, remedy: str = "Keep the entries of the removed section") -> None:
-        """Raise ServiceError if a proposed configuration is malformed, drops a node, or lets a removed node rejoin."""
+        """Validate a proposed corosync.conf. Raises ServiceError.
+
+        It must parse, keep every node of the current nodelist, and keep every entry of the "removed" section.
+        """
         # Only `totemctl cluster remove` may drop a node from the nodelist. It adds an entry to the "removed" section,
         # which keeps the node out and must stay.
         # Parse in a thread, so that a slow text does not hold up the ring.

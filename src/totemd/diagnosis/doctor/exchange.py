@@ -83,9 +83,9 @@ class Exchange:
         self._turn = 0
 
     def probe(self, now: float, *, to_all: bool, full: bool) -> bytes:
-        """Build a probe packet stamped with the wall-clock time `now`, reporting the probes received from other nodes.
+        """Build a test packet. It carries the wall-clock time `now` and counts of the test packets received so far.
 
-        `to_all` marks it as multicast. It is padded to the full packet size if `full` is true.
+        Pass `to_all` if it will be multicast, and `full` to pad it to the maximum packet size.
         """
         reachable = [peer for peer in self.peers.values() if peer.here]
         self._turn += HEARD_MAX
@@ -97,9 +97,9 @@ class Exchange:
         return (MAGIC + _LENGTH.pack(len(body)) + body).ljust(size, b"\0")
 
     def complete(self, *, multicast: bool) -> bool:
-        """Return whether small and full-size probes have passed in both directions between this node and every other.
+        """Return whether every kind of test packet has got through, to and from every other node.
 
-        Unicast probes are always required, and multicast probes too if `multicast` is true.
+        The kinds are small and full-size unicasts and, with `multicast`, small and full-size multicasts.
         """
         kinds = {(to_all, full) for to_all, full in _KINDS if multicast or not to_all}
         return all(

@@ -40,10 +40,9 @@ class HistoryRequests(Handler):
         return {"versions": _old_maps(await self._store.disk.ask(Database.old_versions, path, OLD_MAX))}
 
     async def old_at(self, given: Arguments, ident: int) -> Answer:
-        """Return one page of the older file versions, at or below a path, that were current at the requested time.
+        """List what has changed at or below a path since the requested time, as it was at that time.
 
-        If the reply's `more` field is true, the client passes the reply's `after` field in its request for the next
-        page.
+        The reply is one page. If `more` is true, the client passes `after` to get the next page.
         """
         path = "/" + "/".join(split(given["path"]))
         found, after = await self._store.disk.ask(Database.old_at, path, given["time_ns"], given["after"], OLD_PATHS)
@@ -61,9 +60,9 @@ class HistoryRequests(Handler):
         return {"data": data}
 
     async def history(self, given: Arguments, ident: int) -> Answer:
-        """List the files, links and directories changed since the requested time, as they were before the change.
+        """Return one page of the changes since the requested time. Each record shows a file just before a change.
 
-        The reply is one page. Its `after` field is the cursor for the next page, or 0 on the last page.
+        The client passes the reply's `after` to get the next page. It is 0 on the last page.
         """
         if not given["after"]:
             await self._wait_for_database(given["timeout_s"])

@@ -39,7 +39,7 @@ GROWS_BYTES: Final = 1024 * 1024
 
 # A larger record extends the file only by its own size, so that little padding is written.
 SHORT_BYTES: Final = 64 * 1024
-"""Maximum size of a small journal record. When a small record makes the file grow, extra space is preallocated."""
+"""A record up to this size extends the journal file to a multiple of GROWS_BYTES; a larger one only as needed."""
 
 PREALLOCATE_MIN_FREE_BYTES: Final = 1 << 30
 """The minimum free disk space at which the journal files are preallocated to their full size."""
@@ -56,10 +56,10 @@ _HEADER: Final = Struct(">16sII")
 
 @record
 class Batch:
-    """One journal record: a batch of operations that were written to disk together.
+    """One journal record: the file operations (`causes`) that were written to disk together.
 
-    `before` is the file system version before the operations. `digest` is the checksum of the state at that version, or
-    empty if unknown.
+    `before` and `digest` are the file system's change counter and checksum before those operations. `digest` is empty
+    if unknown.
     """
 
     before: int
@@ -93,10 +93,10 @@ class Journal:
     """
 
     def __init__(self, beside: Path, copy: bytes, helper: DiskWorker) -> None:
-        """Open or create the journal files next to the database file `beside`.
+        """Open or create the journal of the database at the path `beside`, in the same directory.
 
-        `copy` is the database's unique id. `helper` performs the background writes, and must be used by this journal
-        only.
+        `copy` is the database's unique id, which is stamped on each record. `helper` writes in the background and must
+        not be shared.
         """
         self._database_id = copy
         self._worker = helper
@@ -107,23 +107,18 @@ class Journal:
             # Syncing a new file does not make its name durable.
             sync_directory(self._paths[0].parent)
         self._last_versions = [-1, -1]
-        """For each of the two journal files, the file system version just before its newest record; -1 if it is
-        empty.
-        """
+        """The `Batch.before` of the newest record in each of the two journal files; -1 for an empty file."""
         self._active = 0
         self._offset = 0
         self._memory = _allocate_aligned(_BUFFER_BYTES)
         self._address = addressof(c_char.from_buffer(self._memory))
         self._in_flight = 0, 0, 0
-        """The journal write in progress, as (file system version before it, bytes to write, offset of the next
-        record).
-        """
+        """The record that is being written: (its `Batch.before`, size of the write, file offset at which it ends)."""
 
     def batches(self) -> list[Batch]:
-        """Return all intact records of the journal, oldest first, skipping corrupt ones.
+        """Read all intact records, oldest first, and prepare to append after the newest.
 
-        The oldest may already be in the database. This call also moves the write position to just after the newest
-        record.
+        Corrupt records are skipped. Records that the database has applied already may be included.
         """
         found = []
         for number, path in enumerate(self._paths):
@@ -165,19 +160,18 @@ class Journal:
                 self._sizes[number] = os.fstat(file).st_size
 
     def needs(self, settled: int) -> bool:
-        """Return whether the older of the two journal files holds changes that are not in the database yet.
+        """Return whether crash recovery still needs the inactive journal file.
 
-        `settled` is the file system version that the database has reached.
+        It does if the file has changes beyond `settled`, the number of the last change in the database.
         """
         # Such a file must not be overwritten until the database has been updated.
         return self._last_versions[1 - self._active] >= settled
 
     def has_room(self, size: int, settled: int) -> bool:
-        """Return whether `size` more bytes fit in the journal, switching between its two files if the current one is
-        full.
+        """Return whether a record of `size` bytes can be appended now.
 
-        A file is reused only if all its records are in the database. `settled` is the version that the database has
-        reached.
+        If the active journal file is full, this switches to the other file, provided that the database has all of that
+        file's records. `settled` is the number of the last change in the database.
         """
         size = _round_up(_HEADER.size + size, BLOCK_BYTES)
         if self._offset + size > PART_BYTES and not self.needs(settled):

@@ -31,11 +31,9 @@ from totemd.services.links import Network
 from totemd.totem.ring import Ring
 
 FIRST_SIGN_S: Final = 1.0
-"""How long a starting node waits for a first knet packet from each peer before it forms a ring without that peer."""
+"""At startup, a node that has sent no knet packet for this long is assumed to be down and is not waited for."""
 FIRST_LINKS_S: Final = 5.0
-"""Maximum time for which a starting node delays forming a ring until its knet links to running peers work in both
-directions.
-"""
+"""At startup, the longest wait for two-way knet contact with the other nodes. Then the ring starts regardless."""
 _CHECK_INTERVAL_S: Final = 0.05
 _TIMER: Final = "first links"
 
@@ -84,11 +82,11 @@ class KnetLinks(Envelope):
         self.knet.on_unlisted = self._on_unlisted
         self._undecryptable: deque[tuple[bytes, str, int]] = deque(maxlen=UNDECRYPTABLE_MAX)
         self._suspects: set[str] = set()
-        """Addresses whose datagrams could not be decrypted even after rereading the key."""
+        """The senders that the latest reread of the key file did not help to decrypt. They may have another key."""
         # An address is added if its datagrams are still undecryptable after two rereads of the key file. If a key
         # change were in progress, those rereads would have found the new key.
         self._other_protection: set[str] = set()
-        """The addresses of nodes that use a different key or cipher from this node."""
+        """The addresses assumed to use another key or cipher, because two rereads of the key file did not help."""
         self._reread_key_at = -inf
         self._reread_interval_s = LOOK_FOR_KEY_S
 
@@ -102,7 +100,7 @@ class KnetLinks(Envelope):
         cfg.on_crypto_reconfig = self.rekeying.ordered
 
     def publish_defaults(self, cmap: Cmap, token_ms: int) -> None:
-        """Do nothing: with the knet transport, the cmap gets the configured knet settings instead of defaults."""
+        """Do nothing. Only the other transports need to fill the cmap's knet keys with default values."""
 
     def add_statistics(self, statistics: Statistics) -> None:
         self.links_changed = KnetSource(self.knet, statistics).links_changed
@@ -129,7 +127,7 @@ class KnetLinks(Envelope):
         self._send()
 
     def ring_formed(self) -> None:
-        """Drop the knet links to nodes that were removed from the nodelist, now that a new ring has formed."""
+        """Handle a new ring: close any knet links that remain to nodes removed from the nodelist."""
         heard = self._gate.node_of
         if any(heard(nodeid) is None for nodeid in self.knet.peers):
             self._configure(self._configuration)
@@ -165,7 +163,10 @@ class KnetLinks(Envelope):
         return wrapped
 
     def _on_undecryptable(self, data: bytes, source: str, number: int) -> None:
-        """Buffer an undecryptable datagram from a listed node, and check for a new key on disk."""
+        """Keep a datagram that failed to decrypt, and reread the key file in case the key has changed.
+
+        Datagrams from addresses outside the nodelist are ignored.
+        """
         links = [link for link in self.knet.links(number) if link.address == source]
         if not links:
             return

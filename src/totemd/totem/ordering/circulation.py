@@ -69,7 +69,7 @@ def _search_again_s(core: Core) -> float:
 
 
 def _lap_answer_s(core: Core) -> float:
-    """Return how long the representative waits for the token to come back around the ring before retransmitting it."""
+    """Return the timeout for one token rotation (lap). When it expires, the representative resends the token."""
     return min(LAP_TIMEOUT_FACTOR * core.ordering.lap_s, core.parameters.token_retransmit_timeout_s)
 
 
@@ -92,9 +92,10 @@ def end_lap(core: Core) -> None:
 
 
 def handle_copy(core: Core) -> None:
-    """React to a duplicate of the last token received.
+    """Handle a duplicate of the token that this node received last.
 
-    The representative may raise its estimate of the rotation time. Any other member resends its last token.
+    The representative may conclude that it retransmitted too early, and then allows more time per rotation. Any other
+    member resends the token that it forwarded last.
     """
     # The representative retransmits a token that is overdue. Each other member reacts to the duplicate by resending the
     # last token that it sent, so the retransmission reaches the hop where the token was lost.

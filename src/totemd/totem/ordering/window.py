@@ -44,7 +44,7 @@ class Window:
         return True
 
     def contiguous_from(self, seq: int) -> int:
-        """Return the sequence number just before the first missing message after `seq`."""
+        """Return the new aru, given the aru `seq`: the highest number up to which no message after `seq` is missing."""
         items = self.items
         seq += 1
         while seq in items:
