@@ -43,9 +43,7 @@ def daemon_unit() -> str:
 
 
 def left_without_corosync(system: Path = REPLACING_FILE.parent) -> list[str]:
-    """Return the enabled systemd units, such as pacemaker, that require corosync.service but will not get it at
-    boot.
-    """
+    """Return the enabled units, such as pacemaker, that need corosync.service when totemd.service starts instead."""
     # An enabled totemd.service keeps corosync.service from starting.
     started = system / "multi-user.target.wants"
     if not (started / OWN_UNIT).is_symlink() or (system / REPLACING_UNIT).exists():

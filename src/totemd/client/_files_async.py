@@ -36,9 +36,7 @@ class Watch(Subscription[FileChange]):
         self._path = path
 
     def begun(self, value: object) -> None:
-        """Remember the shared files' version at which the watch started, so that it can resume there after a
-        reconnect.
-        """
+        """Handle the reply that confirms the watch. It gives the point from which to resume after a reconnect."""
         # Any missed changes arrived before this reply.
         self._resume_from(self.begin.decode(value))
 
@@ -114,9 +112,9 @@ class AsyncFiles(BaseClient):
         return await self._run_plan(_plans.entries(path, whole=whole))
 
     async def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
-        """Return the versions of the files at or below `path` that were current at the wall-clock time `time_ns`.
+        """Return the entries at or below `path` as they were at the wall-clock time `time_ns`. Requires root.
 
-        Only files, directories and links that have since changed or been removed are included. Requires root.
+        Files, directories and links that are unchanged since then are left out.
         """
         return await self._run_plan(_plans.old_at(path, time_ns))
 

@@ -104,7 +104,7 @@ def remark(value: str) -> str:
 
 
 def _swallowed_brace(text: str, begin: int) -> str:
-    """Return an error hint about a line like `key: value }` after line `begin`, or "" if there is none."""
+    """Explain an unclosed section by finding a `key: value }` after line `begin`. Return the hint, or "" if none."""
     # The brace on such a line is read as part of the value, so the section is never closed.
     for number, line in enumerate(text.split("\n")[begin:], begin + 1):
         line = line.strip(_BLANKS)

@@ -23,10 +23,10 @@ class Emitter:
         perform: Callable[[NodeEffect], None],
         give_up: Callable[[str], None],
     ) -> None:
-        """Create the executor of the node's IO actions.
+        """Send the node's packets through `transport`, and pass its other IO requests to `perform`.
 
-        Packets are sent through `transport`; all other actions go to the `perform` callback. `held` queues actions that
-        must wait for a disk write. `give_up` is called with the reason for a fatal error.
+        Requests that must follow a disk write wait in `held`. If that queue overflows, `give_up` is called with the
+        reason.
         """
         self._transport = transport
         self._held = held
@@ -36,9 +36,9 @@ class Emitter:
         """The node whose IO requests (effects) this object executes. It must be assigned before the node starts."""
 
     def emit(self, effect: NodeEffect) -> bool:
-        """Carry out an IO action that the node requests, or queue it if earlier actions are waiting for a disk write.
+        """Perform one of the node's IO requests, or queue it if it must follow an unfinished disk write.
 
-        Returns whether a disk write is pending.
+        Return whether such a write is in progress.
         """
         held, transport = self._held, self._transport
         if held.holding:

@@ -21,10 +21,10 @@ OVERLOAD_PERCENT: Final = 40.0
 
 @record
 class AbsenceTexts:
-    """The message texts for one cause of a node's absence from the ring.
+    """What to tell the operator about nodes that are absent for a given cause.
 
-    They are a description for one node, one for several nodes, the suggested fix, and a note on what is still
-    uncertain.
+    `of_one` and `of_several` describe it in the singular and plural. `remedy` says what to do. `undecided` says what
+    the diagnosis cannot tell.
     """
 
     of_one: str
@@ -94,13 +94,13 @@ _CAUSES: Final = {
     "cut_off": "cut",
     "quarantined": "quarantined",
 }
-"""A map from a departure reason in the event history (such as "no_daemon") to the diagnosed cause ("crash").
+"""Translates the recorded reason why a node left into a diagnosis: "no_daemon" becomes "crash", for example.
 
-The recorded values are defined in protocol/, chapter "History".
+The reasons are defined in protocol/, chapter "History".
 """
 
 _OWN_EVENT_KINDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
-"""For each suspected cause of a node's absence, the kind of event that the node itself would have recorded."""
+"""Suspected cause of an absence -> the kind of event in the absent node's own log that would confirm it."""
 
 _OTHER_KEY: Final = "neighbour"
 _BROKEN_LINK_KINDS: Final = ("deaf", "unheard")
@@ -156,7 +156,7 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
 
 
 def _broken_link_text(warning: ClusterWarning, status: Status) -> str:
-    """Return a sentence that names the node excluded by a broken link, and says whether the failure is one-way."""
+    """Describe which node a broken link keeps out of the ring, and whether one or both directions are down."""
     # The first node in `warning` is the excluded one.
     excluded = warning.nodes[0]
     kinds = {other.kind for other in status.warnings if other.kind in _BROKEN_LINK_KINDS and other.nodes[0] == excluded}
@@ -176,10 +176,10 @@ def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple
 def return_of(
     nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]
 ) -> tuple[str, tuple[HistoryEvent, ...]] | None:
-    """Explain why a node was absent before it rejoined in the membership event `joined`.
+    """Explain the absence of a node that came back in the membership event `joined`.
 
-    Return a sentence and the supporting events, based on what the node itself recorded. Return None if the history
-    shows no earlier departure of the node.
+    Return a sentence and the supporting events, including the node's own. Return None if `events` does not show the
+    node leaving.
     """
     # A node that returns before it is missed leaves and joins in the same membership change.
     until = events[: events.index(joined) + 1]
@@ -195,9 +195,10 @@ def return_of(
 
 
 def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[HistoryEvent, ...]]:
-    """Return a description of why a node was absent from the ring, and the history events that support it.
+    """Explain why a node was absent. Return the text and the events that support it.
 
-    The node's own events (`own`) take precedence over what the other nodes suspected (`cause`).
+    `own` is what the node itself recorded. `cause` is what the other nodes suspected. A recorded stop or crash
+    overrides the suspicion.
     """
     # The node may have been started and stopped several times since.
     ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]

@@ -32,9 +32,10 @@ _LENGTH: Final = Struct("<I")
 
 @record
 class Handover:
-    """The data that brings an outdated node up to date: the committed configuration and the cluster keys.
+    """What a member sends to a node that missed changes to corosync.conf.
 
-    `record` is the serialized configuration with its recent history. `key_ring` is None if the keys do not change.
+    `record` is the committed file and its recent history, serialized. `key_ring` holds the cluster's encryption keys,
+    or is None if they do not change.
     """
 
     record: bytes
@@ -66,10 +67,10 @@ def wrap(
 
 
 def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | None, context: bytes) -> Handover:
-    """Decrypt and decode the configuration and cluster keys downloaded from a member.
+    """Reverse `wrap`: decrypt and decode the corosync.conf and cluster keys that a member sent.
 
-    Raise BadPacket if the data is damaged, or was not encrypted by that member for this request (`context`).
-    Unencrypted data is accepted only if this node has no key pair.
+    Raise BadPacket if `parcel` is damaged, comes from another sender, or answers a request other than `context`. It
+    must be encrypted unless this node has no key pair (`identity` is None).
     """
     if identity is None:
         if parcel[:1] != _PLAIN:

@@ -122,18 +122,19 @@ class Node:
     ) -> None:
         """Create a node.
 
-        - `stored_ring_seq` is the ring number that the previous incarnation stored. `load_file` returns the services'
-          stored files by name, and is called during construction.
-        - `incarnation` is a string unique to this run. `own_uid` is the daemon's user, who may use its socket.
-        - `emit` must not call back into the node.
-        - With `seal`, the driver passes each received datagram through `sealing.open`, and the data of each Broadcast
-          and Unicast through `sealing.wrap`. With `knet`, which the knet transport requires, it uses `Node.knet` for
-          both.
-        - In a managed cluster, `stored_changes` holds the replicated configuration's state files, at least "committed",
-          whose text corresponds to `configuration`. BadPacket is raised if they are corrupt. `open_box` decrypts the
-          key ring that a change carries for this node.
-        - Ring numbers are stored `ring_seq_margin` ahead of their use.
-        - With `boot`, a string that changes on every host boot, the node takes part in the cluster history.
+        - `stored_ring_seq` is the ring sequence number saved by the daemon's last run.
+        - `ring_seq_margin` is how far the saved number is kept ahead of the one in use.
+        - `load_file` returns a service's state file by name. It is called during construction.
+        - `incarnation` is a string unique to this run of the daemon.
+        - `own_uid` is the daemon's user, who may connect as a client.
+        - `emit` receives the node's IO requests. It must not call back into the node.
+        - `seal` enables encryption for udp and udpu. The caller must then pass each received datagram through
+          `sealing.open`, and the data of each Broadcast and Unicast through `sealing.wrap`.
+        - `knet` is required for the knet transport. The caller then uses `Node.knet` in both directions.
+        - `stored_changes` holds the state files of a replicated corosync.conf, if there is one. It must include
+          "committed", whose text matches `configuration`. Corrupt files raise BadPacket.
+        - `open_box` decrypts the cluster keys that arrive with a change to corosync.conf.
+        - `boot` is a string that changes on every host boot. Without it, the node has no cluster history.
         - `tracked_expected_votes`, if given, replaces the stored value of expected_votes_tracking.
         """
         context = NodeContext(configuration, emit, now)
@@ -165,9 +166,7 @@ class Node:
         hand.
         """
         self.trials: LinkTrials | None = None
-        """The service that tests whether the nodes reach each other over a network; None unless the cluster is
-        managed with `totemctl cluster`.
-        """
+        """The service that runs connectivity tests between the nodes. None unless totemd replicates corosync.conf."""
         if managed:
             self._make_managed_services(stored_changes, open_box)
         for make in FURTHER_SERVICES:
@@ -502,9 +501,9 @@ class Node:
             self.context.stale_joins = False
 
     def pass_plain_token(self, data: bytes, sender: Sender, now: float) -> bool:
-        """Try to forward a received token to the next node on the fast path, without sending any messages.
+        """Forward a received token at once if it needs no other work (the fast path).
 
-        Return False and change nothing if the datagram is not a token or needs full processing.
+        Return False, changing nothing, if `data` is not such a token. It must then go to `receive_datagrams`.
         """
         # The caller need not recompute its wake-up time afterwards, unless the ring now has messages for `use_token` to
         # send.
@@ -515,8 +514,9 @@ class Node:
         return True
 
     def use_token(self, now: float) -> None:
-        """Multicast queued messages if this node holds the token; otherwise ask its holder for the token. Call this
-        after each batch of inputs.
+        """Get queued messages sent without waiting for the token's next rotation. Call after each batch of inputs.
+
+        If this node holds the token, it sends them now. Otherwise it asks the holder for the token.
         """
         if self.ring.core.lending.wanted:
             self.context.now = now
@@ -552,9 +552,9 @@ class Node:
         self.envelope.handle_timer(now)
 
     def set_time(self, now: float) -> None:
-        """Advance the node's clock. Call this before calling a service directly, as for a libqb client's request.
+        """Advance the node's clock. Call this before using a service directly, as for a libqb request.
 
-        The node loses quorum here if the other members' time-limited votes (the quorum lease) have expired.
+        This can end quorum: the other members' votes count only for a limited time unless renewed (the quorum lease).
         """
         self.context.now = now
         self.ring.check_lease(now)
@@ -591,7 +591,7 @@ class Node:
         self._reloads.read(configuration)
 
     def key_found(self, settings: KnetSettings, now: float) -> None:
-        """Handle knet encryption settings that were reread from disk after packets failed to decrypt."""
+        """Try a knet key that was reread from disk because packets failed to decrypt. Handle any that now decrypt."""
         self.context.now = now
         datagrams = self.envelope.key_found(settings, now)
         if datagrams:
@@ -602,9 +602,9 @@ class Node:
         self._reloads.request(done)
 
     def configuration_checked(self, ident: bytes, configuration: Configuration | str | None, now: float) -> None:
-        """Receive the result of checking a proposed corosync.conf on this host, for the request with the id `ident`.
+        """Handle the answer to this node's request `ident` to parse and validate a proposed corosync.conf.
 
-        `configuration` is the parsed file, an error text, or None if the file does not list this node.
+        `configuration` is the parsed file, an error message, or None if the nodelist omits this node.
         """
         self.context.now = now
         if self.changes is not None:
@@ -619,8 +619,10 @@ class Node:
             self.changes.change_stored(ident, error)
 
     def file_stored(self, name: str, ticket: int, error: str | None, now: float) -> None:
-        """Handle the completion of a state file write (PersistFile) with the sequence number `ticket`. `error` is None
-        if the data is durable."""
+        """Handle the result of writing the state file `name`. `error` is None if the data is safely on disk.
+
+        `ticket` is the number of the PersistFile request that asked for the write.
+        """
         self.context.now = now
         self.files.stored(name, ticket, error)
 
@@ -629,9 +631,9 @@ class Node:
         return self._reloads.apply(configuration)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """Tell the failure detector that another node's host has answered a reachability probe.
+        """Note that the host of `nodeid` answered a probe, and so is still up.
 
-        `has_daemon` is false if the host is up but its cluster daemon is not running.
+        `has_daemon` is false if the answer shows that no cluster daemon is running there.
         """
         self.context.now = now
         self.ring.machine_answered(nodeid, now, has_daemon=has_daemon)
@@ -676,9 +678,7 @@ class Node:
             self.reporter.disk("room", problem)
 
     def effects_performed(self, now: float) -> None:
-        """Tell the ring that its sequence number is on disk, and that the packets queued behind that write have been
-        sent.
-        """
+        """Tell the node that its ring sequence number has been saved, and that all IO waiting for this is done."""
         self.context.now = now
         self.ring.effects_performed(now)
 
@@ -707,7 +707,7 @@ class Node:
 
     @property
     def links(self) -> MonitoredLinks | None:
-        """The object that monitors this node's links (knet, or redundant networks); None on a single-link transport."""
+        """The up/down state of the links to other nodes. None unless the ring uses knet or redundant networks."""
         return self.envelope.monitored_links()
 
     def in_ring(self, nodeid: NodeId) -> bool:
@@ -869,7 +869,7 @@ class Node:
         )
 
     def _retry(self) -> None:
-        """Retry the services' unsent messages and notify waiting clients, as the send queue may have room again."""
+        """Retry the service messages that did not fit into the send queue. If room remains, wake waiting clients."""
         self._registry.retry_pending()
         if self.api.waiting and self.queue_ready:
             self.api.queue_became_ready()

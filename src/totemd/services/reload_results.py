@@ -59,8 +59,7 @@ class ReloadResults:
         self._rounds[cookie] = _Request(done)
 
     def ordered(self, cookie: int) -> None:
-        """Start waiting for the members' results of the reload request with the id `cookie`, now that the ring has
-        delivered it."""
+        """Handle the delivery, in total order, of this node's reload request `cookie`: start waiting for results."""
         request = self._rounds.get(cookie)
         if request is None:
             return

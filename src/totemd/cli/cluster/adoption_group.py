@@ -1,7 +1,7 @@
-"""Coordination between the `totemctl cluster adopt` commands that the user runs on all nodes at the same time.
+"""Coordination of `totemctl cluster adopt`, which hands the management of corosync.conf over to totemd.
 
-The command started first is the leader, and the others follow it. They communicate through a process group (cpg) on the
-existing ring. The messages are defined in `managed.adoption`.
+The user runs the command on every node. The instance started first is the leader; the others are followers. They talk
+through a cpg group on the existing ring, using the messages in `managed.adoption`.
 """
 
 import os
@@ -39,7 +39,7 @@ from totemd.managed.editing.conversion import AdoptedNode, adopted_text
 from totemd.seal.keys import KeyRing, new_key
 
 EXPECTED_PAUSE: Final = "2 to 5 seconds"
-"""The expected pause in messaging while all daemons restart into the managed cluster, as shown to the user."""
+"""The downtime that the confirmation prompt predicts for restarting all daemons."""
 
 LEADER_TIMEOUT_S: Final = 10.0
 """How long `totemctl cluster adopt CODE` waits to hear from the node on which the adoption was started."""
@@ -48,7 +48,7 @@ FOLLOWERS_TIMEOUT_S: Final = 1800.0
 """How long the first `totemctl cluster adopt` waits for the command to be run on all other nodes."""
 
 SETTLE_S: Final = 0.1
-"""How long `totemctl cluster adopt` listens for a late cancellation by another node after the user confirms."""
+"""After the user confirms, the leader waits for this much silence, in case a node has dropped out meanwhile."""
 
 
 class _Participant:
@@ -63,7 +63,7 @@ class _Participant:
         self.group = group
         self.secret = secret
         self.stored = b""
-        """The id of the proposal (new configuration and keys) that this node has saved to disk, or empty if none."""
+        """The id of the leader's `Offer` once this node has saved it to disk; empty until then."""
 
     def send(self, message: Message) -> None:
         # Use safe delivery, so that no node acts on a message before all nodes have it.
@@ -82,7 +82,7 @@ class _Participant:
             return None
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Save the new configuration and keys from the leading node, and tell all nodes whether that succeeded."""
+        """Save the corosync.conf and keys that the leader offers. Multicast `Ready`, or `OfferRejected` on failure."""
         try:
             self.machine.store(offer, same_file=same_file)
         except (BadPacket, OperatorError, MachineError, CommandError) as error:
@@ -93,9 +93,7 @@ class _Participant:
         self.send(Ready(offer.ident))
 
     def goes(self, message: Message | None) -> bool:
-        """Return whether `message` tells this node to start using the configuration it saved; if so, note that on
-        disk.
-        """
+        """Return whether `message` is the `Go` order for the corosync.conf saved here. If so, record that on disk."""
         if isinstance(message, Go) and message.ident == self.stored:
             # With the order on disk, an interrupted `totemctl cluster adopt` can finish the switch later.
             self.files.agree()
@@ -104,9 +102,7 @@ class _Participant:
 
 
 class AdoptionFollower(_Participant):
-    """The role of the other nodes in `totemctl cluster adopt`: they receive the new configuration from the first
-    node.
-    """
+    """`totemctl cluster adopt CODE`, which receives the new corosync.conf from the node that printed CODE."""
 
     def run(self) -> None:
         """Save the new configuration from the leading node, and wait until that node says to start using it.
@@ -140,9 +136,9 @@ class AdoptionFollower(_Participant):
                 )
 
     def _wait_for_leader(self, deadline: float) -> tuple[NodeId, bytes]:
-        """Wait to hear from the node that started `totemctl cluster adopt`, and send it our name and public key.
+        """Wait for the leader to announce itself, and reply with this node's name and public key.
 
-        Return that node's id and the hash of its corosync.conf.
+        Return the leader's node id and the hash of its corosync.conf.
         """
         while (event := self.group.next_event(max(0.0, deadline - time.monotonic()))) is not None:
             if not isinstance(event, Delivered):
@@ -164,7 +160,7 @@ class AdoptionFollower(_Participant):
 
 
 class AdoptionLeader(_Participant):
-    """The coordinator of a ring's conversion to a managed cluster: the first node to run `totemctl cluster adopt`."""
+    """`totemctl cluster adopt` without a code, which creates the new corosync.conf and keys for all nodes."""
 
     def __init__(self, arguments: Namespace, machine: AdoptedHost, files: AdoptionFiles, group: BlockingGroup) -> None:
         super().__init__(arguments, machine, files, group, secrets.token_bytes(SECRET_SIZE))
@@ -208,7 +204,7 @@ class AdoptionLeader(_Participant):
             pass
 
     def _begin(self) -> None:
-        """Ask for confirmation, then order all nodes to switch to the managed cluster if all are still ready."""
+        """Ask the user to confirm. Then, if every node is still ready, tell all to use the new corosync.conf."""
         self._confirm()
         while (event := self.group.next_event(SETTLE_S)) is not None:
             self._handle_event(event)
@@ -232,10 +228,7 @@ class AdoptionLeader(_Participant):
             self.send(offer)
 
     def _handle_event(self, event: Delivered | MembersChanged | None) -> bool:
-        """Handle a message or membership change in the process group of the nodes' `totemctl cluster adopt` commands.
-
-        Return True if the event is the final message, which tells all nodes to switch to the managed cluster.
-        """
+        """Handle one cpg event. Return True when the order to use the new corosync.conf (`Go`) is delivered."""
         if event is None:
             return False
         if isinstance(event, MembersChanged):

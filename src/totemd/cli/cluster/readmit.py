@@ -1,4 +1,4 @@
-"""`totemctl cluster readmit`: let a node that was excluded for unreliable links try to rejoin without waiting."""
+"""`totemctl cluster readmit`: end the waiting period of a node that was put out of the ring for unreliable links."""
 
 from argparse import Namespace
 

@@ -100,7 +100,7 @@ class Tickets:
         self._tickets: dict[bytes, IssuedTicket] = {}
         # Another join with the same key or ticket must wait.
         self.busy: set[bytes] = set()
-        """The public keys and ticket hashes of the nodes that are joining right now."""
+        """What the joins in progress have claimed: each new node's public key, and the hash of its ticket."""
 
     def add(self, ticket: IssuedTicket, now: int) -> None:
         """Record a newly issued join ticket. Raise TooManyTickets if too many are still unused and unexpired."""
@@ -126,9 +126,9 @@ class Tickets:
             self._tickets[digest] = replace(known, used_by=uuid)
 
     def release(self, uuid: bytes, *, aborted: bool = False) -> None:
-        """Make the join ticket that node `uuid` used available again, because the join failed.
+        """Mark the ticket of node `uuid` as unused again after its join failed.
 
-        With `aborted`, the failure counts towards the ticket's limit of aborted joins.
+        If `aborted`, count the failure. A ticket is refused after ABORTED_MAX of these.
         """
         for ticket in list(self._tickets.values()):
             if ticket.used_by == uuid:

@@ -34,7 +34,7 @@ SEALED = b"tSD\x01"
 
 # These drops are only counted. The difference between the nodelists is logged instead.
 KEPT_OUT = "node is kept out while the nodelists differ"
-"""The reason logged for dropping a packet because the nodes disagree on whether its sender is in the nodelist."""
+"""The drop reason for a packet whose sender is in some nodes' nodelists but not in others."""
 
 
 def _no_node(sender: Sender) -> NodeId | None:
@@ -50,33 +50,31 @@ class Gate:
         self.dropped: Counter[str] = Counter()
         # Includes nodes outside the ring.
         self.known: dict[str, NodeId] = {}
-        """The node id for each address in this node's nodelist or in a nodelist received from another node."""
+        """IP address -> node id, merged from the local nodelist and those that other nodes have sent."""
         # The callback may change the set of nodes whose packets are accepted.
         self.on_nodelist: Callable[[NodeId, bytes], None] = _ignore
         """Callback that gets the sender's id and nodelist when a join or merge detect packet carries a nodelist."""
         # Called only for senders that some other known nodelist has.
         self.on_kept_out: Callable[[NodeId], None] = _ignore
-        """Callback that gets the sender's id when a packet is dropped because only some nodelists include the
-        sender.
-        """
+        """Called with the sender's id when a packet is dropped because nodes disagree on whether it is listed."""
         # The message is dropped afterwards. But this node may have leased its vote to the removed node, and the message
         # can end that lease.
         self.on_unlisted_join: Callable[[Join], None] = _ignore
-        """Callback for a join or leave message from a node that was removed from the nodelist."""
+        """Called with a Totem join or leave packet whose sender is known, but may no longer join the ring."""
         self.on_beat: Callable[[Beat], None] = _ignore
         """Callback for received link quality probes, the periodic packets that measure loss and latency between
         members.
         """
         self.on_whisper: Callable[[UnorderedUnicast], None] = _ignore
-        """Callback for a client message that another node sent directly to this one, outside the ring's total order."""
+        """Called for each whisper: a client's message that is unicast to this node, and so is not totally ordered."""
         self._shut = False
         self._me = nodeid
         self._senders: dict[Sender, NodeId] = {}
-        """A lookup table from a datagram's source (IP address or authenticated node id) to its id in the nodelist."""
+        """The ids in the nodelist. Each is keyed twice: by IP address, and by itself for authenticated packets."""
         # Keyed by both address and id. Covers the nodelist, and removed nodes that are still ring members.
         # Unlike `_senders`, this includes members that were removed from the nodelist, until the next ring forms.
         self._accepted: dict[Sender, NodeId] = {}
-        """The node id for each source (IP address or authenticated node id) from which packets are accepted."""
+        """The nodes whose packets are accepted now, keyed like `_senders`."""
         self.configure(configuration)
 
     def configure(self, configuration: Configuration, members: Collection[NodeId] = ()) -> None:
@@ -100,9 +98,7 @@ class Gate:
 
     @property
     def shut(self) -> bool:
-        """Whether this node drops all incoming packets in order to stay out of the ring, as when its MTU is too
-        small.
-        """
+        """Whether all incoming packets are dropped. This keeps the node out of the ring, e.g. if its MTU is too low."""
         return self._shut
 
     @shut.setter

@@ -91,13 +91,11 @@ class Reporter:
         """Whether the latest reload failed because the configuration file was rejected."""
         # The keys are "write" for a failed write, and "room" for the periodic disk check.
         self._disk: dict[str, str] = {}
-        """The error texts of the current disk problems, keyed by how each was detected."""
+        """The error message of each disk check that is failing. Empty while the disk is writable."""
         self._warned: dict[object, RingWarning] = {}
         """The unresolved status warnings that this node has recorded in the cluster history."""
         self._known_warnings: dict[object, NodeId] = {}
-        """For each unresolved warning in the cluster history, the node that recorded it. Used to avoid recording a
-        warning twice.
-        """
+        """Unresolved warning -> the node that has already put it in the cluster history. Prevents duplicates."""
         self.history.watch(self)
 
     def _supports_history(self, nodeid: NodeId) -> bool:
@@ -106,8 +104,10 @@ class Reporter:
     def _note(
         self, what: str, kind: EventKind, text: str, nodes: Collection[NodeId], details: Mapping[str, object]
     ) -> None:
-        """Record an event in the cluster history, with rate limiting. If events on the same topic (`what`) and
-        `nodes` come too fast, only the latest is recorded, with a count.
+        """Record an event in the cluster history.
+
+        Events with the same `what` and `nodes` share a rate limit. Those over the limit are merged into the latest one,
+        with a count.
         """
         at = self.history.unix_time()
 
@@ -185,8 +185,7 @@ class Reporter:
         self.history.synchronized()
 
     def _records_for_ring(self) -> bool:
-        """Return whether this node is the one member chosen to record ring-wide events, such as membership changes, in
-        the history."""
+        """Return whether it is this node's job to record the events that all members see, such as a new ring."""
         membership = self._context.membership
         if membership is None:
             return False
@@ -282,8 +281,9 @@ class Reporter:
     # The host
 
     def stalled(self, seconds: float, what: str, pressure: Mapping[str, float]) -> None:
-        """Record in the cluster history that the daemon was stalled. `what` is a verb phrase that describes the
-        stall, and `pressure` holds the host's pressure stall (PSI) percentages by resource.
+        """Record the history event "the daemon of node N <what> for <seconds> s".
+
+        `pressure` gives the percentage of time that the host's tasks waited for each resource (Linux PSI).
         """
         me = self._context.nodeid
         text = f"the daemon of node {me} {what} for {seconds:.1f} s"
@@ -314,7 +314,7 @@ class Reporter:
     # Warnings
 
     def push(self, event: object) -> None:
-        """Handle a new cluster history event by noting which warnings other nodes have already recorded."""
+        """Receive an event from the cluster history, and track any warning that it raises or resolves."""
         # This keeps the local node from recording the same warning again.
         if isinstance(event, HistoryEvent) and event.kind in (EventKind.WARNING, EventKind.WARNING_OVER):
             key = _key(str(event.details.get("warning")), event.nodes, str(event.details.get("text")))
@@ -354,7 +354,10 @@ class Reporter:
 def history_warnings(
     context: NodeContext, status_warnings: Iterable[RingWarning], envelope: Envelope, mtu_exclusion: MtuExclusion
 ) -> Iterator[RingWarning]:
-    """Yield this node's status warnings except "link down", followed by any reasons why it cannot join the ring."""
+    """Yield the warnings that belong in the cluster history.
+
+    These are all status warnings except "link down", plus any reasons why this node cannot join the ring.
+    """
     # Links have their own events in the cluster history.
     yield from (warning for warning in status_warnings if warning.kind != LINK_DOWN)
     me = context.nodeid

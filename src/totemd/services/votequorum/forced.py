@@ -28,7 +28,7 @@ _RESTORE_RETRY_S: Final = 2.0
 """Interval for resending the message that ends an operator's override of the expected votes."""
 # Because the timers are staggered, usually only one member multicasts the end of the override.
 _STAGGER_S: Final = 0.2
-"""Each member expires a temporary override of the expected votes this much later than the member before it."""
+"""The gap between successive members' expiry timers for an override of expected votes."""
 
 
 @record
@@ -59,9 +59,9 @@ class Owner(Protocol):
         # The number of votes needed for quorum may decrease.
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
-        """Multicast the message that `build()` returns, as soon as the send queue has room.
+        """Multicast the result of `build()` once the send queue has room.
 
-        It replaces any unsent message with the same `kind` label.
+        If a message of the same `kind` is still waiting, this one replaces it.
         """
 
 
@@ -75,15 +75,13 @@ class ForcedExpectation:
         self._until: float | None = None
         self._lowered = True
         self._original_members: frozenset[NodeId] = frozenset()
-        """The members at the time when an operator overrode the expected votes, used to detect returning nodes."""
+        """The ring's members when the override began. Any other member counts as having returned."""
         # Every override is sent a second time in a format that corosync understands. totemd must ignore that copy.
         self._echoes: dict[NodeId, int] = {}
-        """The value in each sender's latest message that overrode the expected votes, kept to detect a duplicate of
-        it.
-        """
+        """Sender -> the expected votes that it has just forced, and is about to repeat in a plain RECONFIGURE."""
         # Members announce the duration during synchronization.
         self._announced_left_s: int | None = None
-        """The shortest remaining duration of an expected votes override that any member has announced, or None."""
+        """Seconds until the override expires, according to the members. The lowest report wins; None if none came."""
 
     @property
     def now(self) -> Forced | None:
@@ -96,9 +94,9 @@ class ForcedExpectation:
 
     @property
     def reported(self) -> Forced | None:
-        """The operator's current override of the expected votes, for status output; None if there is none.
+        """The override of expected votes to show in status output, or None.
 
-        Besides time-limited overrides, this includes expected votes that were lowered without a time limit.
+        Unlike `now`, this also covers a value that an operator lowered with no time limit.
         """
         if self._until is not None:
             return self.now
@@ -116,7 +114,7 @@ class ForcedExpectation:
         )
 
     def repeats(self, sender: NodeId, votes: int) -> bool:
-        """Return whether a RECONFIGURE message duplicates the expected votes override that `sender` has just sent."""
+        """Return whether a RECONFIGURE to `votes` is only the corosync-compatible copy of `sender`'s last override."""
         # Each override is sent again as a plain RECONFIGURE, because corosync members do not understand time limits.
         return self._echoes.pop(sender, None) == votes
 
@@ -164,9 +162,10 @@ class ForcedExpectation:
         return encode_reconfigure(Reconfigure(0, left_s, RECONFIGURE_FORCED))
 
     def activated(self) -> None:
-        """Update the operator's override of the expected votes after a new ring has synchronized.
+        """Review the override of expected votes at the end of service synchronization (sync_activate).
 
-        The override ends if enough nodes have returned. If only other members know of an override, this node adopts it.
+        End it if enough nodes are back to have quorum without it. If this node has no override but a member announced
+        one, adopt that.
         """
         electorate, announced_left_s, self._announced_left_s = self._owner.electorate, self._announced_left_s, None
         if self._until is not None and self._lowered and set(electorate.members) - self._original_members:
@@ -177,16 +176,18 @@ class ForcedExpectation:
             self._begin(announced_left_s, electorate)
 
     def check(self) -> None:
-        """End the override of the expected votes if the configured value makes it redundant. Call this when the
-        expected or configured votes may have changed."""
+        """End the operator's override if it is no longer needed.
+
+        Call this whenever expected votes may have changed, at run time or in corosync.conf.
+        """
         if self._until is not None and _is_redundant(self._owner.electorate, lowered=self._lowered):
             self._end("the configured value makes the override unnecessary")
             self._owner.expects_as_configured()
 
     def outlives(self, configured: int) -> bool:
-        """Return whether the operator's override of the expected votes is still needed after a configuration change.
+        """Return whether the override survives a reload that sets expected votes to `configured`.
 
-        `configured` is the expected votes in the new configuration.
+        An override that lowered the value must still be below `configured`. One that raised it must still be above.
         """
         if self._until is None:
             return False

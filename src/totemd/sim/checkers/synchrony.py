@@ -11,7 +11,7 @@ from totemd.totem.api import MembershipKind
 
 
 def virtual_synchrony(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that daemons that move to the next ring together have delivered the same messages in the old ring."""
+    """Check that two daemons that both go from ring A to ring B have delivered the same messages in A."""
     # This includes the transitional configuration. A process that joined the group later is checked from its join on.
     for ring, spans in chronicle.by_ring.items():
         together: defaultdict[RingId, list[Span]] = defaultdict(list)
@@ -42,7 +42,7 @@ def _same_messages(ring: RingId, following: RingId, spans: list[Span]) -> Iterat
 
 
 def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that if one member delivers a SAFE message in a regular configuration, all surviving members deliver it."""
+    """Check that a SAFE message delivered in a regular configuration reaches every member that does not crash."""
     # The other members may deliver it as late as the following transitional configuration.
     for ring, spans in chronicle.by_ring.items():
         pieces = [piece for span in spans for piece in span.pieces]
@@ -66,7 +66,7 @@ def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span], sure: Delivered) -> Iterator[Finding]:
-    """Report the members that skipped a ring in which a SAFE message was delivered, and so missed that message."""
+    """Report the members of `ring` that never installed it, although the SAFE message `sure` was delivered in it."""
     configured = spans[0].configured
     assert configured is not None
     known = {span.story.node for span in spans}
@@ -81,7 +81,7 @@ def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span],
 
 
 def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configured | None:
-    """Search one daemon's log for its first installation of a ring newer than `configured.ring`; None if unknown."""
+    """Return the earliest event in the daemon's log `story` that installs a ring newer than `configured.ring`."""
     # None is returned if there is no newer ring, or if the daemon's recording began too late to show whether the daemon
     # skipped the ring in `configured`.
     before = [span.configured for span in story.spans if span.configured is not None]
