@@ -155,7 +155,7 @@ def _two_node(document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBr
 
 
 def _is_managed(nodes: Sequence[NodeEntry]) -> bool:
-    """Return whether the cluster is managed with `totemctl cluster`, as its nodes' uuids show."""
+    """Return whether `totemctl cluster` manages this corosync.conf. That is so if any nodelist entry has a uuid."""
     return any(node.uuid is not None for node in nodes)
 
 
@@ -173,9 +173,9 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
 def _odd_votes(
     document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBreaker, wait_for_all: bool
 ) -> TieBreaker:
-    """Disable auto_tie_breaker if the nodes' votes add up to an odd number and wait_for_all is off.
+    """Return the auto_tie_breaker mode to use: `tie_breaker`, or NONE if that would be unsafe.
 
-    Return TieBreaker.NONE in that case, and otherwise `tie_breaker` unchanged.
+    It is unsafe if the nodes' votes add up to an odd number and wait_for_all is off.
     """
     # Half of an odd total is rounded down, so a minority partition could mistake a split for a tie and claim quorum.
     if tie_breaker is TieBreaker.NONE or wait_for_all or sum(node.quorum_votes for node in nodes) % 2 == 0:

@@ -31,7 +31,7 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 KNET_PROTECTION = ("totem.crypto_cipher", "totem.crypto_hash", "totem.keyfile", "totem.secauth")
-"""The names of the encryption settings that a reload can change without a restart if the transport is knet."""
+"""The cmap keys of the encryption settings. With transport knet, a reload can change them without a restart."""
 
 
 @record
@@ -142,10 +142,10 @@ def _reload(key: str) -> Reload:
 
 
 def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportSettings:
-    """Return the transport settings to use after a reload.
+    """Return the transport settings to use after a reload, given the running (`old`) and reloaded (`new`) ones.
 
-    With knet, new links and keys take effect, but existing links keep their ports. Other transports keep their `old`
-    settings.
+    With knet, the reloaded links and encryption key take effect, but existing links keep their ports. With other
+    transports, the result is `old`.
     """
     if old.knet is None or new.knet is None:
         return old
@@ -156,15 +156,15 @@ def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportS
 
 
 def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[LinkSettings, ...]:
-    """Return the settings of the redundant udp or udpu links to use after a reload."""
+    """Return the udp or udpu links of the reloaded settings (`new`), with ports based on the running ones (`old`)."""
     # Each link's port derives from mcastport. A new mcastport needs a restart, so the old one is used here.
     return tuple(replace(link, port=link.port - new.port + old.port) for link in new.links)
 
 
 def _reloadable_prefixes(old: Configuration, new: Configuration) -> tuple[str, ...]:
-    """Return the cmap key prefixes of links that this reload adds or removes, and of knet's encryption settings.
+    """Return the prefixes of the cmap keys that normally need a restart, but that this reload may change.
 
-    Such keys normally need a restart, but this reload can apply them.
+    These are the keys of links that are being added or removed and, with knet, the encryption settings.
     """
     numbers = {number for number, _ in old.local.links} ^ {number for number, _ in new.local.links}
     protection = KNET_PROTECTION if old.transport.knet is not None and new.transport.knet is not None else ()
@@ -241,7 +241,7 @@ def _address_errors(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> 
 def _renumbered(
     old: Configuration, new: Configuration, members: Collection[NodeId] | None
 ) -> list[tuple[NodeEntry, NodeEntry]]:
-    """Return (old entry, new entry) for each running node whose node id the `new` configuration changes."""
+    """Find the running nodes to which `new` gives a different node id. Return their (old, new) nodelist entries."""
     # Those nodes still run under their old ids, so applying the new nodelist would evict them.
     listed = {node.address: node for node in new.nodes} | {old.local.address: new.local}
     running = [node for node in old.nodes if members is None or node.nodeid in members or node == old.local]

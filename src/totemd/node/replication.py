@@ -26,9 +26,9 @@ if TYPE_CHECKING:
     from totemd.seal.keys import KeyRing
 
 OpenBox = Callable[[Change], bytes | None]
-"""Type of the callback that decrypts the new cluster keys contained in a configuration change.
+"""A callback that decrypts the new cluster keys sent with a configuration change. The "box" is their ciphertext.
 
-The callback returns None if the change has no keys for this node. It may raise BadPacket.
+It returns None if the change has no keys for this node, and may raise BadPacket.
 """
 
 OVERLAP_TOKEN_TIMEOUTS: Final = 2
@@ -172,7 +172,8 @@ class Replication:
             return None
 
     def _set_digest(self, change: Change) -> None:
-        """Set the configuration digest that nodes compare in the encryption handshake to detect conflicting
-        configurations.
+        """Give the transport the hash of the corosync.conf in `change`.
+
+        Nodes exchange this hash in the encryption handshake, to detect that their copies conflict.
         """
         self._envelope.set_configuration_digest(digest(change.text))

@@ -9,7 +9,7 @@ class Upcalls:
     """
 
     def connect(self, groups: Groups) -> None:
-        """Direct the ring's delivery, membership and token callbacks to the message packing layer `groups`."""
+        """Point the callbacks at the methods of `groups`, the layer that corresponds to corosync's totempg."""
         self.packet_delivered = groups.packet_delivered
         self.membership_changed = groups.membership_changed
         self.token_received = groups.token_received

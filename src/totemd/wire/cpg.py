@@ -264,7 +264,8 @@ def is_mcast(data: bytes) -> bool:
 
 
 def encode_mcast_head(group: bytes, pid: int, nodeid: NodeId, size: int) -> bytes:
-    """Encode the headers of a cpg multicast message with a payload of `size` bytes. The cookie field is set to 0."""
+    """Encode the headers that precede a cpg multicast's payload of `size` bytes."""
+    # The last field is `Mcast.cookie`, which receivers ignore.
     return _MCAST.pack(_SERVICE | 3, MCAST_OVERHEAD + size, len(group), group, size, pid, nodeid, 0)
 
 

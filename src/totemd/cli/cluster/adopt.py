@@ -80,9 +80,10 @@ def _state_dir(arguments: Namespace) -> Path:
 
 
 def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
-    """Install the managed cluster's configuration and keys on this node, restart the daemon, and wait for quorum.
+    """Move this node from its hand-configured ring to the new cluster, whose corosync.conf totemd manages.
 
-    If this is interrupted, running `totemctl cluster adopt` again resumes it.
+    This installs the new corosync.conf and keys, restarts the daemon, and waits for quorum. After an interruption,
+    running `totemctl cluster adopt` again resumes it.
     """
     document = Document(files.new, arguments.config)
     cluster_id, count = document.table("totem").text("cluster_id"), len(document.nodes)
@@ -125,9 +126,9 @@ def _names(document: Document) -> dict[int, str]:
 
 
 def _await(arguments: Namespace, cluster_id: str | None, enough: Callable[[Status], bool]) -> Status | None:
-    """Wait until the daemon is in the cluster `cluster_id` and its status satisfies the predicate `enough`.
+    """Poll the local daemon until it belongs to the cluster `cluster_id` and `enough(status)` is true.
 
-    Return the daemon's latest status, even after a timeout. Return None if the daemon was never seen in that cluster.
+    Return that status. On timeout, return the last status that showed this cluster, or None if none did.
     """
     deadline = time.monotonic() + arguments.timeout
     found = None

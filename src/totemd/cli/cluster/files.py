@@ -68,11 +68,9 @@ class NodeFiles:
         """
         # A failed join moves these files back.
         self._moved: list[Path] = []
-        """The original paths of the previous cluster's files that have been moved to a backup directory."""
+        """The original paths of the files that `put_aside` has moved to the backup directory."""
         self._joins = False
-        """Whether this run of `totemctl cluster join` has started to write files, so that there is something to
-        undo.
-        """
+        """Whether `begin_joining` has been called, so that a failed join has files to clean up."""
 
     @staticmethod
     def of(arguments: Namespace) -> "NodeFiles":
@@ -209,9 +207,9 @@ class NodeFiles:
         write_file(self.config, text.encode(), PUBLIC)
 
     def has_begun(self, cluster: str) -> bool:
-        """Return whether this host has an unfinished join of `cluster` that can be resumed.
+        """Return whether an interrupted `totemctl cluster join` of `cluster` can be resumed on this host.
 
-        The earlier attempt must have used the same file paths. May raise MachineError.
+        The interrupted command must have used the same file paths. May raise MachineError.
         """
         mark = read_file(self.joining, _MARK_SIZE_MAX) or b""
         mine = self._mark(cluster)
@@ -233,10 +231,10 @@ class NodeFiles:
         remove(self.joining)
 
     def forget_joining(self) -> None:
-        """Undo a `totemctl cluster join` that failed before any data from the cluster was written.
+        """Clean up after a `totemctl cluster join` that failed before saving the cluster's keys or configuration.
 
-        Delete the node's new key pair and the join-in-progress marker, and restore the files that --replace moved away.
-        May raise MachineError.
+        Delete this node's new key pair and the file that marks the join as in progress. Restore any files that
+        --replace moved to the backup directory. May raise MachineError.
         """
         if not self._joins:
             return
@@ -251,7 +249,7 @@ class NodeFiles:
             raise MachineError(f"cannot restore the files from {self.aside}: {error.strerror or error}") from error
 
     def start_hint(self) -> str:
-        """Return the command that starts the daemon."""
+        """Return the shell command to suggest to the operator for starting the daemon."""
         from totemd.cli.daemon import DEFAULT_STATE_DIR
         from totemd.cli.host_configuration import DEFAULT_FILE
 
@@ -280,7 +278,5 @@ class NodeFiles:
         ]
 
     def _histories(self) -> list[Path]:
-        """Return a list with the directory that stores this host's configuration history, or [] if it does not
-        exist.
-        """
+        """Return the directory of past corosync.conf versions as a one-item list, or [] if it does not exist."""
         return [path for path in (self.state_dir / CHANGES_DIRECTORY,) if path.exists()]

@@ -15,27 +15,27 @@ from totemd.ipc.libqb.ring import LARGE
 from totemd.ipc.libqb.session import QbSession
 
 WAKEUPS_READ_MAX: Final = 1024
-"""Maximum wake-up bytes read from a client's stream socket at once. The client sends one such byte per request."""
+"""A client signals each request with one byte on its socket. The daemon reads at most this many bytes per call."""
 # A large request counts as several: see LARGE_BYTES.
 REQUESTS_PER_TURN: Final = 128
 """Maximum requests handled for one client before the daemon turns to other clients and ring traffic."""
 LARGE_BYTES: Final = 4096
-"""For fair scheduling of clients, each block of this many bytes that a client sends counts as one more request."""
+"""When clients take turns to be served, a client is charged one extra request for every this many bytes it sent."""
 # A client's request buffer cannot hold more, so a higher count must be false.
 UNSERVED_MAX: Final = 1_000_000
-"""The daemon disconnects a libqb client that claims to have queued more than this many requests."""
+"""The limit on `QbConnection.announced`, a client's count of unread requests. A client above it is disconnected."""
 WAKEUPS_WRITTEN_MAX: Final = 4096
-"""Maximum wake-up bytes written to a client's stream socket at once. The client gets one such byte per event."""
+"""The daemon signals each event with one byte on the client's socket. It writes at most this many bytes per call."""
 
 BURST_GAP_S: Final = 0.0005
 """The longest gap between a client's requests for which they count as one burst."""
 # The daemon may delay reading from a client so that its requests accumulate. A larger read is a batch already, and is
 # ignored in that decision.
 BURST_REQUESTS_MAX: Final = 4
-"""If one read returns more requests than this, it is already a batch and is ignored when detecting request bursts."""
+"""More requests than this arriving together do not count as a burst, because they already form a batch."""
 # A request counts only if the client has unread events, which shows that the client does not wait for results.
 BURST_COUNT_MIN: Final = 4
-"""How many times in a row a client must send in quick succession before the daemon batches its requests."""
+"""After this many rapid requests in a row from one client, the daemon starts reading its requests in batches."""
 
 _WAKEUP_BYTE: Final = bytes(1)
 
@@ -49,11 +49,11 @@ descriptor of the client's socket.
 """
 
 UNDONE_NOTICE: Final = 1
-"""Result code of the C extension: events were written, but Python must still wake the client through its socket."""
+"""The C extension wrote a client's events, but left it to Python to send the wake-up bytes on the client's socket."""
 UNDONE_ANNOUNCEMENT: Final = 2
-"""Result code: the C extension wrote events to a client's buffer, but did not post its semaphore or wake the client."""
+"""The C extension wrote a client's events, but left it to Python to post the semaphore and send the wake-up bytes."""
 UNDONE_MESSAGE: Final = 3
-"""Result code of the C extension: some events could not be written to a client's buffer, so Python must send them."""
+"""The C extension could not write all events to a client's shared memory, and left the rest to Python."""
 
 Watch = Callable[[int, int], None]
 """A callback that changes the epoll(7) event mask of a descriptor."""
@@ -67,7 +67,7 @@ class QbConnection(ABC):
         self.session = session
         # The client is not trusted: its buffer may really hold fewer.
         self.announced = 0
-        """The number of requests that the client has signalled and the daemon has not read yet."""
+        """The number of unread requests, according to the notifications that the client has sent on its socket."""
         # Such requests are read in batches. Otherwise the daemon would wake up for each one and preempt the client.
         self.is_bursting = False
         """Whether the client sends requests in quick succession without waiting for the results."""
@@ -83,7 +83,7 @@ class QbConnection(ABC):
         themselves are handled later, by `serve`."""
 
     def listen(self, *, at_once: bool) -> None:
-        """Set whether a new request from this client wakes the daemon at once, or waits to be read in a batch."""
+        """Choose whether each request from this client wakes the daemon (`at_once`), or is read later in a batch."""
         # Either way, burst detection starts over.
         self.is_bursting = False
 
@@ -142,10 +142,10 @@ class QbConnection(ABC):
 
 
 class MemoryChannel:
-    """The shared-memory channel over which the daemon sends replies and events to one libqb client.
+    """Sends replies and events to one libqb client through shared memory.
 
-    The client is notified of each event by a byte on its socket. These bytes are sent in batches, because one Totem
-    packet may produce many events.
+    libqb also expects one wake-up byte per event on the client's socket. These bytes are sent in batches, because one
+    Totem packet may produce many events.
     """
 
     def __init__(
@@ -229,7 +229,7 @@ class MemoryChannel:
         self._watch(self._stream.fileno(), events)
 
     def listen(self, *, at_once: bool) -> None:
-        """Set whether data from the client wakes the daemon."""
+        """Start or stop watching the client's socket for requests. With `at_once`, each request wakes the daemon."""
         self._listens = at_once
         self._watch_stream()
 
@@ -246,11 +246,10 @@ class MemoryChannel:
         return memory.events_data.descriptor, *place, memory.events_semaphore.address, self._stream.fileno()
 
     def went_on(self, at: int, undone: int, behind: int) -> None:
-        """Advance the write offset of the client's event buffer to `at`, after the C extension has written events
-        there.
+        """Record that the C extension has written events to the client's buffer, up to offset `at`.
 
-        `undone` is the extension's result code. If it shows that the client was not woken, schedule a wake-up for the
-        last `behind` events.
+        `undone` says what the extension left for Python to do (an UNDONE_* code). If that is notifying the client, a
+        notification of the last `behind` events is scheduled.
         """
         self._events.went_on(at, behind if undone == UNDONE_ANNOUNCEMENT else 0)
         if undone == UNDONE_ANNOUNCEMENT:

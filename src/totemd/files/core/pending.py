@@ -14,7 +14,7 @@ PENDING_MAX: Final = 10_000
 PENDING_BYTES_MAX: Final = 64 * 1024 * 1024
 
 SLOW_S: Final = 1.0
-"""How long a write waits for every replica to apply it. Replicas that take longer are marked slow and skipped."""
+"""How long a write waits for all replicas to apply it. A replica that takes longer is no longer waited for."""
 
 
 BATCH_OPERATIONS_MAX: Final = 64
@@ -34,11 +34,14 @@ class Pending:
         self.deadline = deadline
         self.is_own = is_own
         self.outcome: Outcome | None = None
-        """The result of applying the operation locally; None before that. A majority may not have stored it yet."""
+        """The operation's result, once this node has applied it; None until then.
+
+        Having a result does not mean that a majority of the replicas has stored the operation.
+        """
         self.sent_at = inf
         self.was_sent = False
         self.count = 0
-        """The total number of operations that the local replica had applied when this one was multicast."""
+        """How many operations this node's replica had applied when this operation was last multicast."""
 
 
 class PendingOperations:
@@ -63,7 +66,9 @@ class PendingOperations:
 
     @property
     def has_own(self) -> bool:
-        """Whether any pending operation is internal, such as a lock expiry, rather than requested by a client."""
+        """Whether any pending operation was started by the replica itself, such as a lock expiry, and not by a
+        client.
+        """
         return self._internal_count > 0
 
     def add(self, encoded: bytes, operation: Operation, deadline: float, *, is_own: bool = False) -> int:
@@ -79,9 +84,9 @@ class PendingOperations:
         return self._last_number
 
     def send(self, now: float, count: int) -> tuple[tuple[int, bytes], ...]:
-        """Return the next batch of operations to multicast, with their sequence numbers, and mark them as sent.
+        """Return the next batch to multicast, as (sequence number, encoded operation) pairs, and mark it as sent.
 
-        `count` is the number of operations that the replica has applied so far.
+        `count` is the number of operations that this node's replica has applied so far.
         """
         found: list[tuple[int, bytes]] = []
         size = 0
@@ -96,9 +101,7 @@ class PendingOperations:
         return tuple(found)
 
     def decode(self, number: int, encoded: bytes) -> Operation:
-        """Decode an operation that this node multicast and has now received back. Raise BadPacket if it is
-        malformed.
-        """
+        """Decode this node's own operation `number` when the ring delivers it. Raise BadPacket if it is malformed."""
         pending = self._pending.get(number)
         # The sender still has the original, so it can skip decoding, which is slower than encoding.
         return pending.operation if pending is not None and pending.encoded == encoded else decode_operation(encoded)
@@ -109,15 +112,18 @@ class PendingOperations:
         self._unsent = deque(numbers)
 
     def done(self, number: int, outcome: Outcome) -> None:
-        """Record the result of applying a pending operation. Its client is told only once a majority has stored it."""
+        """Record the result of operation `number`, which this node has just applied.
+
+        The client gets it later, from `answer_up_to`, when a majority of the replicas has stored the operation.
+        """
         if number in self._pending:
             self._pending[number].outcome = outcome
 
     def answer_up_to(self, version: int) -> None:
-        """Reply to the clients whose operations were applied at or before the file system version `version`.
+        """Send clients the results of all operations that are included in version `version` of the file system.
 
-        A majority of the replicas must already have `version` on disk. Every replica must also have applied it, except
-        those that are slow or catching up.
+        Call this only when a majority of the replicas has that version on disk, and all replicas have applied it.
+        Replicas that are marked slow or are catching up need not have applied it.
         """
         while self._pending:
             # Operations are applied in order, so the first one has the lowest version.
@@ -147,7 +153,9 @@ class PendingOperations:
                 self.end(number, Outcome(0, code, text))
 
     def round_ended(self) -> None:
-        """Update the queue of pending operations when a change of membership or quorum suspends replication."""
+        """Handle a pause in replication, caused by a change of membership or quorum. Clients' operations stay
+        queued.
+        """
         # The detection of slow replicas pauses. Internal operations, such as lock expiries, are dropped; they are
         # submitted again later if still needed.
         for number, pending in self:
@@ -156,9 +164,10 @@ class PendingOperations:
                 self.end(number, Outcome(0))
 
     def look(self, now: float) -> int:
-        """Fail the operations that have timed out, and look for writes that have waited too long for a replica.
+        """Fail the operations that have timed out, and check for overdue writes.
 
-        Return the file system version that the newest such write produced, or 0 if there is none.
+        A write is overdue if this node has applied it, but it has waited SLOW_S for other replicas. Return the file
+        system version after the newest overdue write, or 0 if there is none.
         """
         # The caller declares a replica slow if the replica has not applied the returned version.
         late = 0

@@ -21,7 +21,7 @@ CHUNK_HEADER: Final = Struct("=II")
 the chunk as completely written."""
 CHUNK_HEADER_SIZE: Final = CHUNK_HEADER.size
 CHUNK_SPARE: Final = 12
-"""The free bytes that a libqb ring buffer needs, in addition to a message's length, to accept the message."""
+"""A message fits into a libqb ring buffer only if the free space exceeds its length by at least this many bytes."""
 
 READ_POSITION: Final = 4
 """The byte offset of the read position field in a libqb ring buffer's header. The field counts 4-byte words."""
@@ -32,8 +32,9 @@ SEMAPHORE: Final = 8208
 """The byte offset, in a libqb ring buffer's header, of the shared semaphore that counts the unread messages."""
 SEMAPHORE_SIZE: Final = 32
 FLOW: Final = 8240
-"""The byte offset, in the request ring buffer's header, of the field that tells the client to stop or resume
-sending.
+"""The byte offset of the flow control field, with which the daemon tells a client to stop or resume sending.
+
+The field is in the header of the ring buffer that carries requests.
 """
 HEADER_SIZE: Final = 8252
 
@@ -49,9 +50,7 @@ LARGE: Final = 65536
 # `RingWriter.place` computes the free space from a cached read position. The client may have read much more since, so
 # the buffer can seem fuller than it is.
 READ_AHEAD: Final = 65536
-"""The free space in a ring buffer, in bytes, below which the daemon refreshes its copy of the client's read
-position.
-"""
+"""If fewer bytes than this seem to be free in a ring buffer, the daemon checks how far the client has read by now."""
 WRITE_AT_ONCE: Final = 65536
 """The number of bytes of outgoing messages to collect before writing them to a client's ring buffer in one call."""
 
@@ -61,7 +60,7 @@ _PADDING: Final = tuple(bytes(-size % WORD) for size in range(WORD))
 # The first change lowers the reference count, which the client checks before sending. The second lifts flow control,
 # which would otherwise keep the client waiting forever.
 ABANDONED: Final[tuple[tuple[int, bytes], ...]] = ((REFERENCES, _POSITION.pack(1)), (FLOW, _POSITION.pack(0)))
-"""The changes to a ring buffer's header that tell a libqb client that the daemon is gone, as (offset, bytes) pairs."""
+"""The (offset, bytes) pairs to write into a ring buffer's header to tell a libqb client that the daemon is gone."""
 
 
 class File(Protocol):
@@ -84,7 +83,7 @@ class Semaphore(Protocol):
         """Increase the semaphore's value by `count` and wake any waiters."""
 
     def take(self, count: int) -> None:
-        """Decrease the semaphore's value by `count`, without blocking or checking the current value."""
+        """Subtract `count` from the semaphore without blocking. The caller must know that its value is high enough."""
 
     def value(self) -> int: ...
 
@@ -314,9 +313,9 @@ class RingWriter:
         return self._read_at != self._at
 
     def went_on(self, at: int, unannounced: int) -> None:
-        """Move the write position to offset `at`, after the caller has written messages directly to the ring buffer.
+        """Record that the caller has bypassed this writer, and has written messages itself up to offset `at`.
 
-        `unannounced` is the number of those messages that have not been signalled to the client yet.
+        `unannounced` is the number of those messages for which the semaphore has not been posted yet.
         """
         self._at = self._parts_at = at
         self.unannounced = unannounced

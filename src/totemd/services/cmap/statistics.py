@@ -51,7 +51,8 @@ class Statistics:
     def add_source(self, prefix: str, source: Source, *, cleared_by: str) -> None:
         """Register `source` as the provider of the statistics keys under `prefix`.
 
-        Clients reset its counters by setting the key stats.clear.<cleared_by> or stats.clear.all.
+        `cleared_by` names the key that resets its counters: "ipc" means stats.clear.ipc. So does stats.clear.all, for
+        every source.
         """
         self._sources = dict(sorted([*self._sources.items(), (prefix, source)], key=itemgetter(0)))
         for word in (cleared_by, "all"):
@@ -145,7 +146,7 @@ class Statistics:
     # for the daemon itself
 
     def came(self, keys: Iterable[str]) -> None:
-        """Report newly added statistics `keys` to the clients that track a matching prefix."""
+        """Notify clients that the statistics `keys` have been added. Only clients that track by prefix are told."""
         if self._trackers:
             for key in keys:
                 entry = self._find(key)
@@ -153,9 +154,9 @@ class Statistics:
                     self._trackers.notify_prefix_trackers(CmapChanged(TrackKind.ADD, key, entry, None))
 
     def goes(self, keys: Iterable[str]) -> None:
-        """Tell the clients that track a matching prefix that statistics `keys` are being removed.
+        """Notify clients that the statistics `keys` are about to be deleted. Call this while the keys still exist.
 
-        Call this while the keys still exist.
+        Only clients that track by prefix are told.
         """
         if self._trackers:
             for key in keys:

@@ -45,7 +45,7 @@ class _Tracker:
         return change.key.startswith(self.key) if self.prefix else change.key == self.key
 
     def meets(self, prefix: str) -> bool:
-        """Return whether this tracker covers any key that starts with the prefix."""
+        """Return whether this subscription could match a key that starts with `prefix`."""
         return self.key.startswith(prefix) or (self.prefix and prefix.startswith(self.key))
 
 

@@ -82,8 +82,8 @@ def tally(electorate: Electorate) -> Tally:
 def calculate_quorum(electorate: Electorate, *, allow_decrease: bool, max_expected: int = 0) -> int:
     """Return the number of votes needed for quorum.
 
-    If `max_expected` is positive, it is used as the expected votes. The result is lower than the current quorum only if
-    `allow_decrease` is set or two_node applies.
+    The calculation uses the highest expected votes of any member, or `max_expected` if that is nonzero. The result
+    never drops below the current threshold, unless `allow_decrease` is set or two_node applies.
     """
     count = tally(electorate)
     expected = max_expected or count.highest_expected
@@ -162,7 +162,7 @@ def _with_verdict(electorate: Electorate, quorate: bool) -> Electorate:
 
 
 def with_own_verdict_flags(electorate: Electorate) -> Electorate:
-    """Return the quorum state with the "quorate" and "waiting for all" bits of this node's flags brought up to date."""
+    """Return the quorum state with `quorate` and `waiting_for_all` copied into this node's NODEINFO flags."""
     flags = (NODE_QUORATE if electorate.quorate else 0) | (NODE_WAITING_FOR_ALL if electorate.waiting_for_all else 0)
     if electorate.own.flags & (NODE_QUORATE | NODE_WAITING_FOR_ALL) == flags:
         return electorate
@@ -182,9 +182,10 @@ def _wins_tie(electorate: Electorate, count: Tally) -> bool:
 
 
 def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
-    """Return whether this partition stays quorate while differing node configurations disable auto_tie_breaker.
+    """Return whether an already quorate partition may keep quorum while auto_tie_breaker is suspended.
 
-    It does if it has at least half of the expected votes and has lost no member.
+    The option is suspended while the nodes' configurations differ. The partition keeps quorum if it has at least half
+    of the expected votes, and still has every member that it had when it was last found quorate.
     """
     if not (electorate.quorate and electorate.unsure_of_ties) or 2 * count.votes < electorate.own.expected_votes:
         return False

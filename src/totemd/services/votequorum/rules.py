@@ -31,7 +31,7 @@ from totemd.wire.votequorum import (
 )
 
 BY_FILES: Final = 0
-"""The node id in a RECONFIGURE message whose expected votes come from corosync.conf, not from an operator."""
+"""A special `nodeid` in a RECONFIGURE message: the new expected votes come from corosync.conf, not from an operator."""
 
 
 def enter_configuration(
@@ -58,7 +58,10 @@ def enter_configuration(
 
 
 def activate_configuration(electorate: Electorate) -> Electorate:
-    """Return the quorum state at the end of synchronization, when every member has announced its votes."""
+    """Return the quorum state once a new ring has synchronized (corosync's sync_activate).
+
+    By then, every member has announced its votes.
+    """
     # A quorate member ends this node's wait_for_all, but only at this point. Earlier, its "quorate" flag could be left
     # over from an aborted synchronization, when that member was still in a larger partition.
     electorate = replace(electorate, activated=electorate.members, synchronizing=False)
@@ -131,7 +134,10 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
 
 
 def _adopt_expected(electorate: Electorate, expected_votes: int) -> Electorate:
-    """Return the quorum state after this inquorate node has adopted the expected votes of a quorate member."""
+    """Return the quorum state with this node's expected votes set to `expected_votes`.
+
+    This is used when this node is inquorate and takes over the value of a quorate member.
+    """
     # The value is also recorded for the other inquorate members, so that the result does not depend on the order in
     # which members announce their votes.
     if not electorate.settings.expected_votes_tracking:
@@ -177,9 +183,7 @@ def _expect(electorate: Electorate, votes: int, *, passing: bool = False) -> Ele
 
 
 def tracks_more(electorate: Electorate, votes: int) -> bool:
-    """Return whether the option expected_votes_tracking keeps this node's expected votes above the requested
-    `votes`.
-    """
+    """Return whether expected_votes_tracking has prevented lowering this node's expected votes to `votes`."""
     # The expected votes never drop below the votes present, so only an excess over both values is due to tracking.
     present = sum(voter.votes for voter in electorate.present()) + electorate.device_votes
     return electorate.own.expected_votes > max(votes, present)
@@ -196,10 +200,10 @@ def _stop_waiting(electorate: Electorate) -> Electorate:
 def apply_listed(
     electorate: Electorate, settings: QuorumSettings, votes: Mapping[NodeId, int], *, keeps_expected: bool
 ) -> Electorate:
-    """Return the quorum state after a new version of the replicated cluster configuration is activated.
+    """Return the quorum state after a change of the cluster-wide corosync.conf has taken effect.
 
-    `votes` maps each node to its newly configured votes. If `keeps_expected` is true, the expected votes stay
-    unchanged, for example during an operator's override.
+    `votes` maps each node in the new nodelist to its votes. With `keeps_expected`, the file's expected votes are
+    ignored, for example because an operator has overridden them.
     """
     # All nodes call this at the same point in the total order. The quorum options, votes and expected votes change in
     # one step, so that quorum does not depend on the order in which nodes announce their votes.

@@ -14,23 +14,23 @@ from totemd.record import record
 from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
 
 SILENCE_S: Final = 1.0
-"""The failure timeout (`totem.silence`) in the simulations that test tolerance of brief stalls and outages."""
+"""The value of `totem.silence` in these simulations: how long a node may be silent before it is declared failed."""
 
 FORMED_S: Final = 10.0
 """The time that the simulated ring gets to form before the first stall or outage is injected."""
 LASTS_S: Final = 300.0
-"""The length of the period in which the simulation injects brief stalls and outages into healthy nodes."""
+"""How long the simulation keeps injecting stalls and outages."""
 
 # This is below 1 to allow for delays in stopping and waking the node.
 HEALTHY: Final = 0.9
-"""The maximum length of an injected stall or outage, as a fraction of the timeout that would exclude the node."""
+"""An injected stall or outage lasts at most this fraction of the time after which the node would be declared failed."""
 
 CONSENSUS: Final = 1.2
 """The default consensus timeout, as a multiple of the token timeout."""
 
 # Holding the token uses up part of the token timeout, so injected stalls are shortened by this time per node.
 TOKEN_REST_S: Final = 0.1
-"""The time for which each node may hold the token in an idle ring."""
+"""How long each node is assumed to hold the token before forwarding it, while the ring is idle."""
 
 LOSS_PERCENT: Final = 1
 """The background packet loss at every node, in percent."""
@@ -39,7 +39,7 @@ LONG_S: Final = 0.6
 LONG_ONES_MAX: Final = 2
 # A flapping node may rightly be excluded, so the simulation spaces each node's long outages out to avoid that.
 FLAPPING_S: Final = 16.0
-"""The time window within which repeated long outages of one node count as flapping."""
+"""A node gets at most LONG_ONES_MAX long outages within this time. More would count as flapping."""
 
 REST_S: Final = (1.0, 4.0)
 """The minimum and maximum time between two injected stalls or outages."""
@@ -50,12 +50,13 @@ class Disturbance:
     """A transient fault that a healthy node must survive without being excluded."""
 
     kind: str
-    """The kind of disturbance.
+    """The kind of fault.
 
-    - `daemon`: the daemon stalls, but its kernel replies.
+    - `daemon`: the daemon stalls, but its host's kernel still answers.
     - `machine`: the whole host stalls.
-    - `link`: no packets pass.
-    - `much lost`, `all lost`: packets to the node are lost.
+    - `link`: the node can neither send nor receive packets.
+    - `much lost`: some of the packets sent to the node are lost.
+    - `all lost`: all packets sent to the node are lost.
     """
     lasts_s: float
 
@@ -65,7 +66,7 @@ def _log_normal(median: float, p99: float, chance: Random) -> float:
 
 
 def draw(chance: Random, *, silence_s: float, token_timeout_s: float, nodes: int) -> Disturbance:
-    """Return a random stall or network outage that is too short to get a node excluded from the ring."""
+    """Pick a random stall or network outage that is short enough for the affected node to stay in the ring."""
     # An outage of the whole host stays below the failure timeout `silence_s`. A stall of only the daemon stays below
     # the token timeout plus the consensus timeout.
     # In a two-node cluster, neither node keeps quorum without the other's lease grants.

@@ -82,9 +82,9 @@ def take_in_order(
 
 
 def fast_path_capacity(core: Core) -> int:
-    """Return how many more in-sequence messages the fast path can deliver without any other protocol processing.
+    """Return how many more messages the fast path may deliver if they arrive in sequence; 0 if it cannot be used now.
 
-    The result is valid until any other input arrives.
+    The result is valid only until the ring handles any other kind of input.
     """
     ordering = core.ordering
     lending, aru = core.lending, ordering.aru
@@ -101,10 +101,10 @@ def fast_path_capacity(core: Core) -> int:
 
 
 def take_next(core: Core, sender: NodeId, data: bytes, now: float) -> bool:
-    """Store one received message on the fast path and mark it as delivered; the caller must then deliver it.
+    """Accept the multicast `data` if it is the next message to deliver, and return whether it was accepted.
 
-    The caller must already have validated the message's type, ring and sender. Return False, changing nothing, if the
-    message is out of sequence or an earlier one is still undelivered.
+    The caller must have validated its type, ring id and sender. An accepted message is stored and counted as delivered,
+    so the caller must deliver it. Nothing changes if it is out of sequence or an earlier message is undelivered.
     """
     membership, ordering = core.membership, core.ordering
     window, lending, seq = ordering.window, core.lending, ordering.aru + 1
