@@ -51,8 +51,8 @@ class Statistics:
     def add_source(self, prefix: str, source: Source, *, cleared_by: str) -> None:
         """Register `source` as the provider of the statistics keys under `prefix`.
 
-        `cleared_by` names the key that resets its counters: "ipc" means stats.clear.ipc. So does stats.clear.all, for
-        every source.
+        `cleared_by` names the key that clients set to reset its counters: "ipc" means stats.clear.ipc. Setting
+        stats.clear.all resets them too.
         """
         self._sources = dict(sorted([*self._sources.items(), (prefix, source)], key=itemgetter(0)))
         for word in (cleared_by, "all"):
