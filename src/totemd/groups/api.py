@@ -16,12 +16,12 @@ class RingPort(Protocol):
 
     @property
     def send_queue_free(self) -> int:
-        """The number of packets that can still be queued for multicast."""
+        """How many more packets `submit` would accept now."""
 
     def submit(self, payload: bytes, safe: bool, goes_on: bool) -> bool:
-        """Add a packet to the current send queue. Return False if the queue is full or the node has left the ring.
+        """Queue a packet for multicast. Return False if the queue is full or this node has left the ring.
 
-        `goes_on` means that the next packet continues the same message.
+        Set `goes_on` if the packet ends in the middle of a fragmented message.
         """
 
     def restart_unfinished(self, preface: bytes) -> None:
@@ -59,7 +59,7 @@ class GroupsUpper(Protocol):
         """Run a step of service synchronization, if one is due. Called after this node has forwarded the token."""
 
     def waits_for_token(self) -> bool:
-        """Return whether service synchronization needs the token to pass this node in order to take its next step."""
+        """Return whether service synchronization has work to do at the next call of `token_sent`."""
 
 
 class QueueLevel(IntEnum):

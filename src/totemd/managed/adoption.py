@@ -100,7 +100,7 @@ Message: TypeAlias = LeaderAnnouncement | Registration | Offer | Ready | OfferRe
 
 
 class WrongCode(OperatorError):
-    """Another node runs `totemctl cluster adopt` with a different code (shared secret) than the one given here."""
+    """The secret code given to `totemctl cluster adopt` on this node does not match that of the coordinating node."""
 
 
 def code_of(secret: bytes) -> str:
@@ -239,10 +239,10 @@ def _context(ident: bytes) -> bytes:
 
 
 class Leader:
-    """Coordinates the conversion of a hand-configured ring into a managed cluster (`totemctl cluster adopt`).
+    """The coordinator of `totemctl cluster adopt`, which puts a hand-edited corosync.conf under totemd's management.
 
-    It tracks which nodes take part and which have accepted the new configuration. `compose` builds that configuration's
-    text from the identities of all nodes, or raises OperatorError.
+    It collects every node's registration, offers a new corosync.conf, and tracks which nodes accept it. `compose`
+    builds that file's text from the registrations, or raises OperatorError.
     """
 
     def __init__(
@@ -292,7 +292,7 @@ class Leader:
                 self.unfit[sender] = message.reason
 
     def gone(self, nodeid: NodeId) -> None:
-        """Forget a node whose `totemctl cluster adopt` has exited, and discard the proposed configuration."""
+        """Handle the exit of `totemctl cluster adopt` on a node: drop its registration, and any offer made so far."""
         self.cards.pop(nodeid, None)
         self._forget_offer()
 

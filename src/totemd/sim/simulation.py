@@ -25,7 +25,7 @@ LOOK_S: Final = 0.05
 
 # Packets that would arrive later are dropped, so that they do not disturb the recovery.
 CLEAR_S: Final = 0.05
-"""How long packets that are still in flight may take to arrive once a simulation's faults have ended."""
+"""The grace period for delayed packets after fault injection ends."""
 
 
 class Simulation(ABC):
@@ -75,7 +75,9 @@ class Simulation(ABC):
         """Run the simulator's periodic checks, such as of queue sizes. Return whether the simulation may continue."""
 
     def is_too_late(self, sent: float) -> bool:
-        """Return whether a datagram was sent before the simulation's faults ended and is now too old to deliver."""
+        """Return whether to drop a delayed datagram: it was sent during fault injection, which ended over CLEAR_S
+        ago.
+        """
         # Such a packet from an old ring would trigger a membership change while the cluster is expected to be stable.
         return self.is_calm and sent < self.schedule.calm_s and self.now > self.schedule.calm_s + CLEAR_S
 
@@ -113,8 +115,8 @@ class Daemon(ABC):
         self.alive = True
         self.leaving = False
         self.dies_in: tuple[str, int] | None = None
-        """When the simulator will crash this daemon, or None. (phase, n) means n steps into that phase of forming a
-        ring.
+        """A planned crash during ring formation, as (phase, number of steps into that phase); None if none is
+        planned.
         """
 
     @abstractmethod

@@ -38,7 +38,9 @@ _COROSYNC_ONLY_NAMES: Final = {4: "pload"}
 # The configuration sets the votes, so the members must agree on it before they compute quorum. Corosync does not have
 # this service.
 FIRST_SERVICE: Final = 32
-"""The id of the service that is synchronized first: the one that replicates the cluster's configuration."""
+"""The id of the service that replicates the cluster configuration. It synchronizes before all others, despite its
+high id.
+"""
 
 
 def _in_order(services: Iterable[int]) -> list[int]:
@@ -98,9 +100,7 @@ class SyncEngine:
     ) -> None:
         self.stats = SyncStats()
         self.collecting = False
-        """True while a service's sync callback runs. Anything that it multicasts is sent as a synchronization
-        message.
-        """
+        """True during a service's sync callback, so that its multicasts can be told apart from ordinary traffic."""
         self._services = {service.service_id: service for service in services}
         self._nodeid = nodeid
         self._send = send
@@ -115,16 +115,16 @@ class SyncEngine:
         self._received: set[NodeId] = set()
         self._union: set[int] = set()
         self.at_once = False
-        """Whether the services are synchronized together under one barrier, instead of one after another.
+        """Whether several services share one barrier. If False, each service has its own, as in corosync.
 
-        It becomes False as soon as any member turns out not to support this.
+        It becomes False as soon as a member turns out not to support shared barriers.
         """
         # Such a barrier counts only if all members turn out to support synchronizing their services together.
         self._early: set[NodeId] = set()
-        """The members whose barrier message arrived while this node was still collecting the members' service lists."""
+        """The members whose BARRIER arrived before this node had received every member's SERVICE_BUILD."""
         # Until the other members' service lists have arrived, only this node's services are included.
         self._turns: tuple[tuple[int, ...], ...] = ()
-        """The service ids to synchronize, as an ordered list of batches that each end with a barrier."""
+        """The order of synchronization. Each element holds the ids of the services that share one barrier."""
         self._turn = 0
         self._state_sent: set[int] = set()
         """The ids of the services that have multicast their state in the current synchronization."""
@@ -232,9 +232,7 @@ class SyncEngine:
 
     @property
     def _sends_state_early(self) -> bool:
-        """Whether this node should multicast its services' state now, without waiting for the members' service
-        lists.
-        """
+        """Whether to start multicasting service state now, before every member's SERVICE_BUILD has arrived."""
         return self._phase is _BUILD and self.at_once and not self._barrier_sent and bool(self._turns)
 
     def _in_turns(self, ordered: list[int]) -> tuple[tuple[int, ...], ...]:

@@ -106,7 +106,7 @@ class Ring:
 
     @property
     def send_queue_free(self) -> int:
-        """The number of packets that still fit into the current send queue."""
+        """How many more packets `submit` would accept now; 0 once this node has left the ring."""
         core = self._core
         return 0 if core.membership.state is State.LEFT else max(0, core.queue_max - len(core.ordering.current_queue()))
 
@@ -137,11 +137,10 @@ class Ring:
         node_of: Callable[[NodeId | str], NodeId | None],
         now: float,
     ) -> int:
-        """Handle received multicast messages on the fast path, starting at `datagrams[begin]`. Return how many were
-        handled.
+        """Handle a run of in-order multicast messages, faster than `receive` would. Return how many were handled.
 
-        Stop at the first datagram that is not the next message in sequence. `node_of` maps source addresses to node
-        ids.
+        The run starts at `datagrams[begin]`, and ends before any datagram that is not the next message in sequence.
+        `node_of` maps source addresses to node ids.
         """
         core = self._core
         core.now = now
@@ -151,9 +150,9 @@ class Ring:
         return taken
 
     def receive_plain_token(self, data: bytes, sender: NodeId, now: float) -> bool:
-        """Handle a datagram from member `sender` on the fast path, if it is a token that only needs forwarding.
+        """Forward a token that needs no other work, faster than `receive` would, and return True.
 
-        For any other datagram, return False without changing anything.
+        Return False, leaving the datagram unhandled, if this shortcut does not apply.
         """
         core = self._core
         if core.loopback:
@@ -178,9 +177,10 @@ class Ring:
         return True
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """Resend a partly sent message from its first fragment, because new members have missed the earlier fragments.
+        """Start over with a fragmented message that was only partly sent, because new members have missed its
+        beginning.
 
-        `preface` is an extra packet to send before the message.
+        The packet `preface` goes first. It makes the old members discard the fragments that they already have.
         """
         self._core.ordering.restart_unfinished(preface)
 
@@ -224,7 +224,9 @@ class Ring:
 
     @property
     def corosync_may_be_recovering(self) -> bool:
-        """Whether members that run corosync may currently be in RECOVERY, when a join or leave could crash them."""
+        """Whether a ring that may include corosync nodes is still forming. A join or leave message could crash them
+        now.
+        """
         # corosync crashes if a join or leave interrupts its recovery and the abandoned ring's token then reaches it.
         core = self._core
         forming = core.membership.state in (State.COMMIT, State.RECOVERY) or (
@@ -247,7 +249,10 @@ class Ring:
             self._run_loopback()
 
     def renounce_grants(self, now: float) -> None:
-        """Stop counting the other members' votes, and tell them so. Call this before this node is removed."""
+        """Tell the other members that this node no longer counts their votes towards its quorum.
+
+        Call this before this node is removed from the cluster.
+        """
         # The others can then form their ring without waiting for this node's quorum leases to expire.
         core = self._core
         core.now = now
@@ -255,10 +260,10 @@ class Ring:
             heartbeats.renounce_all(core)
 
     def note_release(self, join: Join, now: float) -> None:
-        """Check whether a join or leave message shows that its sender no longer counts this node's vote.
+        """Handle a join or leave message from a node that is not allowed in the ring. Call this instead of `receive`.
 
-        If so, cancel the sender's quorum lease (its time-limited right to count that vote). Call this instead of
-        `receive` for senders that are not allowed in the ring.
+        The message may show that its sender has stopped counting this node's vote. The vote is then no longer reserved
+        for that sender.
         """
         core = self._core
         core.now = now
@@ -274,27 +279,30 @@ class Ring:
             last_will.renew_will(self._core)
 
     def reissue_last_will(self) -> None:
-        """After a key change, re-encrypt the leave message that is kept ready to be sent if this daemon crashes."""
+        """Have the "last will" encrypted again after a key change.
+
+        The last will is a prepared leave message that is sent on this daemon's behalf if it crashes.
+        """
         if self._core.membership.will is not None:
             self._core.emit(self._core.membership.will)
 
     def exclude(self, nodes: Collection[NodeId], now: float) -> None:
-        """Bar these nodes from future rings. The installed ring is not affected."""
+        """Keep `nodes` out of any ring that forms from now on. Current members are not evicted by this call."""
         core = self._core
         core.now = now
         gather.exclude(core, nodes)
         self._run_loopback()
 
     def show(self) -> None:
-        """Announce this ring to nodes in other rings immediately, if this node is its representative."""
+        """Send a merge detect message now, so that other rings notice this one. Only the representative does so."""
         packet = self.shown()
         if packet is not None:
             self._core.broadcast(packet, to_self=False)
 
     def shown(self) -> bytes | None:
-        """Return a merge detect packet that announces this ring and its nodelist to other rings.
+        """Build the merge detect message that `show` sends. It includes the ring's nodelist.
 
-        Return None unless this node is the representative of an operational ring.
+        Return None unless this node is the representative and the ring is OPERATIONAL.
         """
         core = self._core
         if core.membership.state is not State.OPERATIONAL or not core.membership.is_representative:
@@ -307,15 +315,16 @@ class Ring:
 
     @property
     def notices_silence(self) -> bool:
-        """Whether the current ring uses totemd's failure detector and quorum leases, rather than only Totem's
-        timeouts.
+        """Whether this ring detects silent members by heartbeats, and stops counting their votes after a time limit.
+
+        If False, it relies on Totem's timeouts alone, as corosync does.
         """
         return self._core.detector.guards
 
     def check_lease(self, now: float) -> None:
-        """Stop counting the votes of members whose quorum leases have expired.
+        """Stop counting a member's vote if its time-limited permission to do so (the quorum lease) has expired.
 
-        Call this before handling any other input, because the process may have been suspended past an expiry.
+        Call this before handling any other input, because a lease may have expired while this process was suspended.
         """
         core = self._core
         if now >= core.detector.lease_deadline:
@@ -323,27 +332,25 @@ class Ring:
             grants.report(core)
 
     def assume_previous_grants(self, bound_s: float, now: float) -> None:
-        """Assume, after a restart, that all peers still hold quorum leases that this node granted before the restart.
+        """After a restart, assume that the other nodes are still counting this node's vote.
 
-        `bound_s` determines when those leases expire. It is the longest failure timeout in use before the restart, plus
-        the length of any `totemctl pause`.
+        `bound_s` determines for how long. It is the value of `needed_bound_s` that was saved before the restart: the
+        longest failure timeout in use, plus the length of any `totemctl pause`.
         """
         self._core.now = now
         grants.assume_previous_grants(self._core, bound_s)
 
     def needed_bound_s(self, now: float) -> float:
-        """Return the timeout in seconds that bounds how long peers may still count this node's vote if it crashes.
+        """Return the timeout, in seconds, that the caller must save to disk in case this daemon crashes.
 
-        The caller must store the value on disk, and pass it to `assume_previous_grants` after a restart.
+        It limits how long other nodes can go on counting this node's vote. After a restart, pass it to
+        `assume_previous_grants`.
         """
         self._core.now = now
         return grants.needed_bound_s(self._core)
 
     def bound_stored(self, seconds: float, now: float) -> None:
-        """Record that the timeout that bounds how long peers may count this node's vote is now stored on disk.
-
-        `seconds` is the stored value; see `needed_bound_s`.
-        """
+        """Confirm that `seconds`, a value returned by `needed_bound_s`, has been saved to disk."""
         self._core.now = now
         grants.bound_stored(self._core, seconds)
 
@@ -353,16 +360,18 @@ class Ring:
         grants.expect_pause(self._core, nodeid, seconds)
 
     def pause_is_granted(self) -> bool:
-        """Return whether this node may keep counting its peers' votes throughout its `totemctl pause`."""
+        """Return whether the members have agreed to this node's `totemctl pause`, so that it keeps quorum while
+        stalled.
+        """
         return grants.pause_is_granted(self._core)
 
     def is_quarantined(self, nodeid: NodeId) -> bool:
-        """Return whether a node is excluded from the ring until its links have been tested and found healthy."""
+        """Return whether a node that was declared failed must pass a network test before it may rejoin the ring."""
         return nodeid in self._core.detector.quarantine.cases
 
     def readmit(self, nodeid: NodeId, now: float) -> None:
-        """Let a quarantined node try to rejoin the ring without waiting any longer. Its links must still pass a
-        test.
+        """End the waiting period of an evicted node early. It must still pass a network test before it rejoins the
+        ring.
         """
         self._core.detector.quarantine.readmit(nodeid, now)
 
@@ -373,9 +382,9 @@ class Ring:
         self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 
     def effects_performed(self, now: float) -> None:
-        """Resume the protocol after a deferred disk write of the ring sequence number.
+        """Tell the ring that its sequence number is now on disk, so that the protocol can continue.
 
-        The caller must first send the packets that were queued behind the write.
+        Before calling this, send the packets that were waiting for that write.
         """
         core = self._core
         core.now = now

@@ -94,9 +94,10 @@ class Application:
         return JSONResponse({"session": session})
 
     async def _run(self, request: Request) -> Response:
-        """Handle POST /run: execute a totemctl command chosen in the web UI, and return its output.
+        """Handle POST /run: have a totemctl command executed, and return its output.
 
-        The command runs in the user's own `totemctl web login --act` process.
+        The web server does not run the command. It forwards it to the `totemctl web login --act` process with which the
+        user logged in.
         """
         login = self._logins.find(_bearer_token(request), trio.current_time())
         if login is None:

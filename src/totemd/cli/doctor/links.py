@@ -37,9 +37,9 @@ def each_link(
 
 
 def _as_udpu(configuration: Configuration, mtu_bytes: int) -> Configuration:
-    """Return a single-link knet configuration with its transport changed to udpu, so that the udpu checks apply to it.
+    """Present one knet link as a udpu configuration, so that the checks written for udpu can run on it.
 
-    `mtu_bytes` is the link's configured MTU. If it is 0 (automatic discovery), the minimum MTU is assumed.
+    `mtu_bytes` is the link's configured MTU. For 0 (automatic discovery), the minimum MTU is assumed.
     """
     transport = replace(configuration.transport, kind=TransportKind.UDPU, knet=None)
     netmtu_bytes = mtu_bytes or MTU_MIN[transport.ipv6]

@@ -52,9 +52,7 @@ class Connection:
         self.watched = False
         """Whether the client's socket is registered in the daemon's epoll, so that its requests are read."""
         self.reading = trio.CancelScope()
-        """The trio cancel scope around reading from this client, which lets the daemon disconnect even a silent
-        client.
-        """
+        """Cancel this scope to stop reading and disconnect the client. That works even if the client sends nothing."""
 
     def flush(self) -> None:
         """Write as much of the client's pending output as its socket accepts without blocking."""

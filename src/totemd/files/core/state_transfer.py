@@ -26,7 +26,7 @@ BUFFERED_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum total size in bytes of the new operations that a replica buffers while it receives a state transfer."""
 
 Buckets: TypeAlias = Mapping[int, tuple[int, tuple[Entry, ...]]]
-"""The parts of the file tree received in a state transfer, as a map from hash bucket number to (checksum, entries)."""
+"""File entries grouped by hash, as {bucket number: (checksum, entries)}. A state transfer sends whole buckets."""
 
 
 class Source:
@@ -44,14 +44,18 @@ class Source:
         send(Digests(round_, b"".join(digest.to_bytes(8, "big") for digest in state.tree.digests)))
 
     def needed(self, buckets: bytes) -> None:
-        """Queue the parts of the file tree that an outdated replica has requested, as a bitmap of hash buckets."""
+        """Start sending the hash buckets of files that an outdated replica asks for. `buckets` has one bit for each
+        bucket.
+        """
         bits = int.from_bytes(buckets, "big")
         self._wanted.update(bucket for bucket in range(BUCKETS) if bits >> bucket & 1)
         if not self._in_flight:
             self._send_next()
 
     def came_back(self) -> None:
-        """Send the next state transfer message, if any, now that the previous one has been delivered."""
+        """Handle the ring's delivery of this node's own state transfer message, by sending the next one if any
+        remain.
+        """
         self._in_flight = False
         if self._wanted:
             self._send_next()
@@ -83,10 +87,11 @@ class DeliveredOperation:
 
 @record
 class TransferResult:
-    """The result of a completed state transfer to this replica.
+    """What remains to be handled after this replica has caught up by a state transfer.
 
-    `changes` must be written to disk. `alone` are the files whose local changes the transfer has overwritten. `kept`
-    are the operations that arrived during the transfer and must now be applied.
+    - `changes`: the data to write to disk.
+    - `alone`: the files with changes that only this replica had, and that the transfer overwrote.
+    - `kept`: the operations buffered during the transfer, which must now be applied.
     """
 
     changes: Stored
@@ -95,7 +100,10 @@ class TransferResult:
 
 
 class Receiver:
-    """The receiving side of a state transfer. `buckets` are the parts of the tree kept from an interrupted transfer."""
+    """Brings an outdated replica up to date by fetching the files that differ.
+
+    Pass as `buckets` what an interrupted transfer had already received, so that it can be reused.
+    """
 
     def __init__(self, state: State, round_: bytes, send: Callable[[Message], None], buckets: Buckets) -> None:
         self._state = state

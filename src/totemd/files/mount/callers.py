@@ -41,7 +41,9 @@ class Process:
             raise OSError(errno.EACCES, f"permission denied on {entry.path} for user {self.uid}")
 
     def names(self) -> tuple[str, ...]:
-        """Return the process's user name followed by its group names; empty if it may bypass permission checks."""
+        """Return (user name, *group names) for permission checks, or () for a privileged process that needs no
+        checks.
+        """
         if self.uid == ROOT or self._has_override_capability():
             return ()
         groups = [self.gid, *sorted(self._groups() - {self.gid})]

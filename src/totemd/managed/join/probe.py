@@ -44,13 +44,16 @@ PROBE_TIMEOUT_S: Final = 3.0
 MEMBERS_MAX: Final = 384
 
 ProbePath: TypeAlias = tuple[NodeId, int]
-"""The key of one connectivity test by a joining node: (id of the tested member, kind of probe).
+"""What one connectivity probe tests, as (member's node id, probe kind).
 
-The kinds are: unicast in both directions, a multicast request, and a multicast reply.
+The kind says which direction uses multicast: neither, the joining node's request, or the member's reply.
 """
 
 Proofs: TypeAlias = tuple[tuple[NodeId, int, bytes], ...]
-"""Evidence that a joining node received the members' probe replies: (member, probe kind, HMAC from the reply)."""
+"""The HMACs copied from the members' probe replies, as (node id, probe kind, HMAC).
+
+A joining node presents them to prove that the replies reached it.
+"""
 
 
 @record
@@ -90,9 +93,9 @@ class Target:
 
 @record
 class ProbeOrder:
-    """The instructions that tell a joining node how to test its connectivity to the members on one link.
+    """A member's instructions to a joining node: whom to probe on one network link, and with which port, key and size.
 
-    The member that admits the node sends them. `mcast_address` is None without multicast (udpu).
+    They come from the member that handles the join. `mcast_address` is None if the transport has no multicast.
     """
 
     probe_id: bytes
@@ -131,9 +134,9 @@ def answer_proof(secret: bytes, cluster_id: bytes, probe_id: bytes, way: ProbePa
 
 
 def parse_probe(data: bytes, key_of: Callable[[bytes], Iterable[bytes]]) -> tuple[Probe, bytes] | None:
-    """Return the probe in a datagram and the key that authenticates it, or None if it is not a valid probe.
+    """Decode and authenticate a connectivity probe, trying each key that `key_of(probe_id)` returns.
 
-    `key_of` returns the candidate keys for a probe id.
+    Return the probe and the key that matched, or None if the datagram is not a valid probe.
     """
     if not PROBE_SIZE_MIN <= len(data) <= PROBE_SIZE_MAX or data[:4] != MAGIC:
         return None

@@ -7,16 +7,19 @@ from totemd.node.nodelist.report import RingWarning
 from totemd.totem.detector.blame import Cut
 
 DEAF = "deaf"
-"""Identifier of the status warning that a node is excluded because it cannot receive from some peers. The warning
-lists that node first, then those peers.
+"""Warning kind: a node is kept out of the ring because it cannot hear some others.
+
+The warning's node ids are (that node, *the nodes that it cannot hear).
 """
 UNHEARD = "unheard"
-"""Identifier of the status warning that a node is excluded because its packets do not reach some peers. The warning
-lists that node first, then those peers.
+"""Warning kind: a node is kept out of the ring because some others cannot hear it.
+
+The warning's node ids are (that node, *the nodes that cannot hear it).
 """
 LATENT = "link"
-"""Identifier of the status warning that a member cannot receive from some peers although the ring still works. The
-warning lists that member first, then those peers.
+"""Warning kind: a member cannot hear some others. The ring works, but may lose a node at the next membership change.
+
+The warning's node ids are (that member, *the nodes that it cannot hear).
 """
 
 LOOK_AT = "check the cables, switches and firewalls between them"
@@ -25,10 +28,10 @@ LOOK_AT = "check the cables, switches and firewalls between them"
 def link_warnings(
     me: NodeId, members: Collection[NodeId], cuts: Collection[Cut], *, here: bool
 ) -> Iterator[RingWarning]:
-    """Yield a warning for each node that broken links keep out of the ring, naming the peers it cannot talk to.
+    """Yield warnings about the broken network paths (`cuts`) between `members` and the other nodes.
 
-    `here` says which side of the broken links counts as excluded: the nodes outside `members` if true, and `members` if
-    false.
+    If `here` is true, `members` count as the main ring, and the other nodes are reported as excluded. If it is false,
+    the roles are reversed.
     """
     crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}

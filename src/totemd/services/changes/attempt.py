@@ -10,7 +10,7 @@ from totemd.managed.change import Change
 
 # After the timeout the change is aborted, unless an earlier ring may already have committed it.
 PREPARE_TIMEOUT_S: Final = 10.0
-"""How long to wait for the members' votes on a proposed configuration change."""
+"""How long the members have to accept or reject a proposed configuration change."""
 
 DISK_TIMEOUT_S: Final = 5.0
 """How long a member waits for its disk before it reports that it cannot store a configuration change."""
@@ -18,10 +18,11 @@ DISK_TIMEOUT_S: Final = 5.0
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """The state of one two-phase commit, in which the members adopt a configuration change or record its rejection.
+    """One run of the two-phase commit for a change to the cluster configuration.
 
-    - `change`: the proposal; None if the members are committing the rejection of the proposal `refused`.
-    - `firm`: whether an earlier ring may already have committed the change.
+    A rejection is committed too, in a run of its own. In that run, `change` is None and `refused` holds the proposal.
+
+    - `firm`: the change cannot be rejected, because an earlier ring may already have committed it.
     - `voters`: the members that must write the decision to disk.
     - `unable`: the members whose disk write failed, with their errors.
     """
@@ -39,14 +40,14 @@ class Attempt:
     # A later ring might contain no node that knows of the rejection. That ring could still commit the change, if one of
     # its members has kept a copy.
     forgettable: bool = False
-    """Whether the configuration change was rejected, but too few nodes could write the rejection to disk."""
+    """Whether the change's rejection could be forgotten, because too few members managed to write it to disk."""
     remembered: bool = False
-    """Whether a member may have stored the proposed configuration change despite reporting a disk error."""
+    """Whether a copy of the proposal may remain on the disk of a member that reported a write error."""
     storing_since: float = inf
-    """When this node started writing its vote on the configuration change to disk; inf if no write is pending."""
+    """The start time of this node's pending disk write for this attempt; inf if there is none."""
     prepared: set[NodeId] = field(default_factory=set)
     answered: bool = False
-    """Whether this node has sent its vote on the change, or is about to."""
+    """Whether this node's reply to the proposal has been sent, or is about to be."""
     configuration: Configuration | None = None
     """The proposed configuration in parsed form. None if it is not parsed yet, or if it no longer lists this node."""
     key_ring: bytes | None = None

@@ -1,4 +1,4 @@
-"""Checkers for the agreed order: one total order, without gaps within a configuration."""
+"""Checks of Totem's agreed delivery: all nodes deliver messages in one order, and skip none within a ring."""
 
 from collections import defaultdict
 from collections.abc import Iterator
@@ -54,7 +54,10 @@ def _describe_cycle(after: dict[MessageId, dict[MessageId, Delivered]], left: se
 
 
 def one_configuration(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a message is delivered in only one ring, counting that ring's transitional configuration."""
+    """Check that no message is delivered in two different rings.
+
+    A transitional configuration counts as part of the ring that it ends.
+    """
     home: dict[MessageId, tuple[RingId, LifeId]] = {}
     for ring, spans in chronicle.by_ring.items():
         for span in spans:

@@ -18,10 +18,10 @@ TOKEN_COEFFICIENT_MS: Final = 15
 
 EVERYDAY_TOKEN_MS: Final = 3000
 HEALTHY_S: Final = 0.95
-"""The longest simulated host outage that must not get a node excluded. It is just below the 1 s failure timeout."""
+"""The longest simulated outage that a node must survive as a ring member: just below the 1 s failure timeout."""
 
 STAY_TOKENS: Final = 40
-"""The number of token timeouts for which cut links are left unchanged, to test that the ring adapts to them."""
+"""How long broken network paths stay broken, in token timeouts. The ring must adapt to them within this time."""
 
 _TOTEM_OPTIONS: Final = (
     ("fail_recv_const", "20"),
@@ -63,7 +63,7 @@ class Generator:
         self.votes = tuple(self._votes())
         self.actions: list[Action] = []
         self.down: set[NodeId] = set()
-        """The nodes that the faults generated so far may have stopped, and that may therefore need a restart."""
+        """The nodes that may be down after the faults scheduled so far. Most of them are restarted later."""
         self.links = Random(f"links {seed}").choice((1, 2, 2, 2, 3)) if faults.knet else 0
 
     def _cluster_size(self, least: int, most: int) -> int:
@@ -159,7 +159,9 @@ class Generator:
 
     @property
     def _unit_s(self) -> float:
-        """The time scale of the generated faults, in seconds: 1 s for every 300 ms of token timeout."""
+        """The unit in which fault times are chosen, so that they scale with the token timeout: 1 s per 300 ms of
+        timeout.
+        """
         return self.token_ms / TOKEN_MS
 
     def _time(self, at_s: float) -> float:
@@ -249,8 +251,8 @@ class Generator:
             self._add(at_s, "split", 0, parts_text(nodes[:cut], nodes[cut:]))
 
     def _cuts(self) -> float:
-        """Schedule long-lasting link cuts that begin after the ring has formed, and return the time at which they
-        end.
+        """Schedule a long loss of connectivity between some nodes, often one-way, in a running ring. Return its end
+        time.
         """
         # Sometimes a node also leaves during the cuts. That changes the token's path, which may then cross a cut that
         # it avoided before.
@@ -282,7 +284,9 @@ class Generator:
         return at_s
 
     def _host_faults(self) -> float:
-        """Schedule host faults, one at a time, after the ring has formed. Return the time at which they are over."""
+        """Schedule power losses, crashes, stalls and isolations of one host at a time in a running ring. Return the
+        time at which they are over.
+        """
         random = Random(f"machines {self.seed}")
         announced = Random(f"announced {self.seed}")
         begin_s = at_s = 1.5 * self._unit_s
@@ -470,7 +474,7 @@ class Generator:
             self._add(begin_s, "hold", nodeid, random.choice((0.5, 1.0, 2.0)), max(0.0, calm_s - begin_s), 0)
 
     def _lies(self, begin_s: float, calm_s: float) -> None:
-        """Schedule false alarms of the failure detector, in which nodes declare running peers failed."""
+        """Schedule false accusations: a random node declares others failed, whether or not they are."""
         random = Random(f"lies {self.seed}")
         nodes = range(1, self.count + 1)
         at_s, pace_s = begin_s, random.choice((0.1, 0.2, 0.5)) * self._unit_s
@@ -487,8 +491,7 @@ class Generator:
     # Workload
 
     def _workload(self, begin_s: float, calm_s: float) -> None:
-        """Schedule a steady stream of messages, continuing briefly after the faults end, and occasional other
-        requests."""
+        """Schedule the clients' multicasts, and a few other requests. They continue until just after the faults end."""
         random = self.random
         sizes = random.choices(_SIZES, _SIZE_WEIGHTS)[0] if not self.faults.cuts else _SIZES[0]
         pace_s = random.choice((0.02, 0.05, 0.15) if sizes[-1] < 20_000 else (0.15, 0.3)) * self._unit_s
@@ -630,9 +633,9 @@ class Generator:
             write(calm_s + random.uniform(0.0, 0.3), nodeid, without if nodeid == odd else everybody)
 
     def _part_by_device(self, at_s: float) -> float:
-        """Randomly decide whether to schedule a partition in which only one side has the quorum device configured.
+        """Sometimes remove the quorum device from some nodes' corosync.conf, then partition those nodes from the rest.
 
-        Return the time at which the partition heals, or `at_s` if no partition was scheduled.
+        Return the time at which the partition heals, or `at_s` if nothing was scheduled.
         """
         random = Random(f"parted {self.seed}")
         nodes = random.sample(range(1, self.count + 1), self.count)
@@ -699,10 +702,10 @@ class Generator:
             left = left[count:]
 
     def _token_loans(self, calm_s: float) -> None:
-        """Choose which nodes enable the option `totem.direct_token`: all, none, some, or a set that changes over
-        time.
+        """Choose the nodes that use `totem.direct_token`, which lends an idle ring's token straight to a sender.
+
+        They are all nodes, none, a fixed subset, or a subset that changes during the run.
         """
-        # The option lends an idle token directly to a sender.
         random = self.random
         kind = random.choice(("all", "all", "all", "none", "some", "changing", "changing"))
         for nodeid in range(1, self.count + 1):
