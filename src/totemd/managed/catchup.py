@@ -56,7 +56,7 @@ NEW_PARCEL_S: Final = 0.5
 """Minimum interval between two configuration downloads by the same node."""
 
 PARCELS_PER_S: Final = 10
-"""Maximum sustained rate, per second, at which a member accepts new configuration downloads from outdated nodes."""
+"""How many downloads of corosync.conf this node may start serving per second, on average."""
 
 PIECES_PER_S: Final = 200.0
 """Maximum number of configuration chunks sent to one node per second, so that downloads cannot flood the network."""
@@ -75,7 +75,7 @@ class Environment(Protocol):
 
     @property
     def version(self) -> int:
-        """The version of the active configuration."""
+        """The config_version of the corosync.conf that this node is running with."""
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
         """Send a request or reply of the configuration download protocol to a node. The message may be lost."""
@@ -84,14 +84,15 @@ class Environment(Protocol):
         """Return a node's public key from this node's configuration."""
 
     def handover(self) -> Handover | None:
-        """Return the committed configuration and the keys to send to an outdated node, or None if nothing is
-        committed."""
+        """Return what an outdated node needs: the cluster's agreed corosync.conf and keys. None if there is no such
+        file yet.
+        """
 
     def take(self, nodeid: NodeId, handed: Handover) -> int:
-        """Apply the configuration and keys received from member `nodeid`.
+        """Install the corosync.conf and cluster keys that were downloaded from member `nodeid`.
 
-        Return the configuration version that will become active, or 0 if there is none. The caller has verified only
-        who sent the data, not its content.
+        The sender is authenticated, but the content has not been validated. Return the config_version that will take
+        effect, or 0 if none will.
         """
 
     def log(self, level: str, text: str) -> None: ...
@@ -179,9 +180,9 @@ class CatchUp:
     # Client side
 
     def _begin(self, now: float) -> None:
-        """Request the configuration from the next member that has a newer version.
+        """Start downloading corosync.conf from the member with the newest version, among those not yet asked.
 
-        When all such members have been asked, start over after a pause.
+        Only versions newer than this node's count. If no member is left to ask, start over after a pause.
         """
         own_version = self._environment.version
         self._fetch = None
@@ -238,9 +239,9 @@ class CatchUp:
     # Server side
 
     def parcel(self, nodeid: NodeId, nonce: bytes, version: int) -> bytes | None:
-        """Return the packed configuration and keys for node `nodeid`, which currently has configuration `version`.
+        """Return the download for the outdated node `nodeid`: corosync.conf and the cluster keys, packed together.
 
-        Return None if there is nothing to send to that node.
+        `version` is the config_version that the node has now. Return None if there is nothing to send it.
         """
         handed = self._environment.handover()
         # A node that asks with the current version was still told that it is stale, so it lacks the keys.
@@ -260,7 +261,7 @@ class CatchUp:
         return _CONTEXT + self._cluster_id + nonce + asker.to_bytes(4, "little")
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
-        """Send a reply to node `nodeid`, which is downloading the configuration."""
+        """Send a reply to a node that is downloading corosync.conf from this node."""
         self._environment.send(nodeid, body)
 
 
@@ -352,9 +353,7 @@ class _Server:
 
 
 def _charge_rate_limit(upload: _Upload, now: float) -> bool:
-    """Return whether the rate limit allows one more datagram to a node that downloads the configuration, and count
-    it.
-    """
+    """Take one datagram from the upload's rate limit allowance. Return False if the allowance is used up."""
     earned = (now - upload.credit_at) * PIECES_PER_S
     upload.credit = min(float(BURST_PIECES), upload.credit + earned)
     upload.credit_at = now

@@ -30,7 +30,9 @@ class NodeContext:
         """The ring's latest regular membership; None before the first ring has formed."""
         # Virtual synchrony guarantees that all of these nodes deliver the same messages.
         self.latest_members: tuple[NodeId, ...] = ()
-        """The node ids of the most recently delivered membership, whether transitional or regular."""
+        """The node ids in the latest membership change. Unlike `members`, this also follows transitional
+        memberships.
+        """
         self.synchronizing = True
         self.stale_joins = False
         """Whether the socket may still hold join messages that arrived while this process was stalled. While true,

@@ -64,8 +64,8 @@ class Reloads:
         self._begin()
 
     def publish(self, configuration: Configuration) -> None:
-        """Publish a configuration in the cmap: the keys of corosync.conf, and the runtime.* keys derived from them.
-        May raise ServiceError.
+        """Write the settings of corosync.conf, and the runtime.* keys derived from them, to the cmap. May raise
+        ServiceError.
         """
         entries = configuration.entries
         self._cmap.replace_configuration({key: e for key, e in entries.items() if not key.startswith("runtime.")})

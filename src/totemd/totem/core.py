@@ -1,6 +1,8 @@
-"""The state shared by the ring's four parts (membership, ordering, token lending, failure detection).
+"""The state shared by the parts of the ring protocol: membership, ordering, failure detection and token lending.
 
-The modules of each part are functions that take a `Core`; `ring.Ring` dispatches to them. No code here reads a clock:
+Token lending sends an idle ring's token directly to a node that wants to send.
+
+Each part consists of functions that take a `Core`, and `ring.Ring` dispatches to them. No code here reads a clock:
 `Ring` sets `now` from its caller's argument on every input.
 """
 
@@ -27,9 +29,9 @@ Random: TypeAlias = Callable[[], float]
 
 # That happens when the token of an idle ring is lent directly to a node that wants to send.
 LOAN_RETRANSMITS: Final = 10
-"""A token sent out of ring order is retransmitted after at most `token_retransmit` divided by this number."""
+"""The divisor that shortens totem.token_retransmit when the token is sent out of ring order."""
 LOAN_ANSWER_S: Final = 0.05
-"""Maximum wait for evidence that a token lent to another node has arrived, before it is retransmitted."""
+"""Upper limit on the retransmit timeout for a lent token, that is, one sent directly to a node that asked for it."""
 
 
 class Core:
@@ -88,7 +90,7 @@ class Core:
 
     @property
     def rest_s(self) -> float:
-        """The time for which the token of an idle ring stays at one node before it must rotate again."""
+        """How many seconds a node holds the token while the ring is idle. This is at most totem.hold."""
         hold_s = self.parameters.token_hold_timeout_s
         if not self.detector.guards:
             return hold_s

@@ -23,10 +23,10 @@ REQUEST_TIMEOUT_S: Final = 5.0
 """How long a client may take to send its request."""
 
 Answer: TypeAlias = Callable[[str, Mapping[str, Any], Agent | None], Mapping[str, object]]
-"""The type of the web server's callback that answers `totemctl web login` and `totemctl web token`.
+"""The callback that handles a request from `totemctl web login` or `totemctl web token`.
 
-Its arguments are the user name, the request and, with --act, the connection back to totemctl. It returns the reply, or
-raises TotemdError to reject the request.
+It takes the user name, the request, and a connection over which totemctl runs the web UI's commands (None without
+--act). It returns the reply, or raises TotemdError to reject the request.
 """
 
 

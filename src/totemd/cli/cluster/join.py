@@ -46,7 +46,7 @@ from totemd.seal.verdict import Reason
 CONNECT_TIMEOUT_S: Final = 10.0
 # This host's clock may be wrong, so a brief attempt is still worthwhile.
 EXPIRED_TIMEOUT_S: Final = 2.0
-"""The timeout for connecting to the cluster with a join ticket that has expired according to this host's clock."""
+"""The shorter connect timeout that is used if the invitation to join (the ticket) appears to have expired."""
 
 # Long, because the member may have to wait for a cluster-wide configuration change before it replies.
 ANSWER_TIMEOUT_S: Final = 60.0
@@ -140,7 +140,10 @@ def _replica_hint(files: NodeFiles) -> str:
 
 
 def _check_options(arguments: Namespace, ticket: Ticket) -> None:
-    """Raise WrongUsage if --address or --link is not an IP address, or if --votes exceeds what the ticket allows."""
+    """Validate the options of `totemctl cluster join`, or raise WrongUsage.
+
+    --address and --link must be IP addresses. --votes must not exceed the limit in the invitation, `ticket`.
+    """
     for address in given_addresses(arguments):
         try:
             ip_address(address)
@@ -185,9 +188,9 @@ def _put_aside(arguments: Namespace, files: NodeFiles) -> str:
 
 @contextmanager
 def _undone_unless_listed(attempt: "_Attempt", begun: bool) -> Iterator[None]:
-    """Undo the changes to this host's files if the attempt to join a cluster in the `with` block fails.
+    """If the `with` block fails, undo what the join attempt has written on this host.
 
-    Nothing is undone if the cluster may already have added this host to its nodelist.
+    Keep the files if the cluster may already have added this host to its nodelist.
     """
     try:
         yield
@@ -220,7 +223,10 @@ class _Attempt:
         self._name = name
         self.files = files
         self.reported = False
-        """Whether the join has got far enough that the cluster may have added this host to its nodelist."""
+        """Whether the cluster may already list this host as a node.
+
+        True once this host has reported a successful network test, or has received corosync.conf.
+        """
         self._last_failure = ""
         self._connecting: set[str] = set()
 
@@ -291,10 +297,10 @@ class _Attempt:
         return None
 
     def _probe(self, order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs, Links]:
-        """Test that this joining host can exchange packets with the cluster's members on every link.
+        """Exchange test packets with the cluster's members on every link, and return (problems, proofs, addresses).
 
-        Return the problems found, proof that the members' replies arrived, and this host's addresses on the additional
-        links.
+        The proofs show the cluster that this host received the members' replies. The addresses are this host's own, on
+        the additional links.
         """
         try:
             links = choose_links(order, given_addresses(self._arguments)[1:], machine_subnets())

@@ -56,7 +56,10 @@ Follower = Callable[[Stored], None]
 
 
 class FileStore:
-    """A replica with its disk and daemon connection. It runs in one trio nursery and is not thread-safe."""
+    """This node's replica of the shared files, together with its disk storage and its connection to totemd.
+
+    It runs in one trio nursery and is not thread-safe.
+    """
 
     def __init__(self, disk: Disk, socket: str | None, log: Callable[[str, str], None], *, founds: bool) -> None:
         self.readiness = Readiness()
@@ -64,16 +67,20 @@ class FileStore:
         self.disk = disk
         self.state: State = disk.loaded.state
         self.sealed = False
-        """Whether ring traffic is encrypted. The root-only directory /private can be written only if it is."""
+        """Whether the ring is encrypted, not just authenticated. Writes to the root-only directory /private require
+        this.
+        """
         self.followers: list[Follower] = []
         """The callbacks that are called with each change applied to this node's replica."""
         self.refused = 0
         """The number of malformed messages received from other replicas."""
         self.nodes: dict[int, str] = {}
-        """Node names, by node id."""
+        """A display name for every node that the daemon knows, by node id. A node without a name appears as "node
+        N".
+        """
         # Status output prefers these to the possibly outdated names in the replicated list of replicas.
         self.listed_names: dict[int, str] = {}
-        """The node names in the current nodelist, by node id."""
+        """The names from corosync.conf's nodelist, by node id. Unlike `nodes`, this omits nodes that have no name."""
         self.nodeid = 0
         self._clock: Callable[[], float] = trio.current_time
         self._socket = socket
@@ -95,9 +102,10 @@ class FileStore:
         self.replica: Replica | None = None
         """The replication state machine; None until the daemon has reported this node's id."""
         self.presence: Presence | None = None
-        """The poller that checks this node's quorum with the daemon, so that locks can be renewed locally.
+        """Polls totemd to confirm that this node has quorum. While it has, locks are renewed without asking other
+        nodes.
 
-        None if the daemon is disconnected or too old to answer such polls.
+        None if totemd is disconnected, or is a release that does not support these polls.
         """
 
     # Clients
@@ -142,7 +150,7 @@ class FileStore:
             raise FileError(outcome.code, outcome.text or f"the change was rejected ({outcome.code})")
 
     def name_of(self, number: int) -> str:
-        """Return the id with which an operation's outcome can be queried later on any node."""
+        """Convert a local operation's sequence number to a cluster-wide id, as used by `totemctl files outcome`."""
         assert self.replica is not None
         return f"{self.replica.identity.life.hex()}-{number}"
 
@@ -279,9 +287,7 @@ class FileStore:
                 await trio.sleep(AGAIN_S)
 
     async def _serve(self, daemon: Daemon) -> TotemdClientError:
-        """Join the replicas' process group, and replicate until the daemon connection ends. Return the error that
-        ended it.
-        """
+        """Join the cpg group `totemd.files` and replicate until the connection to totemd fails. Return that failure."""
         self._outbox.clear()
         self.nodeid = daemon.welcome.nodeid
         await self._load_nodes(daemon)

@@ -19,9 +19,9 @@ NAME_CHARACTERS_MAX: Final = 255
 
 
 def not_managed(then: str) -> ServiceError:
-    """Return the error that rejects a request because corosync.conf is maintained by hand, not replicated by totemd.
+    """Return the error for a request that works only if totemd manages corosync.conf.
 
-    The message tells the user to edit the file on all nodes, and ends with the text `then`.
+    The message tells the user to edit the file by hand on all nodes. `then` is appended to it.
     """
     # `totemctl --json cluster ...` prints this text, and the compatibility tests compare it with the released versions.
     return ServiceError(
@@ -55,7 +55,9 @@ class Answer:
 
 
 def deferred_answer(client: Client, ident: int) -> Answer:
-    """Defer the reply to the request `ident`, and return the callback that sends it."""
+    """Mark a client's request as one to be answered later, and return the callback that answers it. `ident` is its
+    id.
+    """
     client.begin_later(ident)
     return Answer(client, ident)
 

@@ -21,7 +21,10 @@ none.
 
 # See protocol/, chapter "Joining".
 PROVES_ANSWERS: Final = 1
-"""Feature bit: the node's replies to a joining host's test packets carry a secret, as proof that they arrived."""
+"""Feature bit: this node puts a secret in its replies to a joining host's test packets.
+
+The host uses the secret to prove that it received the replies.
+"""
 
 KNOWS_LINKS: Final = 2
 """Feature bit: the node supports rings with several networks (protocol/, chapter "Joining")."""

@@ -52,7 +52,9 @@ class Rekeying:
         """The fingerprint of the key that each member is ready to accept."""
         # Matters only if this node switched keys before the others did.
         self._answered = False
-        """Whether this node has told the other members in the current ring that it already uses the new key."""
+        """Whether this node has answered a member that announced a key which this node already uses. Reset for each
+        ring.
+        """
 
     def want(self, protection: Protection) -> None:
         """Start switching knet to the new cipher, hash and key in `protection`."""
@@ -75,7 +77,9 @@ class Rekeying:
         self._announce(ACTIVATE)
 
     def _peer_switched(self, nodeid: NodeId) -> None:
-        """Switch to the new knet key at once if the peer that has started using it is a member that runs corosync."""
+        """Handle node `nodeid` starting to send with the new knet key. If it is a member running corosync, switch at
+        once too.
+        """
         # corosync stops accepting the old key soon after it switches.
         is_corosync = not self._ring.core.membership.features.get(nodeid)
         if is_corosync and self._context.in_ring(nodeid):
@@ -108,8 +112,9 @@ class Rekeying:
             self._announce(ACTIVATE)
 
     def ordered(self, sender: NodeId, step: CryptoReconfig) -> None:
-        """Handle a member's announcement that it accepts a new knet key or has switched to it. These announcements
-        arrive in total order.
+        """Handle a key change message that the ring has delivered in total order.
+
+        It says either that `sender` can now decrypt with the new knet key, or that it now encrypts with it.
         """
         if step.phase != ACTIVATE:
             if sender == self._context.nodeid and self._changing and self._next == self._knet.protection:
@@ -133,7 +138,7 @@ class Rekeying:
             self._reread_key()
 
     def _switch_if_ready(self) -> None:
-        """Switch to the new knet key if all members have announced that they accept it."""
+        """Start encrypting with the new knet key if every member has announced that it can decrypt with that key."""
         context = self._context
         mark = _fingerprint(self._next)
         if context.synchronizing or context.membership is None or self._ready.get(context.nodeid) != mark:

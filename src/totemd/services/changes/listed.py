@@ -1,6 +1,6 @@
-"""Checks whether a node is in the nodelist of a corosync.conf text, without loading the whole configuration.
+"""Checks whether a corosync.conf text lists a node, without validating the rest of the file.
 
-Loading would fail on a node that the text no longer lists.
+The full loader cannot be used for this, because it rejects a file that does not list the local node.
 """
 
 from totemd.config.document import Document

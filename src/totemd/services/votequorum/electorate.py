@@ -78,9 +78,9 @@ class Electorate:
     members: tuple[NodeId, ...]
     """The members of the current ring, which may still be synchronizing."""
     activated: tuple[NodeId, ...]
-    """The members of the last ring that completed synchronization."""
+    """The members of the newest ring that finished service synchronization (corosync's sync_activate step)."""
     previous: tuple[NodeId, ...]
-    """The members of the last synchronized ring before the current one."""
+    """The members of the ring before the current one. Rings that never finished service synchronization are skipped."""
     synchronizing: bool = False
     """Whether a new ring is still synchronizing, so that some members may not have announced their votes yet."""
     quorum: int = 0
@@ -90,13 +90,16 @@ class Electorate:
     waiting_for_all: bool = False
     """Whether wait_for_all is blocking quorum until all nodes are present at the same time."""
     expected_barrier: int = 0
-    """The expected votes below which allow_downscale may not go (ev_barrier), as configured or set by an operator."""
+    """The lowest value to which allow_downscale may reduce expected_votes (corosync's ev_barrier).
+
+    It comes from corosync.conf or is set by an operator.
+    """
     tracked_expected: int = 0
     """The highest expected votes ever seen, which expected_votes_tracking keeps on disk; 0 if that option is off."""
     # The value is temporary during an operator's time-limited override, and while the members' nodelists differ.
     # expected_votes_tracking must not store such a value on disk.
     passing: int = 0
-    """The expected votes that were set temporarily, for example by an operator's time-limited override; 0 if none."""
+    """A temporary value of expected_votes, such as an operator's time-limited override; 0 if there is none."""
     # auto_tie_breaker compares them with the current members to find the absent nodes.
     last_quorate: tuple[NodeId, ...] = ()
     """The ring's members when this node last had quorum."""
@@ -107,14 +110,16 @@ class Electorate:
     last_man_standing: bool = False
     """Whether last_man_standing is in effect. It is disabled once a node with more than one vote is seen."""
     device_vote: int = 0
-    """The number of votes that the quorum device adds when it votes for this node, as configured or set at run time."""
+    """The votes that this node gains while the quorum device supports it. Comes from corosync.conf or is set at run
+    time.
+    """
     agreed: bool = True
     """Whether all configured nodes have the same nodelist and quorum options as this node.
 
     While they do not, two_node and auto_tie_breaker are disabled.
     """
     broke_ties: bool = False
-    """Whether auto_tie_breaker was enabled the last time that all nodes had the same nodelist and quorum options."""
+    """Whether auto_tie_breaker was on before the nodes' nodelists or quorum options began to differ."""
 
     @property
     def two_node(self) -> bool:
@@ -128,14 +133,17 @@ class Electorate:
 
     @property
     def unsure_of_ties(self) -> bool:
-        """Whether other nodes may apply auto_tie_breaker differently, because the nodes' configurations differ."""
+        """Whether auto_tie_breaker could pick different winners on different nodes, because their corosync.conf
+        files differ.
+        """
         # This includes the case that the option was recently turned off here: other nodes may still have it on.
         return not self.agreed and (self.settings.breaks_ties or self.broke_ties)
 
     @property
     def half_may_win_elsewhere(self) -> bool:
-        """Whether the other half of a split cluster may be quorate, by applying auto_tie_breaker to an older
-        nodelist.
+        """Whether, after an even split, the other half might consider itself the winner under auto_tie_breaker.
+
+        This is possible if that half still uses an older nodelist.
         """
         if self.settings.wait_for_all or not self.unsure_of_ties:
             return False
@@ -143,7 +151,9 @@ class Electorate:
 
     @property
     def ends_waiting(self) -> bool:
-        """Whether this node is quorate while another member is still blocked by wait_for_all."""
+        """Whether this node can end another member's wait_for_all: this node is quorate, but that member is still
+        waiting.
+        """
         # This can happen if their nodelists differ. This node must then announce its quorum, which ends the member's
         # wait.
         return self.quorate and any(voter.flags & NODE_WAITING_FOR_ALL for voter in self.present())
@@ -165,7 +175,7 @@ class Electorate:
         return max(self.own.device_votes, self.voters.device_votes)
 
     def with_device_votes(self, votes: int) -> "Electorate":
-        """Return a copy of the quorum state with the quorum device's votes set to `votes` for every node."""
+        """Return a copy in which the quorum device has `votes` votes. The value is updated in every node's record."""
         voters = Voters(replace(voter, device_votes=votes) for voter in self.voters)
         return replace(self, voters=voters, device_vote=votes)
 

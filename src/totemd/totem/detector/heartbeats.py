@@ -14,19 +14,19 @@ from totemd.wire.heartbeat import Heartbeat, PeerReport, Probe
 from totemd.wire.packets import HEADER_SIZE, encode_heartbeat, encode_probe
 
 SENT_MAX: Final = 256
-"""Number of recent heartbeats whose send time is remembered. Acknowledgements of older ones are ignored."""
+"""How many of its own heartbeats this node remembers the send time of. Replies to older heartbeats are ignored."""
 # knet allows far larger packets, but fragments them, so this size is enough to fill a datagram.
 FULL_SIZE_MAX: Final = 9000
 """Maximum size in bytes of the packets that test a link for MTU problems."""
 U16_MAX: Final = 0xFFFF
 HEARD_MS: Final = 1000
-"""Maximum age in ms of a heartbeat, reported second-hand by a peer, that still shows that its sender is running."""
+"""A node counts as running if another node reports having received its heartbeat within this many milliseconds."""
 
 
 def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[NodeId]) -> None:
-    """Multicast a heartbeat with this node's link measurements for the nodes in `about`.
+    """Multicast a heartbeat that reports how well this node hears each node in `about`.
 
-    A node in `about` also gets a unicast test packet if it is listed in `probed` or has asked for one.
+    Also unicast a test packet to each of those nodes that is in `probed` or has asked for one.
     """
     detector, now = core.detector, core.now
     # Start at a random number, so that echoes meant for the previous incarnation do not match.
@@ -55,7 +55,10 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
 
 
 def renounce_all(core: Core) -> None:
-    """Stop counting the other members' votes towards quorum until the next ring, and tell them in a heartbeat."""
+    """Stop counting the other members' votes until the next ring.
+
+    A heartbeat tells them so, which frees them to use their votes in a ring without this node.
+    """
     if core.detector.guards:
         for nodeid in core.detector.lease.members:
             core.detector.lease.renounce(nodeid)
@@ -99,7 +102,10 @@ def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
 
 
 def receive(core: Core, heartbeat: Heartbeat) -> None:
-    """Record the link measurements and quorum lease renewals in a received heartbeat."""
+    """Handle another node's heartbeat.
+
+    It reports how well that node hears others, and may extend the time for which this node can count that node's vote.
+    """
     detector, now, sender = core.detector, core.now, heartbeat.sender
     link = detector.link(sender, now)
     if now - link.heartbeat_at > detector.timing.lease_s:

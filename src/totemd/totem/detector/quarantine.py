@@ -1,4 +1,8 @@
-"""The record of excluded nodes, and when each may return (protocol/, chapter "Quarantine")."""
+"""Keeps nodes with network faults out of the ring until their network works again (protocol/, chapter "Quarantine").
+
+Removing such a node from the ring is called eviction. The node is then in quarantine: it may have to wait, and must
+pass a network test (probation) before it rejoins.
+"""
 
 from enum import Enum
 from math import inf
@@ -11,22 +15,24 @@ from totemd.wire.heartbeat import Condition
 
 # The wait is shorter if the failure timeout is below 1 s.
 FIRST_WAIT_S: Final = 5.0
-"""Initial time that a quarantined node waits before it may try to rejoin the ring."""
+"""Seconds before a node that was removed for network faults may try to rejoin. Each further removal doubles the
+wait.
+"""
 WAIT_MAX_S: Final = 300.0
 """Maximum time that a quarantined node must wait before it may try to rejoin. The wait doubles with each eviction."""
 # Each remembered eviction lengthens the node's next quarantine.
 FORGIVEN_AFTER_S: Final = 300.0
-"""Time that a node must stay in the ring for one of its past evictions to be forgotten."""
+"""Each time a node has stayed in the ring for this long, one of its earlier removals stops counting against it."""
 PROBATION_HEARTBEATS: Final = 10
-"""Number of heartbeat intervals for which a node's links must be healthy before it rejoins after its first eviction."""
+"""Normal duration, in heartbeat intervals, of the network test that a removed node must pass to rejoin the ring."""
 LONG_PROBATION_S: Final = 12.0
-"""Time for which a flapping or repeatedly evicted node's links must stay healthy before it may rejoin.
+"""Duration of the network test for a node whose connection flaps, or that was removed from the ring repeatedly.
 
-It is long enough that a link that flaps often will fail again during the test.
+It is long enough for a frequently flapping connection to fail again before the node rejoins.
 """
 # Even an idle node sends a merge detect every 2 s, so this must be longer than that.
 PRESENT_S: Final = 5.0
-"""Time for which a quarantined node counts as running after its last packet."""
+"""A node that is kept out of the ring is assumed to be running for this many seconds after its last packet."""
 
 
 class Reason(Enum):
@@ -42,28 +48,33 @@ class Reason(Enum):
 
 
 class Case:
-    """The quarantine record of one excluded node."""
+    """The record of one node that is kept out of the ring: the reason, and its progress towards rejoining."""
 
     def __init__(self, reason: Reason, now: float) -> None:
         self.reason = reason
         self.evidence: dict[Cut, Measurement] = {}
-        """The latest measurements of the quarantined node's faulty links, which justify keeping it out of the ring."""
+        """The latest measurements of the faulty network paths that keep this node out of the ring, by (sender,
+        receiver).
+        """
         self.since = now
         self.strikes = 0
         self.not_before = now
         self.heard_at = -inf
         """When any member of this ring last received a packet from the quarantined node."""
         self.clean_since = inf
-        """Since when the quarantined node's links have tested as healthy; inf if they are faulty or not under test."""
+        """When the current fault-free stretch of the node's network test began; inf if the test is failing or not
+        running.
+        """
         self.passed_until = -inf
-        """The time until which the quarantined node's successful link test remains valid for rejoining the ring."""
+        """When the node's last successful network test expires. After that, it must pass again to rejoin the ring."""
         self.admitted = False
-        """Whether the quarantined node has been allowed to take part in forming the next ring."""
+        """Whether the node has been cleared to rejoin, and only waits for the next ring to form."""
 
     @property
     def cuts(self) -> set[Cut]:
-        """The dead network paths that caused the node's quarantine, as (sender, receiver); empty if it had another
-        cause.
+        """The (sender, receiver) pairs between which no packets arrive.
+
+        Empty unless such a cut is the reason why the node is kept out of the ring.
         """
         broken = {cut for cut, path in self.evidence.items() if path.condition is Condition.SILENT}
         return broken if self.reason is Reason.CUT else set()
@@ -73,11 +84,15 @@ class Case:
         return now - self.heard_at <= PRESENT_S
 
     def repeat_probation(self) -> None:
-        """Restart the link test of a quarantined node that was allowed to rejoin but did not end up in the new ring."""
+        """Make the node repeat its network test. This is for a node that was cleared to rejoin but missed the new
+        ring.
+        """
         self.admitted, self.clean_since, self.passed_until = False, inf, -inf
 
     def probation_s(self, timing: Timing) -> float:
-        """Return how long the quarantined node's links must be free of faults before it may rejoin."""
+        """Return for how many seconds the node's network must work without faults before the node may rejoin the
+        ring.
+        """
         first_s = PROBATION_HEARTBEATS * timing.interval_s
         if self.strikes > 1 or (self.strikes and self.reason is Reason.FLAPPING):
             return max(first_s, LONG_PROBATION_S * min(1.0, timing.timeout_s))
@@ -85,13 +100,12 @@ class Case:
 
 
 class Quarantine:
-    """The nodes that are kept out of the ring for faulty links, and the eviction counts of those that have rejoined."""
+    """Tracks the nodes that are kept out of the ring for network faults, and how often each has been removed."""
 
     def __init__(self) -> None:
         self.cases: dict[NodeId, Case] = {}
         self._records: dict[NodeId, tuple[int, float]] = {}
-        """For each node that has returned from quarantine, the number of evictions blamed on it and the time of its
-        return."""
+        """For each node that has rejoined: how many removals from the ring count against it, and when it rejoined."""
 
     def exclude(self, nodeid: NodeId, reason: Reason, now: float) -> Case:
         """Keep a node out of the ring until its links have been tested and found healthy. Return its record."""
@@ -105,7 +119,9 @@ class Quarantine:
         return case
 
     def strike(self, nodeid: NodeId, now: float, timing: Timing) -> None:
-        """Count an eviction against a quarantined node, and set how long it must wait before it may try to rejoin."""
+        """Blame a node for its removal from the ring. Each such "strike" lengthens its wait before it may try to
+        rejoin.
+        """
         # A node that simply stopped responding need not wait the first time: the cause may be a reboot or an unplugged
         # cable.
         case = self.cases[nodeid]
@@ -115,22 +131,24 @@ class Quarantine:
             case.not_before = now + min(wait_s, WAIT_MAX_S)
 
     def close(self, nodeid: NodeId, now: float) -> None:
-        """End a node's quarantine. Its eviction count is kept, so that a repeat eviction leads to a longer wait."""
+        """Stop keeping a node out of the ring. Remember how often it was removed, so that it waits longer next time."""
         case = self.cases.pop(nodeid, None)
         if case is not None and case.strikes:
             self._records[nodeid] = case.strikes, now
 
     def forgive(self, nodeid: NodeId, now: float) -> None:
-        """End the quarantine of a node that turns out to have crashed, and do not count the eviction as a link
-        fault.
+        """Stop keeping a node out of the ring, and do not count its latest removal against it.
+
+        This is for a node that was silent because it had crashed, not because of a network fault.
         """
         case = self.cases[nodeid]
         case.strikes = max(0, case.strikes - 1)
         self.close(nodeid, now)
 
     def readmit(self, nodeid: NodeId, now: float) -> None:
-        """End a node's quarantine wait and forget its earlier evictions. Its links must still pass a short test before
-        it rejoins."""
+        """Let a removed node try to rejoin at once, and forget its earlier removals. It must still pass a short
+        network test.
+        """
         self._records.pop(nodeid, None)
         if nodeid in self.cases:
             self.cases[nodeid].strikes = 0
