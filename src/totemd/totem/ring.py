@@ -287,7 +287,7 @@ class Ring:
             self._core.emit(self._core.membership.will)
 
     def exclude(self, nodes: Collection[NodeId], now: float) -> None:
-        """Keep `nodes` out of any ring that forms from now on. Current members are not evicted by this call."""
+        """Leave `nodes` out of the next ring, without declaring them failed. An operational ring keeps running."""
         core = self._core
         core.now = now
         gather.exclude(core, nodes)
