@@ -89,11 +89,9 @@ class Driver:
         """The time at which ring messages were last read from the socket."""
         # At FAST_PATH_STREAK_MIN, the C extension takes over receiving.
         self._streak = 0
-        """How many ring messages in a row had the same sender and, except for sequence numbers, the same headers."""
+        """Number of multicasts received in a row from one sender, with headers that differ only in sequence numbers."""
         self._streak_sender: Sender = ""
-        """The address of the node whose consecutive ring messages are being counted to decide when to use the C fast
-        path.
-        """
+        """The source address of the consecutive multicasts that `_streak` counts."""
         take = library()
         self._fast_path: CFastPath | None = None
         if take is not None and isinstance(transport, Transport) and not busy_poll_s:
@@ -194,10 +192,9 @@ class Driver:
         self.deadline_stale = True
 
     def _read_batch(self, now: float) -> float:
-        """Read the ring messages that are waiting in the socket, if the time scheduled for that has come.
+        """Read the waiting multicasts if the batch timer has expired. Return when it next expires, or inf.
 
-        This applies while the daemon reads on a timer instead of on each arrival. Return the time of the next scheduled
-        read, or inf if there is none.
+        The timer runs only while the daemon reads in batches, instead of waking up for each datagram.
         """
         batching = self._batching
         if batching is None:
@@ -260,8 +257,7 @@ class Driver:
         return trio_ready
 
     def _receive_messages(self, now: float) -> None:
-        """Read ring messages and pass them to the node, in the common case that no token, client or timer needs
-        attention."""
+        """Read and handle waiting multicasts. This is a shortcut for when no token, client or timer is ready."""
         node, qb = self._node, self._qb
         isolated = now - self._read_at > DRAIN_GAP_S and not node.context.stale_joins
         self._read_at = now
@@ -283,7 +279,7 @@ class Driver:
             self._streak = 0
 
     def _extend_streak(self, source: Sender) -> None:
-        """Increment the count of consecutive ring messages from `source`, or restart it if the sender has changed."""
+        """Count one more multicast in a row from `source`. A different sender restarts the count at 1."""
         # The count decides when the C extension takes over receiving.
         self._streak = self._streak + 1 if source == self._streak_sender else 1
         self._streak_sender = source

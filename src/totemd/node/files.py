@@ -38,7 +38,9 @@ class Files:
         self._emit(PersistFile(name, data, self._last_ticket))
 
     def stored(self, name: str, ticket: int, error: str | None) -> None:
-        """Report the result of a state file write to the callbacks that wait for it. `ticket` identifies the write."""
+        """Run the callbacks given to `persist`, now that a write has finished. `ticket` is the write's serial
+        number.
+        """
         # Earlier writes of the same file may have been skipped, so their callbacks get this result too.
         awaited = self._awaited.pop(name, [])
         later = [entry for entry in awaited if entry[0] > ticket]

@@ -115,7 +115,10 @@ class BatchHost(Host, Protocol):
         # To learn why a message was not queued, pass it to `multicast`.
 
     def whisper(self, nodeid: NodeId, group: bytes, pid: int, data: bytes) -> bool:
-        """Send a cpg client's message to one node, unordered and unreliably. Return False if unicast is unavailable."""
+        """Unicast a CPG client's message to one node, bypassing the ring. It may be lost or reordered.
+
+        Return False if unicast is unavailable.
+        """
 
 
 class MessageHandler(Protocol):

@@ -77,9 +77,9 @@ class Quorum:
 
     @property
     def membership(self) -> MembershipChanged:
-        """A membership event with the id and members of the last synchronized ring, and empty joined and left lists.
+        """The membership as clients know it, in the form of an event in which no node joined or left.
 
-        Before the first synchronization, the ring id is the placeholder NO_RING.
+        It is updated when a ring completes service synchronization. Until the first ring does, the ring id is NO_RING.
         """
         return MembershipChanged(self._membership.ring, self._membership.members, (), ())
 
@@ -153,7 +153,7 @@ class Quorum:
         """Do nothing: this service reports a new membership only after synchronization."""
 
     def retry_pending(self) -> bool:
-        """Return True: this service sends no messages."""
+        """Do nothing and return True. This service never multicasts, so it has no messages to retry."""
         return True
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:

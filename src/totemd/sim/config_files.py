@@ -79,7 +79,7 @@ class ConfigFiles:
         return self.load(self.text(nodeid), nodeid)
 
     def text(self, nodeid: NodeId) -> str:
-        """Return the text of the node's configuration file; in a managed cluster, the initial version."""
+        """Return a simulated node's corosync.conf. If the cluster replicates that file, return its initial text."""
         schedule = self._schedule
         listed = self._listed.get(nodeid)
         renumbered = self._renumbered.get(nodeid, (0, 0))
@@ -95,7 +95,7 @@ class ConfigFiles:
         return self._with_key(loaded) if self._schedule.links else loaded
 
     def _with_key(self, configuration: Configuration) -> Configuration:
-        """Return the configuration with the contents of its key file filled in."""
+        """Return `configuration` with a knet key, derived from the simulation's seed and the key file's name."""
         transport = configuration.transport
         assert transport.knet is not None
         name = f"{self._schedule.seed} knet key {transport.knet.keyfile}"
@@ -123,9 +123,9 @@ class ConfigFiles:
 
     @property
     def apart(self) -> frozenset[NodeId]:
-        """The nodes that are affected by inconsistent nodelists.
+        """The nodes that mismatched nodelists may keep apart from the rest of the cluster.
 
-        A node is affected if its own nodelist differs from the most common one, or if another node's nodelist omits it.
+        These are the nodes whose own nodelist is not the most common one, and the nodes that some nodelist omits.
         """
         lists = {
             nodeid: (self._listed.get(nodeid, tuple(self._nodes)), self._renumbered.get(nodeid, (0, 0))[1])

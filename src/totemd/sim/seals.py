@@ -33,16 +33,15 @@ class Seals:
         seed = sim.schedule.seed
         self._keys = KeyRing(Key.of(Random(f"{seed} cluster key").randbytes(32)))
         self._sealed: dict[bytes, tuple[NodeId, int, bytes]] = {}
-        """The origin of every genuine packet, as authentication tag -> (node id, daemon run, plaintext hash)."""
+        """Maps each genuine packet's authentication tag to (sender's node id, its `Daemon.number`, plaintext hash)."""
         self._opened: dict[int, set[bytes]] = {}
-        """The authentication tags of the packets that each daemon incarnation has accepted, for detecting replays."""
+        """For each run of a daemon, the authentication tags of the packets it accepted. A repeated tag is a replay."""
         # The key is (receiving daemon, peer's node id). This detects the acceptance of packets from before a peer's
         # restart.
         self._last_incarnation: dict[tuple[int, NodeId], int] = {}
-        """A map from (receiving daemon, sender's node id) to the sender's newest incarnation that the receiver
-        accepted.
+        """Maps (receiver's run, sender's node id) to the sender's latest run from which a packet was accepted.
 
-        It is used to detect the acceptance of a packet from before the sender's restart.
+        Each start of a daemon is a new, numbered run. Accepting a packet from an older run is a violation.
         """
         other_cluster = self._make(
             1, bytes(16), "stranger", _no_credentials, lambda shown: ADMITTED, lambda level, text: None
@@ -95,7 +94,7 @@ class Seals:
         self._attacker.hear(life.nodeid, target, life.number, data)
 
     def life_is_over(self, life: Daemon) -> None:
-        """Tell the simulated attacker that a daemon has ended, so that it keeps that daemon's packets for replay."""
+        """Report that the daemon `life` has stopped. The simulated attacker saves its packets to replay them later."""
         self._attacker.life_is_over(life.number)
 
     def attack(self, target: NodeId, kind: str, count: int) -> None:

@@ -9,4 +9,4 @@ LOGIN_SOCKET: Final = f"{RUN}/{SOCKET_NAME}"
 SOCKET_VARIABLE: Final = "TOTEMD_WEB_SOCKET"
 PORT: Final = 5480
 GROUP: Final = "totemd-web"
-"""The Unix group whose members may log in."""
+"""The Unix group whose users may log in to the web UI."""

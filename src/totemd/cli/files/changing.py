@@ -149,7 +149,7 @@ def limits(arguments: Namespace) -> int:
 
 
 def forget(arguments: Namespace) -> int:
-    """Run `totemctl files forget`, which stops counting absent replicas towards the write majority."""
+    """Run `totemctl files forget`: remove offline replicas, so that a write needs only a majority of the rest."""
     if arguments.lost == (arguments.node is not None):
         raise WrongUsage(
             "specify either NODE or --lost: NODE forgets one node's replica, --lost forgets all absent replicas"

@@ -47,7 +47,7 @@ class Managed:
         self._writer: ConfigurationWriter | None = None
         self._warnings: list[str] = []
         self._early: list[ConfigurationEffect] = []
-        """Requests to write or validate the configuration that arrived before the worker for them was created."""
+        """Requests to store or validate corosync.conf, queued during startup until `attach` is called."""
 
     def open(self, configuration: Configuration) -> Mapping[str, bytes]:
         """Open the replicated configuration's files, completing any writes that a crash interrupted.
@@ -92,10 +92,9 @@ class Managed:
         return records
 
     def open_box(self, change: Change) -> bytes | None:
-        """Decrypt and return the new cluster keys that a configuration change carries for this node, or None if there
-        are none.
+        """Return the new cluster keys in `change`, or None if it has none for this node.
 
-        Raises BadPacket if decryption fails.
+        Each node's copy (its "box") is encrypted with that node's public key. Raise BadPacket if decryption fails.
         """
         configuration = self._configuration
         box = change.boxes.get(configuration.local.nodeid)
@@ -140,7 +139,7 @@ class Managed:
         self._warn_of_forbidden_log_file(logger)
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:
-        """Return `settings` without the log files that lie outside the directories in which this host allows logs."""
+        """Return the logging `settings`, keeping only the log files that are in directories this host allows."""
         return self._files.places.permitted(settings)
 
     def _warn_of_forbidden_log_file(self, logger: Logger) -> None:
@@ -177,9 +176,7 @@ class Managed:
 
     @property
     def needs_restart(self) -> bool:
-        """Whether the daemon must restart because the committed configuration version is not the one it is running
-        with.
-        """
+        """Whether the committed corosync.conf has a different config_version from the one that the daemon runs with."""
         committed = self._files.committed
         return committed is not None and committed.version != self._configuration.config_version
 
@@ -192,8 +189,9 @@ class Managed:
             await self._cluster.run(nursery)
 
     def text_in_force(self) -> str:
-        """Return the committed configuration text, for a reload. Raise OperatorError if corosync.conf was edited by
-        hand.
+        """Return the corosync.conf text that the cluster has committed, which is what a reload must use.
+
+        Raise OperatorError if the local file has been edited by hand.
         """
         found = self._files.look()
         if found.edited:

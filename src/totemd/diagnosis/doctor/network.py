@@ -19,7 +19,7 @@ from totemd.diagnosis.doctor.exchange import Exchange
 PERIOD_S: Final = 0.2
 # A longer test runs to the end, to show how the network behaves over time.
 BRIEF_S: Final = 60.0
-"""A network test of up to this many seconds ends early once all of its test packets have been answered."""
+"""If a network test is set to last at most this many seconds, it stops early once its results are complete."""
 LINGER_S: Final = 4 * PERIOD_S
 """How long to keep sending probes after the local results are complete, so that other nodes can complete theirs."""
 # The ring uses mcastport and mcastport - 1. Likewise, the test also uses the port just below its own.

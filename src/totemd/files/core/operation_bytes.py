@@ -1,4 +1,4 @@
-"""Encoding and decoding of operations. Received operations are validated field by field."""
+"""The wire format of the file and lock operations that replicas exchange. Decoding validates every field."""
 
 from typing import Any, Final, get_args, get_type_hints
 
@@ -44,11 +44,9 @@ _OPERATIONS: Final[tuple[type[Any], ...]] = (
 
 
 def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[bytes, Operation]:
-    """Serialize a file or lock operation, and check it by decoding it again. Return the bytes and the decoded
-    operation.
+    """Serialize a file or lock operation. Return (the bytes, the operation as receivers will decode it).
 
-    Raise FileError if the operation is invalid or too large. Pass `is_good` to skip the decoding if the fields were
-    validated earlier.
+    Raise FileError if it is invalid or too large. If it is already validated, pass `is_good=True` to skip the decoding.
     """
     fields: list[object]
     if isinstance(operation, Change):

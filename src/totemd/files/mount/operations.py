@@ -29,7 +29,7 @@ from totemd.files.mount.snapshots import Snapshot
 from totemd.record import record
 
 LOOKUP_S: Final = 5.0
-"""The longest time that is assumed to pass between the FUSE LOOKUP and OPEN requests of one open(2)."""
+"""A FUSE OPEN that follows a LOOKUP within this many seconds is assumed to belong to the same open(2) call."""
 
 PREFETCHED_MAX: Final = 32
 RETRYING_MAX: Final = 1000
@@ -72,9 +72,7 @@ class Operations:
         # ESTALE is returned if a file changes between lookup and open, and the kernel retries only once. The second
         # lookup therefore also fetches the content, so that the second open can use it even if the file changes again.
         self._retrying: dict[int, float] = {}
-        """The application threads whose open(2) the kernel is retrying after ESTALE, each with the time of that
-        error.
-        """
+        """Maps a caller's thread id to the time at which its open(2) got ESTALE, which makes the kernel retry."""
         # Used when the kernel retries an open(2) after ESTALE, so that another change of the file cannot fail the
         # retry.
         self._prefetched: dict[int, tuple[Stat, bytes]] = {}
@@ -89,7 +87,7 @@ class Operations:
     # Lookups and attributes
 
     def look_up(self, directory: Inode, name: str) -> Inode:
-        """Return the inode for a name, and count one more kernel reference to it."""
+        """Implement FUSE LOOKUP: return the inode of `name` in `directory`, and increment its lookup count."""
         entry = self._entries.stat(directory.ident, _check_utf8(name))
         if not (self._retrying and entry.kind == "file" and self._is_retrying()):
             return self._inode_for(entry)
@@ -265,10 +263,9 @@ class Operations:
             handle.file.adopt(snapshot.entry, snapshot.data)
 
     def _retry_lookup(self, inode: Inode) -> Snapshot | None:
-        """Handle a file that has changed between the kernel's lookup and its open request.
+        """Raise ESTALE to make the kernel repeat an open(2), because the file changed between LOOKUP and OPEN.
 
-        On the first attempt, raise ESTALE, which makes the kernel retry. On the retry, return the content that was
-        fetched during the lookup, if any.
+        If this is already the repeat, return the content that was fetched during its LOOKUP instead, or None.
         """
         # The kernel retries only once, so a second ESTALE would reach the application.
         if self._is_retrying():

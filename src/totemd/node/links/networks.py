@@ -53,8 +53,9 @@ class Networks:
         self._unicast_links: dict[NodeId, list[Link]] = {}
         self._to_all: dict[int, MulticastTarget] = {}
         self.ways_to_all: list[MulticastTarget] | list[Link] = []
-        """Where packets for all nodes are currently sent: the multicast address of each network in use or, with
-        udpu, the links to each node.
+        """The destinations of a packet that is meant for all nodes.
+
+        With udp, one multicast address for each network in use. With udpu, the links in use to each node.
         """
         self.several = False
         self._watch = LinkMonitor(self, self._choose)
@@ -93,7 +94,7 @@ class Networks:
     # Datagrams
 
     def is_copy(self, data: bytes, now: float) -> bool:
-        """Return whether this datagram was already accepted from another network."""
+        """Return whether a datagram duplicates a recently accepted one, as happens with redundant networks."""
         self._now = now
         header = data[:HEADER_SIZE]
         if header in self._opened or header in self._opened_before:
@@ -102,15 +103,15 @@ class Networks:
         return False
 
     def opened(self, data: bytes) -> None:
-        """Remember an authenticated datagram for duplicate detection."""
+        """Remember a successfully decrypted ("opened") datagram, so that `is_copy` recognizes its duplicates."""
         if len(self._opened) >= COPIES_MAX:
             self._opened, self._opened_before = set(), self._opened
         self._opened.add(data[:HEADER_SIZE])
 
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
-        """Inspect an outgoing packet for signs of packet loss, such as a retransmitted token.
+        """Check a packet that is about to be sent for signs of loss, such as being a retransmitted token.
 
-        If loss is suspected, traffic temporarily uses all networks. Call this before sending each packet.
+        If there are any, send over all redundant networks for a while. Call this for every outgoing packet.
         """
         self._watch.sends(packet, nodeid, now)
 
@@ -165,7 +166,7 @@ class Networks:
     # Pings
 
     def hear(self, nodeid: NodeId, body: bytes) -> bool:
-        """Handle a ping or pong that tests a network, and return True. Return False for any other control message."""
+        """If `body` is a link ping or its reply, handle it and return True. Otherwise return False."""
         if len(body) < _BODY.size or body[0] not in (PING, PONG):
             return False
         kind, number, clock = _BODY.unpack_from(body)
@@ -195,9 +196,7 @@ class Networks:
         self._context.emit(SendNow(None, datagram, number))
 
     def probe(self, link: Link, size: int) -> None:
-        """Do nothing: encrypted udp and udpu rings need no path MTU probes, because IP fragments their oversized
-        datagrams.
-        """
+        """Ignore a request to probe the path MTU. On udp and udpu, IP fragments oversized datagrams."""
 
     def changed(self, link: Link) -> None:
         self._choose()
@@ -212,7 +211,7 @@ class Networks:
     # Status reporting
 
     def cannot_send(self, number: int, address: str, reason: str) -> None:
-        """Record that the host failed to send to this address on network `number`."""
+        """Record why sending to `address` failed on link `number`. A multicast failure is recorded for every node."""
         to_all = number in self._to_all and address == self._to_all[number].target[0]
         for links in self._links.values():
             link = links.get(number)

@@ -1,5 +1,7 @@
-"""Builds the failure detector's part of the daemon's status: the failure timeout, the quorum lease, and the nodes
-quarantined for bad links (protocol/, "Native socket").
+"""The failure detector's part of the daemon's status (protocol/, "Native socket").
+
+It shows the failure timeout, whose votes currently count towards quorum, and which nodes are kept out of the ring
+because of bad links.
 """
 
 from collections.abc import Collection, Iterator
@@ -46,10 +48,9 @@ def failure_timeout(core: Core) -> dict[str, object]:
 
 
 def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object] | None:
-    """Return the status fields that show which members' votes currently count towards quorum.
+    """Return the status fields for quorum leases, or None if the ring does not use them.
 
-    With quorum leases, each member grants its vote for a limited time and must keep renewing it. Return None if the
-    ring does not use leases.
+    A lease is a member's permission to count its vote towards quorum. It expires unless the member renews it.
     """
     detector = core.detector
     members = detector.lease.members
@@ -64,7 +65,10 @@ def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object
 
 
 def missing_grants(core: Core, now: float) -> str | None:
-    """Return a text that explains which members' votes do not count towards quorum; None if all votes count."""
+    """Return a message that says whose votes cannot be counted towards quorum now, and why. None if all can.
+
+    Being in the ring is not enough: a member must keep granting permission (a lease) for its vote to be counted.
+    """
     # A vote does not count while its member withholds the quorum lease, or after the lease has lapsed.
     held, counted = core.detector.lease, core.detector.counted
     if counted is None or not held.members:
@@ -115,7 +119,7 @@ def excluded_by(core: Core, now: float) -> list[NodeId]:
 
 
 def _reported_cases(core: Core, now: float) -> list[tuple[NodeId, Case]]:
-    """Return the nodes to report as quarantined (excluded for bad links), each with its quarantine record."""
+    """Return (node id, fault record) for each node that the status shows as kept out of the ring for bad links."""
     # Nodes that are simply down are omitted, because they are admitted as soon as they start.
     if not admission.is_strict(core):
         return []
@@ -146,7 +150,7 @@ def _evidence_text(nodeid: NodeId, case: Case) -> str:
 
 
 def cuts_of(core: Core, nodes: Collection[NodeId]) -> set[Cut]:
-    """Return the broken network paths, as (sender, receiver), that keep `nodes` out of the ring."""
+    """Return the (sender, receiver) pairs whose lack of connectivity keeps `nodes` out of the ring."""
     return {cut for nodeid, case in core.detector.quarantine.cases.items() if nodeid in nodes for cut in case.cuts}
 
 

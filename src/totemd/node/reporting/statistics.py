@@ -34,7 +34,7 @@ class MetricsSource:
         self._names = sorted([*self._metrics, *(key for key in _UNMEASURED if key.startswith(prefix))])
         # Subtracted on each read. The counters themselves are not reset, so clearing does not affect `totemctl stats`.
         self._before: dict[str, int] = {}
-        """The counter values at the time when a client last cleared the cmap statistics."""
+        """Each counter's baseline: its value when a client last cleared the cmap statistics."""
 
     def names(self) -> Iterable[str]:
         return self._names

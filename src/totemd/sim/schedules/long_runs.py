@@ -1,7 +1,7 @@
-"""Generation of schedules for simulations that last minutes and use production timeouts.
+"""Generates random fault schedules for long simulations, which last minutes and use production timeouts.
 
-They contain network faults of single nodes, nodes that switch sides of a partition, and every fault of the short
-simulations.
+They use every fault of the short simulations. In addition, a single node may get a bad network, and nodes may move from
+one partition to another.
 """
 
 from collections.abc import Callable
@@ -26,7 +26,7 @@ SEND_EVERY_S: Final = 0.4
 
 # The scale grows with the ring's timeouts, so without a limit a simulation could last hours.
 UNIT_MAX_S: Final = 10.0
-"""Maximum length, in seconds, of the base period of simulated faults. Fault durations are multiples of it."""
+"""Fault durations are scaled by a time unit of three failure timeouts. The unit is capped at this many seconds."""
 
 _REPAIRS: Final = {
     "split": ("heal",),
@@ -155,9 +155,7 @@ class LongRunGenerator(Generator):
         return min(60.0, timeouts * self._failure_s)
 
     def _then_repaired(self, fault: Callable[[float], None]) -> Callable[[float], float]:
-        """Wrap `fault` in a function that schedules both the fault and its repair, and returns the time of the
-        repair.
-        """
+        """Return a function that schedules `fault` and then its repair. It maps the start time to the repair time."""
         # Without a repair, the fault could leave the cluster without a healthy majority for minutes.
 
         def episode(at_s: float) -> float:
@@ -241,8 +239,9 @@ class LongRunGenerator(Generator):
         return until_s
 
     def _sides(self) -> tuple[list[NodeId], list[NodeId], list[NodeId]]:
-        """Split the nodes at random into three groups: two minorities of equal size, and one or two tie-breaking
-        nodes.
+        """Split the nodes at random into (left, right, rest).
+
+        Left and right are minorities of equal size. The remaining one or two nodes give either of them a majority.
         """
         nodes = self.random.sample(self._nodes, self.count)
         size = (self.count - 1) // 2
@@ -253,7 +252,7 @@ class LongRunGenerator(Generator):
             self._add(at_s, "split", 0, parts_text(one, other))
 
     def _restart_on_other_side(self, at_s: float) -> float:
-        """Schedule a partition during which nodes restart, and return the time at which the partition heals."""
+        """Schedule a network split in which nodes restart, usually into the other partition. Return when it heals."""
         # In one variant, a few nodes restart and come back on the minority's side, which thereby becomes the majority.
         # In the other, all nodes of the majority restart right after the split.
         random = self.random
@@ -279,7 +278,7 @@ class LongRunGenerator(Generator):
         return until_s
 
     def _announced_pause(self, at_s: float) -> float:
-        """Schedule a pause that nodes announce to the ring in advance, and return the time at which the pause ends."""
+        """Make one or two nodes warn the ring that they are about to stall. Return when this scenario ends."""
         # The nodes stall for part of the announced time or not at all, and often move to the other side of a partition
         # meanwhile.
         random = self.random

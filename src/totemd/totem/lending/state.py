@@ -16,7 +16,7 @@ class Lending:
     def __init__(self) -> None:
         # Until they respond again, they get the token through a normal rotation.
         self.unreached: set[NodeId] = set()
-        """The nodes to which this node must not pass the token out of ring order, because the path seems broken."""
+        """The nodes that seem unreachable from this one. An idle ring's token is not sent straight to them."""
         self.hurried_laps = 0
         self.held = False
         """Whether the token has stopped rotating because the ring is idle, as far as this node knows."""
@@ -28,7 +28,7 @@ class Lending:
         self.reset()
 
     def check(self, *, operational: bool, representative: bool) -> None:
-        """Assert the invariants of the token lending state, which must hold after every packet or timer."""
+        """Assert that the flags for who holds an idle ring's token are consistent. Valid after any packet or timer."""
         assert not (self.parked and (self.holding or self.lent)), "the token is in two places"
         assert representative or not (self.parked or self.lent), "the token rests away from the representative"
         assert not (representative and self.holding), "the representative has borrowed its own token"
@@ -37,25 +37,22 @@ class Lending:
     def reset(self, *, in_ring: bool = False) -> None:
         """Reset the token state when a ring ends or begins."""
         self.in_ring = in_ring
-        """Whether all members support passing the token of an idle ring directly to a node that wants to send."""
+        """Whether every member supports token lending, in which an idle ring's token goes straight to a sender."""
         self.called = False
-        """Whether the representative has announced that the token stops rotating, so that a node must ask for it to
-        send.
-        """
+        """Whether the representative has announced ("called") a halt of the token. Senders must then ask for it."""
         self.cancelled = False
-        """Whether a node has cancelled the token hold since the last rotation began, so that the token must rotate
-        again.
-        """
+        """Whether a member has asked for the token to keep rotating (a hold cancel). Cleared on each rotation."""
         # The token that rests here or, at the representative, the token that it has lent out
         self.holding = False
-        """Whether this node currently has the token, borrowed from the representative in order to send."""
-        self.lent = False
-        """Whether this node, as the representative of an idle ring, has lent the token to a member that wants to
-        send.
+        """Whether this node has the idle ring's token out of turn, in order to send. Never true on the
+        representative.
         """
+        self.lent = False
+        """On the representative: whether it has handed the idle ring's token to a sender and awaits its return."""
         self.restable = False
-        """Whether the token held by the representative has no retransmit requests. Only such a token can be lent to
-        a sender.
+        """Whether the representative may hand its held token straight to a sender.
+
+        It may not if the token carries retransmit requests.
         """
         self.seq = 0
         """The token's seq (highest message number), tracked here while the token is not rotating."""
@@ -66,7 +63,7 @@ class Lending:
         self.rest_end = inf
         """The time by which the token, held while the ring is idle, must start rotating again."""
         self.lap_due = Lap.NONE
-        """Whether the stopped token of an idle ring must rotate again now: no (NONE), once (ONE) or continuously
+        """How the token, stopped on an idle ring, must go on: stay (NONE), rotate once (ONE) or keep rotating
         (BUSY).
         """
         self.target = 0
@@ -77,42 +74,34 @@ class Lending:
         self.retrans_flg = 0
         # Loan requests
         self.asks: dict[NodeId, int] = {}
-        """The pending requests to borrow the token: for each requesting node, the token_seq of the last token that
-        it saw.
-        """
+        """The nodes that have asked for the idle ring's token, each mapped to the last `token_seq` that it saw."""
         self.holder = 0
         """The node believed to hold the token while the token is not rotating."""
         self.ask_deadline = inf
         self.asks_sent = 0
         # The most recent loan sent by this node
         self.loan_out = False
-        """Whether this node has sent the token directly to a node, out of ring order, and still awaits proof of its
-        arrival.
-        """
+        """Whether this node has sent the token straight to `given_to`, and does not know yet that it arrived."""
         self.given_to = 0
         self.given_seq = 0
         self.given_token_seq = 0
         # The representative's view of the last rotation
         self.favourite = 0
-        """The node to which the token is lent in advance because it was the only recent sender; 0 if none."""
+        """The id of the only node that has sent recently, or 0. It gets the idle ring's token without asking."""
         self.lap_base = 0
         """The token's seq (highest message number) at the start of the latest token rotation."""
         self.lap_token_seq = 0
         self.senders: set[NodeId] = set()
         """The nodes that have multicast a message since the latest token rotation began."""
         self.busy_laps = 0
-        """Number of low-traffic token rotations still needed before the ring counts as idle and the token may stop
-        rotating.
-        """
+        """A countdown of token rotations, restarted by heavy traffic. At 0 the ring counts as idle."""
         self.safe_high = 0
         """The highest sequence number of any message in this ring that requires SAFE delivery."""
         self.safe_laps = 0
-        """Number of token rotations since all messages that require SAFE delivery were confirmed as received by
-        every member.
-        """
+        """Number of consecutive token rotations at which all members were known to have every SAFE message."""
 
     def suspend(self) -> None:
-        """Discard any token that this node holds or has borrowed, because it is forming a new ring or has left."""
+        """Forget any token that this node holds or wants. Called when it starts to form a new ring, or leaves."""
         self.held = self.parked = self.wanted = False
         self.hold_deadline = inf
         self.reset()
@@ -144,13 +133,9 @@ class Lending:
         self.wanted = self.wanted or self.parked or self.holding
 
     def avoid(self, nodes: Collection[NodeId]) -> None:
-        """Stop sending the token directly (out of ring order) to `nodes`, because the network path to them seems
-        broken.
-        """
+        """Mark `nodes` as not directly reachable from here. They must wait for the token to come around the ring."""
         self.unreached.update(nodes)
 
     def note_reachable(self, nodeid: NodeId) -> None:
-        """Allow sending the token directly (out of ring order) to node `nodeid` again, because that node has
-        responded.
-        """
+        """Undo `avoid` for a node that has responded, so that the token may be sent straight to it again."""
         self.unreached.discard(nodeid)

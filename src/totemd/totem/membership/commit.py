@@ -19,7 +19,7 @@ RING_SEQ_STEP = 4
 """How far a new ring's sequence number lies above the highest one that any of its members has seen."""
 
 COPY_S: Final = 0.025
-"""The fixed part of the commit token's initial retransmit timeout, which also grows with the number of members."""
+"""Base delay, in seconds, before the commit token is first resent. COPY_PER_MEMBER_S is added for each member."""
 COPY_PER_MEMBER_S: Final = 0.001
 """Time added to the commit token's initial retransmit timeout for each member of the proposed ring."""
 
@@ -55,7 +55,10 @@ def handle_commit_token_in_gather(core: Core, token: CommitToken) -> None:
 
 
 def _refuse(core: Core, token: CommitToken) -> None:
-    """Reject a commit token that omits a live node or includes a failed one, by sending a new join message."""
+    """Reject the membership that a commit token proposes, by scheduling an immediate join message.
+
+    Used when the proposal omits a live node or includes a failed one.
+    """
     # The join carries the token's ring number, because nodes that are already in COMMIT ignore joins with a lower one.
     membership = core.membership
     membership.refused_ring_seq = token.ring.seq
@@ -124,9 +127,9 @@ def is_complete(core: Core, token: CommitToken) -> bool:
 
 
 def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
-    """Return the commit token's list of the members' failure timeouts, with this node's timeout added.
+    """Return `token.leases`, the members' failure timeouts in ms, with this node's entry filled in.
 
-    An empty result means that the new ring will run without quorum leases.
+    An empty result turns quorum leases off for the new ring: a member's vote then counts without being renewed.
     """
     # The list is empty if any node so far has no failure timeout. This node's entry is flagged if a node outside the
     # new ring may still be counting its vote.

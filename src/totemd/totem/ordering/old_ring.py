@@ -6,9 +6,9 @@ from totemd.wire.packets import ENCAPSULATED, GUARANTEE_SAFE
 
 
 def take_over_recovered(core: Core) -> int:
-    """Unwrap the old ring's messages that were resent during recovery, and add them to the old ring's message buffer.
+    """Add the messages received during recovery to the old ring's message buffer.
 
-    Return the sequence number that the last of them had on the new ring.
+    They arrive encapsulated in messages of the new ring. Return the `seq` of the last such outer message, or 0.
     """
     ordering = core.ordering
     last = 0
