@@ -23,7 +23,7 @@ QUICK_FOR_S: Final = 5.0
 DOUBT_S: Final = 0.1
 """Seconds after which an unanswered ping makes a low-latency link suspect, so that traffic prefers other links."""
 DOUBT_LATENCIES: Final = 4
-"""Extra time allowed for the reply to a ping or MTU probe, as a multiple of the link's measured latency."""
+"""This many times the link's measured latency is added to the reply timeouts `DOUBT_S` and `PROBE_S`."""
 
 # The key says whether the link uses IPv6.
 MTU_MIN: Final = {False: 576, True: 1280}
@@ -71,7 +71,7 @@ class Link:
         """Whether the link is suspect because a ping was not answered in time. It may still be up."""
         self.mtu_bytes = self._mtu_min = MTU_MIN[":" in address]
         self.carried_bytes = self.mtu_bytes
-        """The path MTU when the link was last up."""
+        """The path MTU that the link had before it went down. `mtu_bytes` is reset at that point."""
         self.counts = LinkCounts()
         self.latency_s = 0.0
         self.latencies = Latencies()
@@ -88,7 +88,7 @@ class Link:
         self.obstacle: str | None = None
         """A persistent reason why the link cannot work, such as this host having no socket for it."""
         self.is_told = False
-        """Whether the link was last reported to the operator as up."""
+        """Whether the operator has been told that the link is up, and has not been told since that it is down."""
         self.next_at = now
         self._created_at = now
         self.heard_at = now
@@ -156,14 +156,14 @@ class Link:
             self.next_at = now
 
     def doubt(self, now: float, wire: Wire) -> None:
-        """Test the link immediately, because the ring has lost a packet."""
+        """Ping the peer now, because Totem has lost a packet. Do nothing if the link is down or a pong is awaited."""
         self._compensate_stall(now)
         if self.up and self._pinged_at <= self._ponged_at:
             self._ping(now, wire)
             self._reschedule()
 
     def was_asked(self, now: float) -> None:
-        """Record that a multicast ping went out on this link's network, and start waiting for this peer's reply."""
+        """Start waiting for a pong from this peer, after the transport has pinged all peers with one multicast."""
         self._compensate_stall(now)
         if not self.up or self._pinged_at <= self._ponged_at:
             self._note_ping(now)
@@ -179,9 +179,9 @@ class Link:
         self.reason = self.obstacle or NO_ANSWER
 
     def pinged(self, now: float, wire: Wire, *, begins: bool = False) -> None:
-        """Record a ping from the peer, and ping back early if the link is down or the peer has just started.
+        """Record a ping from the peer. If the link is down or `begins` is true, send this node's own ping early.
 
-        `begins` is true if the peer has just started and has sent no data yet.
+        `begins` means that the peer has just started and has sent no data yet.
         """
         # A peer that has just started is pinged back at once.
         if now - self.heard_at > 2 * self.settings.ping_timeout_s:
@@ -253,7 +253,10 @@ class Link:
     # Path MTU discovery
 
     def interface_carries(self, mtu_bytes: int, now: float, wire: Wire) -> None:
-        """Record the local interface's MTU. A change restarts path MTU discovery if the link is up and uses it."""
+        """Record the local interface's MTU, and restart path MTU discovery if it has changed.
+
+        There is no discovery if the link is down or has a configured MTU.
+        """
         before, self._interface_mtu = self._interface_mtu, min(mtu_bytes, MTU_MAX)
         if before != self._interface_mtu and self.up and not self.settings.mtu_bytes:
             self._search(now, wire)

@@ -83,10 +83,9 @@ def decode_group_packet(payload: bytes) -> GroupPacket:
 
 
 def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
-    """Split a packet's payload into its messages, and return them without their group headers.
+    """Return the message bodies in a packet that holds only whole messages, each with the totempg header `header`.
 
-    This is a fast path for the common case. Return None if the packet is invalid, holds a fragment, or has a message
-    whose group header is not `header`.
+    This is a fast path for the common case. Return None for any other packet, including an invalid one.
     """
     size = len(payload)
     if size < GROUP_PACKET_HEADER_SIZE:
@@ -107,10 +106,10 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
 
 
 def continued_as(payload: bytes, continuation: int) -> int:
-    """Return a packet's fragment number if the packet holds only the next middle fragment of a message; otherwise 0.
+    """Recognize a packet that holds only a fragment from the middle of a large message, and return its fragment number.
 
-    Pass the fragment number of the sender's previous packet as `continuation`. The fragment's data starts at offset
-    PART_OVERHEAD.
+    Return 0 for any other packet, or if it does not follow the fragment numbered `continuation`. The fragment's data
+    starts at offset PART_OVERHEAD.
     """
     size = len(payload) - PART_OVERHEAD
     # Compiled code reads single bytes without allocating an object.

@@ -26,15 +26,15 @@ _CONFIGURATION: Final = "corosync.conf"
 _KEYS: Final = "authkey"
 _PATHS_FILE: Final = "places"
 _MANAGED: Final = (CHANGES_DIRECTORY, WRITTEN, KEYS_WRITTEN, ALLOWLIST_FILE, IDENTITY_FILE)
-"""The entries of the state directory that exist only in a managed cluster."""
+"""The names in the state directory that exist only while totemd manages the cluster's configuration and keys."""
 
 
 @dataclass(frozen=True)
 class AdoptionFiles:
-    """The files that `totemctl cluster adopt` keeps on a node while it converts the ring to a managed cluster.
+    """One node's files for `totemctl cluster adopt`, which puts a hand-configured cluster under totemd's management.
 
-    They are the new configuration, cluster keys and node key pair, and a backup of the old configuration and key. All
-    methods may raise MachineError.
+    They are the new corosync.conf, the new encryption keys, the node's key pair, and a backup of the old corosync.conf
+    and key file. All methods may raise MachineError.
     """
 
     state_dir: Path
@@ -62,8 +62,8 @@ class AdoptionFiles:
 
     @property
     def agreed(self) -> bool:
-        """Whether `totemctl cluster adopt` has committed to switching this node to its new files, but has not
-        finished.
+        """Whether the nodes have agreed to switch to their staged files, and this node has yet to complete the
+        switch.
         """
         return self.prepared and self._agreed.exists()
 
@@ -84,7 +84,8 @@ class AdoptionFiles:
         return self._read_paths(self._before)[2]
 
     def prepare(self, config: Path, key: Path, nodeid: NodeId, text: str, key_ring: bytes, identity: Identity) -> None:
-        """Back up the current corosync.conf and key, and save the managed cluster's files in a staging directory.
+        """Back up the files `config` and `key`, and stage their new contents, `text` and `key_ring`, along with
+        `identity`.
 
         The daemon does not use the staged files until `install` copies them into place.
         """
@@ -106,7 +107,9 @@ class AdoptionFiles:
         remove(self.state_dir / DIRECTORY)
 
     def agree(self) -> None:
-        """Record on disk that the switch to the managed cluster is decided, so that it resumes if interrupted."""
+        """Record on disk that the nodes have agreed to use their staged files, so that an interrupted command can
+        resume.
+        """
         write_file(self._agreed, b"", PUBLIC)
 
     def install(self) -> None:
@@ -132,7 +135,8 @@ class AdoptionFiles:
         remove(self._installed)
 
     def restore(self) -> None:
-        """Restore the corosync.conf and key from before the adoption, and remove the managed cluster's state.
+        """Undo `totemctl cluster adopt`: restore the original corosync.conf and key file, and delete the state it
+        added.
 
         This takes effect when the daemon next starts, and can safely be repeated.
         """

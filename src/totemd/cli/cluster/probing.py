@@ -18,9 +18,9 @@ BATCH_MAX = 1000
 
 
 def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:
-    """Exchange test packets with the cluster's members from this host's `address`, before this host joins.
+    """Test the network between this host's `address` and the cluster's nodes, before this host joins.
 
-    Return the problems found, and values from the members' replies that prove that this host received them.
+    Return (problems found, proofs). The proofs are values from the nodes' replies, which show that the replies arrived.
     """
     settings = TransportSettings(
         kind=TransportKind.UDPU if order.mcast_address is None else TransportKind.UDP,

@@ -26,7 +26,7 @@ CONTROL_SIZE: Final = 24
 
 # Any local user can send to the socket. Without a limit, a flood would block the daemon.
 FOREIGN_PER_TURN: Final = 16
-"""Maximum unauthorized datagrams discarded from a client's request socket before the daemon turns to other work."""
+"""How many datagrams from other users are discarded from a client's socket before the daemon does other work."""
 
 
 class Datagrams:

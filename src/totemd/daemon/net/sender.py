@@ -68,9 +68,9 @@ class SendSocket:
 def send_over(
     ways: "Iterable[Link | MulticastTarget]", datagrams: list[bytes], outlet_of: Callable[[int], SendSocket | None]
 ) -> None:
-    """Send the same ring datagrams over each of the given network links (`ways`).
+    """Send a copy of `datagrams` over each knet link in `ways`.
 
-    `outlet_of` returns the sending socket for a link number, or None if that link is not open.
+    `outlet_of` maps a link number to its socket. A link for which it returns None is skipped.
     """
     for link in ways:
         outlet = outlet_of(link.number)

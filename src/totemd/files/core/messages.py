@@ -30,20 +30,21 @@ MEMBERS_MAX: Final = 384
 NODE_NAME_MAX: Final = 255
 
 Member = tuple[int, int]
-"""A member of the file replicas' process group, as (node id, pid)."""
+"""A totemd-files process in the replicas' cpg group, as (node id, pid)."""
 
 
 @record
 class Begin:
-    """The message that asks all replicas to report their state, so that replication can resume from the newest
-    state.
+    """The message that begins a round, in which the replicas find out which of them has the newest data.
+
+    Each replies with `Hello`. Replication then resumes from the newest data.
     """
 
     # `round` is a new random id. The replies and all later messages repeat it, which tells them from stale ones.
 
     round: bytes
     without: tuple[Member, ...] = ()
-    """The unresponsive group members to leave out, so that the others can resume replication without them."""
+    """The replicas whose `Hello` is not awaited, because they are unresponsive. Replication resumes without them."""
 
 
 @record
@@ -60,25 +61,30 @@ class Hello:
     store: bytes
     """The unique id of the replicated file system on the sender's disk; empty if the sender has none yet."""
     copies: tuple[bytes, ...]
-    """The ids of the replicas that count towards the write majority, as far as the sender knows."""
+    """The ids of the replicas of which a majority must store each write, as far as the sender knows."""
     version: int
     digest: bytes
     promised: int
-    """The highest replication epoch (like a Paxos ballot) that the sender has accepted. It rejects older ones."""
+    """The highest epoch number that the sender has accepted. As with Paxos ballots, it has promised to reject lower
+    ones.
+    """
     listed: int
-    """The number of nodes in the member's configuration."""
+    """The number of nodes that the sender's corosync.conf lists."""
     founds: bool
-    """Whether the operator has asked the sender to create the replicated file system if no node has it yet."""
+    """Whether the operator has told the sender to found (create) the file system, in case no node has one yet."""
     goes_on: bool
-    """Whether the operator has declared the absent replicas lost and wants to continue without them."""
+    """Whether the operator has told the sender to go on without the absent replicas, because they are lost for good."""
     features: int = 0
     marks: tuple[tuple[bytes, int], ...] = ()
-    """Pairs of a replica's id and the newest file system version that the sender knows it has written to disk."""
+    """The highest file system version that the sender has seen each replica save, as (replica id, version) pairs.
+
+    A replica that now reports less has lost writes.
+    """
 
 
 @record
 class Promised:
-    """The message by which a replica confirms that it has saved the new epoch number on disk, like a Paxos promise."""
+    """A replica's promise, as in Paxos, to reject epoch numbers below the new one. It has saved that number to disk."""
 
     # From now on, the sender accepts a new epoch only if its number is higher.
 
@@ -127,8 +133,10 @@ class Digests:
 
 @record
 class BucketRequest:
-    """An outdated replica's request for buckets (hash partitions of the tree). `buckets` is a bitmap of their
-    numbers."""
+    """An outdated replica's request for the parts of the file tree that differ from its own.
+
+    The tree is divided into numbered buckets. `buckets` is a bitmap of those wanted.
+    """
 
     round: bytes
     buckets: bytes
@@ -136,7 +144,10 @@ class BucketRequest:
 
 @record
 class TransferChunk:
-    """A state transfer message: some buckets (hash partitions of the tree) from the source replica's snapshot."""
+    """A message that carries files and directories to an outdated replica.
+
+    They are grouped into numbered buckets. `buckets` holds (bucket number, its entries) pairs.
+    """
 
     round: bytes
     buckets: tuple[tuple[int, tuple[Entry, ...]], ...]
@@ -144,7 +155,10 @@ class TransferChunk:
 
 @record
 class TransferEnd:
-    """The last message of a state transfer: the locks, limits and other non-file state, and the overall digest."""
+    """The message that completes the update of an outdated replica.
+
+    `items` is the state other than files, such as locks and limits. `digest` is the checksum of the whole state.
+    """
 
     round: bytes
     version: int
@@ -161,7 +175,9 @@ class CaughtUp:
 
 @record
 class RoundRequest:
-    """A message that asks the replicas to determine again which of them is newest, as after a change of quorum."""
+    """A request for a new `Begin` message, so that the replicas compare their states again, e.g. after a quorum
+    change.
+    """
 
 
 SEVERITIES: Final = "error", "warning", "notice", "info"
@@ -372,9 +388,9 @@ def decode_message(data: bytes) -> Message:
 
 
 def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
-    """Decode the optional fields of a replica's state report, which older releases do not send.
+    """Decode `Hello.features` and `Hello.marks`, which travel as a map at the end of the list of replica ids.
 
-    Return the sender's feature bits, and the newest on-disk version that it knows of for each replica.
+    Return (0, ()) if the sender is an older release that omits them.
     """
     match replica_ids:
         case [*_, {"features": int(features), "marks": dict(marks)}]:

@@ -100,8 +100,8 @@ class Notes:
     # Events from the group
 
     def view(self, me: Member, members: Collection[Member]) -> None:
-        """Handle a change of the process group: synchronize the cluster log, and send this node's status to
-        newcomers.
+        """Handle a cpg membership change: start comparing logs, and resend this node's key-value pairs if anyone
+        joined.
         """
         joined = frozenset(members) - self._members
         self._members = frozenset(members)
@@ -114,7 +114,7 @@ class Notes:
                 self._send(Values(dict(self._own), whole=True))
 
     def received(self, sender: Member, note: Note) -> None:
-        """Handle a group member's message about the cluster log or about its node's published status."""
+        """Handle a message from a totemd-files process: log entries, a checksum of its log, or its key-value pairs."""
         if isinstance(note, LogEntries):
             self._merge(note.entries)
         elif isinstance(note, LogDigest):

@@ -1,6 +1,7 @@
-"""Saves a file's content to a rescue directory on the local disk if committing it at close(2) fails.
+"""Rescues files that the FUSE mount could not write to the cluster, by saving them in a local directory.
 
-Shells and many other programs ignore an error from close(2), so the content would otherwise be lost.
+The mount writes ("commits") a file to the cluster at close(2). Shells and many other programs ignore an error from
+close(2), so the content would otherwise be lost.
 """
 
 import os
@@ -34,10 +35,7 @@ _numbers: Final = count(1)
 
 
 class Rescue:
-    """Saves file contents to a local directory when committing them to the cluster fails, and reports each failure.
-
-    It is thread-safe.
-    """
+    """Keeps local copies of files that could not be written to the cluster, and reports each failure. Thread-safe."""
 
     # The mount writes these files itself, because the totemd-files server may be down.
 
@@ -48,16 +46,16 @@ class Rescue:
         self._lock = Lock()
         # It makes shutdown wait for a report that is in progress.
         self._sending = Lock()
-        """The lock held while failed commits are reported to the cluster's event history."""
+        """A mutex that is held while a report of failed writes is being sent."""
         self._first = ""
-        """The description of the first failed commit that has not been reported to the event history yet."""
+        """The text for the next report to the event history. It describes the oldest unreported write failure."""
         self._unreported = 0
         """The number of failed commits that have not been reported to the event history yet."""
         self._is_reporting = False
 
     def prepare(self) -> None:
-        """Ask totemd-files in which directory to save files whose commit fails. Call this before accepting any
-        write.
+        """Get the rescue directory's path from totemd-files. Call this before accepting writes: it may be down
+        later.
         """
         if self._directory is None:
             self._directory = Path(self._calls.ask(Request("files_rescue_directory", {}, as_map))["directory"])

@@ -68,8 +68,10 @@ SETS_BY_FILE: Final = 1 << 6
 SETS_MTIME_NOW: Final = 1 << 8
 
 READS_FOR_OWNER: Final = 1 << 1
-"""A flag of read requests, set for read(2) but not when the kernel fills its page cache for a mapping or
-sendfile(2)."""
+"""FUSE_READ_LOCKOWNER, a flag that shows that a READ request comes from a process's read(2).
+
+It is clear when the kernel fills its page cache for mmap(2) or sendfile(2).
+"""
 
 INVALIDATE_INODE: Final = 2
 """The code of the notification that invalidates an inode."""
@@ -146,7 +148,7 @@ def encode_invalidation(inode: int) -> bytes:
 
 
 def encode_listed(name: str, kind: int, ident: int, following: int) -> bytes:
-    """Encode one directory entry, with the offset of the next one."""
+    """Encode one entry of a READDIR reply. `following` is the offset at which a listing resumes after this entry."""
     data = name.encode()
     return _DIRENT.pack(ident, following, len(data), kind >> 12) + data + bytes(-len(data) % 8)
 

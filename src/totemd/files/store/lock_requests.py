@@ -37,7 +37,9 @@ class LockRequests(Handler):
     ) -> None:
         super().__init__(store, caller, session, spawn, limiter)
         self._withdrawals: dict[trio.Event, str] = {}
-        """The names of the locks for which cancelling this client's abandoned request is still in progress."""
+        """The lock requests that are being cancelled. Each key is an event set on completion; its value is the
+        lock's name.
+        """
 
     def _lock_name(self, given: Arguments) -> str:
         """Return the lock name from a request. Raise FileError if a non-root user's lock name lacks the prefix
@@ -144,9 +146,7 @@ class LockRequests(Handler):
         return token
 
     async def _confirm_grant(self, name: str, token: int) -> bool:
-        """Renew a newly granted lock to verify that a majority committed the grant. Return False if the lock is
-        lost.
-        """
+        """Return whether the client really holds the lock that it was just granted, by trying to renew it."""
         # This node sees a grant before a majority has committed it, so the grant could still be lost. A successful
         # renewal proves that it was committed.
         try:
@@ -183,9 +183,9 @@ class LockRequests(Handler):
             await is_done.wait()
 
     async def _wait_for_withdrawals(self, name: str) -> None:
-        """Wait until this client's earlier, abandoned requests for the lock have been cancelled.
+        """Wait for the pending cancellations of this client's requests for the lock `name`. Raise FileError on timeout.
 
-        Otherwise a late cancellation could release the lock right after a new request has acquired it.
+        A cancellation that arrived after a new request could release the lock that the request had just acquired.
         """
         with trio.move_on_after(TIMEOUT_S) as timeout_scope:
             while before := [is_done for is_done, other in self._withdrawals.items() if other == name]:

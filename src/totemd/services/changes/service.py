@@ -52,7 +52,7 @@ from totemd.wire.changes import (
 TICK_S: Final = 0.5
 # The delay gives all members time to store the rejection.
 REPORT_REJECTION_AFTER_S: Final = 3.0
-"""Maximum delay before a client is told that its configuration change was rejected."""
+"""How long the reply to a client may be held back after the cluster has rejected its configuration change."""
 
 GONE: Final = "this node is no longer in the nodelist"
 _TICK: Final = "tick"
@@ -126,23 +126,27 @@ class ReplicatedConfiguration:
         return self._store.ledger.current
 
     def active(self) -> Change:
-        """Return the configuration version in use: the committed one, or the previous one after an automatic
-        rollback.
+        """Return the configuration in use. This is `current`, unless that was automatically rolled back to its
+        predecessor.
         """
         return self._store.ledger.active
 
     def obstacle(self) -> str:
-        """Return a human-readable reason why this partition cannot decide on changes now; "" if it can."""
+        """Return why this partition cannot change corosync.conf now, such as a lack of quorum; "" if it can."""
         return self._environment.obstacle()
 
     @property
     def confirmed(self) -> bool:
-        """Whether a ring has kept quorum with the committed configuration, so that it will not be rolled back."""
+        """Whether a quorate ring has worked with the latest configuration. Until then, it may be rolled back
+        automatically.
+        """
         return self._store.ledger.confirmed
 
     @property
     def settled(self) -> bool:
-        """Whether the committed configuration is active and safe from automatic rollback, and no change is pending."""
+        """Whether nothing is left to do: the latest configuration is `confirmed`, and no other change is in
+        progress.
+        """
         return self._store.ledger.confirmed and not self._has_pending_work
 
     def pending(self) -> dict[str, object] | None:
@@ -150,19 +154,21 @@ class ReplicatedConfiguration:
         return self._attempts.pending()
 
     def record_for(self, nodeid: NodeId) -> bytes:
-        """Serialize the committed configuration and its recent history, to bring the outdated node `nodeid` up to
-        date.
+        """Encode the latest configuration and its history for a node that missed changes. That node calls
+        `catch_up`.
         """
         # The result includes the encrypted cluster keys only if the latest change replaced them. A node that missed an
         # earlier key change must get the keys separately.
         return encode_record(self._store.ledger, self._store.history)
 
     def catch_up(self, data: bytes, key_ring: bytes | None, done: OutcomeDone) -> int:
-        """Adopt a newer configuration downloaded from a member, and return the version that will become active.
+        """Switch to a newer configuration fetched from another node, and return the version number that is active
+        there.
 
-        `data` is the serialized configuration with its history; invalid data raises BadPacket. `key_ring` holds any new
-        cluster keys. A new ring is formed to activate the configuration. If the new nodelist omits this node, the
-        daemon stops.
+        `data` is the result of that node's `record_for`; invalid data raises BadPacket. `key_ring` holds any new
+        encryption keys. `done` receives the outcome.
+
+        Switching forms a new ring. If the new nodelist omits this node, the daemon stops.
         """
         record, entries = decode_record(data)
         own = self._store.ledger
@@ -177,9 +183,10 @@ class ReplicatedConfiguration:
         return record.active.version
 
     def _is_worth_adopting(self, record: Ledger, key_ring: bytes | None) -> bool:
-        """Return whether to adopt a peer's configuration that has the same version number as this node's.
+        """Return whether another node's `record` is useful, although this node has committed the same configuration.
 
-        It is adopted if it brings new cluster keys, is not active here yet, or is newly known to be safe from rollback.
+        It is useful if this node has not applied that configuration yet, or lacks the encryption keys in `key_ring`. It
+        is also useful if it shows that the configuration need not be rolled back.
         """
         # Adopting forms a new ring, which is disruptive, so it needs a reason.
         own = self._store.ledger
@@ -345,7 +352,9 @@ class ReplicatedConfiguration:
         )
 
     def _may_follow(self, change: Change) -> bool:
-        """Return whether `change` is a valid successor to the committed configuration, and no other vote is running."""
+        """Return whether `change` may directly follow the committed configuration. False while another is being
+        decided.
+        """
         # Use only replicated state here, so that all members reach the same answer.
         ledger, in_doubt = self._store.ledger, self._synchronization.in_doubt
         if self._attempts.current is not None or change.base_version != ledger.current.version:
@@ -406,10 +415,10 @@ class ReplicatedConfiguration:
         return not settled or bool(self._proposals) or self._checks.waiting or bool(self._outbox)
 
     def _next_proposal(self) -> None:
-        """Propose the next configuration change to the ring.
+        """Multicast the next configuration change for the members to decide on, unless they are still deciding on one.
 
-        A change that an earlier ring left undecided goes first, then an automatic rollback, then local clients'
-        requests.
+        A change that an earlier ring left undecided goes first. Next is the rollback of a configuration that lost
+        quorum. Local clients' requests come last.
         """
         if self._attempts.current is not None:
             self._expire_proposals(self._attempts.current)
@@ -498,7 +507,9 @@ class ReplicatedConfiguration:
         return True
 
     def _finish_decided_proposals(self) -> None:
-        """Reply to each waiting client whose configuration change already has an outcome in the history."""
+        """Reply to clients that still wait for a change which the configuration history shows as accepted or
+        rejected.
+        """
         # Called after service synchronization.
         for proposal in self._proposals.all():
             entry = self._store.history.outcome(proposal.change.ident)

@@ -23,22 +23,25 @@ from totemd.totem.api import MembershipKind
 
 # One change adapts the ring to the cut. A second is allowed in case the first ring formed before the cut was detected.
 MEMBERSHIPS_MAX: Final = 2
-"""Maximum number of ring changes that a lasting link cut may cause."""
+"""Maximum number of rings that a node may install while the same links stay cut."""
 
 SHARE_MIN: Final = 0.95
 
 SLOW_S: Final = 0.3
-"""The longest time that a client may wait for the delivery of its own message before the ring counts as stalled."""
+"""The ring counts as stalled once a multicast has taken this long without being delivered to its sender."""
 
 KNOWN_S: Final = 2.0
 """The time that two nodes are given to notice that a link between them works, and to start using it."""
 
 PAST_S: Final = 8.0
-"""The time after which a link fault, or a node's start or exit, is assumed to cause no more ring changes."""
+"""For this long after a link fault or a daemon's start or exit, that event can explain a membership change."""
 
 
 def rest_under_a_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that while the same links stay cut, the largest possible ring forms and works nearly all the time."""
+    """Check that the membership comes to rest while some pairs of nodes stay disconnected.
+
+    The largest possible ring must form, change rarely, and be usable nearly all the time.
+    """
     for stay in chronicle.stays:
         size = largest_ring(stay.nodes, stay.cuts)
         inside = [
@@ -130,7 +133,7 @@ def links_carry(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that the nodes that can reach every running node stay in one ring, whichever other links are cut."""
+    """Check that losing all links between two nodes does not split the nodes that still reach everyone."""
     for event, before, connectivity in _rings(chronicle):
         whole = {
             nodeid
@@ -143,9 +146,9 @@ def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def _rings(chronicle: IndexedHistory) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Connectivity"]]:
-    """Yield the ring changes that were not preceded by a recent start or exit of a node.
+    """Yield the membership changes that no recent start or exit of a daemon explains.
 
-    Each item is (the change, the previous members, the state of the links).
+    Each item is (the event on one node, the members of that node's old ring, the state of the links).
     """
     # Only link faults can explain these changes.
     connectivity: _Connectivity | None = None
@@ -177,7 +180,9 @@ class _Connectivity:
         """When each link that was ever cut began to work again; inf while it is cut."""
         # Updated whenever a link is cut or repaired.
         self._connected_since: dict[tuple[NodeId, NodeId], float] = {}
-        """For each pair of nodes, the time since which they have always had a working link."""
+        """For each pair of nodes, the start of their current uninterrupted connection over any link; inf if there is
+        none.
+        """
 
     def nodes_changed(self, event: Started | Ended) -> None:
         """Record that a node has started or ended."""
@@ -185,7 +190,7 @@ class _Connectivity:
         self._nodes_changed_at = event.time
 
     def nodes_are_stable(self, time: float) -> bool:
-        """Return whether no node has started or exited recently enough to cause a ring change at `time`."""
+        """Return whether no daemon started or exited in the PAST_S seconds before `time`."""
         return time - self._nodes_changed_at > PAST_S
 
     def change(self, event: LinksChanged) -> None:
@@ -205,7 +210,7 @@ class _Connectivity:
         return all(time - self._since(pair, time) > PAST_S for pair in combinations(sorted(nodes), 2))
 
     def _since(self, pair: tuple[NodeId, NodeId], time: float) -> float:
-        """Return the time since which two nodes have always had a working link; inf if they have none at `time`."""
+        """Return when the two nodes' current uninterrupted connection began; inf if no link connects them at `time`."""
         known = KNOWN_S + min(self._works_since.get((*pair, number), self._begin) for number in self._numbers)
         if known > time:
             return inf

@@ -63,9 +63,7 @@ NODES_MAX: Final = 64
 LINKS_MAX: Final = 8
 
 LONG_RUN_S: Final = 60.0
-"""The threshold for a long simulation: if faults go on for at least this long, the cluster gets extra time to
-recover.
-"""
+"""If a simulation injects faults for at least this long, the cluster is allowed extra time to recover."""
 
 TEXT_MAX: Final = 4 * 1024 * 1024
 """Maximum number of characters in a schedule file."""
@@ -101,14 +99,15 @@ class Action:
 
 @record
 class Stop:
-    """A group of nodes that a simulation stops cleanly, in the given order, once the cluster has
-    recovered from all faults."""
+    """A clean shutdown of `nodes`, in that order. It runs at the end of a simulation, after the cluster has
+    recovered.
+    """
 
     nodes: tuple[NodeId, ...]
     spread_s: float
     """The period over which the shutdown requests to this group of nodes are spread."""
     lost: float
-    """The fraction of the other nodes that miss the first leave message of a stopping node."""
+    """The fraction of receivers that lose a stopping node's leave message the first time it is sent."""
     messages: int
     """The number of messages that every node multicasts just before the nodes are told to stop."""
 
@@ -138,7 +137,7 @@ class Schedule:
     stops: tuple[Stop, ...] = ()
     """The groups of nodes to shut down, one group after another, at the end of the simulation."""
     links: int = 0
-    """The number of knet links per node; 0 if the transport is udp."""
+    """The number of redundant networks (knet links) that connect the nodes; 0 if the transport is udp."""
     history: int = 0
     """Whether the simulated nodes record and exchange their logs of cluster events."""
     # Setting this disables the random stalls of file stores.
@@ -157,7 +156,9 @@ class Schedule:
 
     @property
     def managed(self) -> bool:
-        """Whether the simulated cluster is managed, so that its configuration is replicated."""
+        """Whether totemd itself replicates corosync.conf among the simulated nodes. Setting totem.cluster_id enables
+        this.
+        """
         return any(key == "cluster_id" for key, _ in self.totem)
 
 
