@@ -93,12 +93,10 @@ CLIENTS_BACKLOG_BYTES_MAX = 1024 * 1024 * 1024
 """Maximum bytes queued for all clients together, beyond which the client with the longest queue is disconnected."""
 
 QB_UNREAD_BYTES = 16 * 1024 * 1024
-"""Number of unread bytes queued for a libqb client above which the client is throttled to send no faster than it
-reads.
-"""
+"""A libqb client with more unread bytes than this may send only as fast as it reads."""
 
 QB_UNREAD_TOGETHER_BYTES = CLIENTS_BACKLOG_BYTES_MAX // 4
-"""Bytes queued for all clients together, beyond which local senders are throttled because readers cannot keep up."""
+"""When all clients together have more unread bytes than this, the daemon throttles the clients that send."""
 
 CLIENTS_MAX = 1000
 """Maximum number of concurrent connections on totemd's own (non-libqb) client socket."""
@@ -122,7 +120,7 @@ CPG_PROCESSES_MAX = 131_072
 """Maximum (process, group) pairs in the whole cluster, which also limits the number of groups."""
 
 CPG_JOIN_LIST_ENTRIES_MAX = 4096
-"""Maximum entries, of 144 bytes each, in an outgoing join list. A longer list is split into several messages."""
+"""Maximum entries (144 bytes each) in one CPG joinlist message. A longer list is sent as several messages."""
 
 CMAP_BYTES_MAX = 64 * 1024 * 1024
 """Total size of all cmap keys and values, beyond which clients cannot add more."""

@@ -1,14 +1,13 @@
-"""Proposes the follow-up configuration changes for nodes that are joining or leaving the cluster.
+"""Finishes adding nodes to the cluster and removing them, which takes several changes to corosync.conf.
 
-A joining node is first added to the nodelist without votes. It gets its votes once it is in the ring, and is removed
-again if it never appears. A leaving node first gives up its votes. Once it has left the ring, it is removed permanently
-and the other nodes get a new key. Votes change one at a time, so that old and new majorities always overlap.
+A new node starts in the nodelist with no votes. It gets its votes once it is in the ring, or is dropped if it never
+appears. A leaving node starts by giving up its votes. Once it is out of the ring, it is removed permanently and the
+others get a new key. Votes change one at a time, so that old and new majorities always overlap.
 
-Every node runs this state machine, so no particular node has to stay up. Only one member of the quorate partition
-proposes changes: the one with the lowest id that is neither joining nor leaving. It retries changes that have no
-effect.
+Every node plans these changes, so no particular node has to stay up. Only one proposes them, and retries those that
+have no effect: the member of the quorate partition with the lowest id, not counting new and leaving nodes.
 
-Call `update` after every change of configuration, membership or quorum. Call `decide` when `next_deadline` is reached.
+Call `update` whenever corosync.conf, the membership or quorum changes. Call `decide` at `next_deadline`.
 """
 
 from collections.abc import Collection
@@ -45,10 +44,11 @@ class AlreadyCompleted(OperatorError):
 
 @record
 class Completion:
-    """A configuration change that advances one node's join or departure.
+    """An edit of corosync.conf that continues adding or removing a node. `kind` is one of:
 
-    "count" gives a joining node a vote, "abort-join" drops a joining node that never appeared, and "leave" removes a
-    leaving node.
+    - "count": give a new node one more vote.
+    - "abort-join": drop a new node that never entered the ring.
+    - "leave": permanently remove a leaving node.
     """
 
     kind: Literal["count", "abort-join", "leave"]
@@ -57,12 +57,10 @@ class Completion:
     votes: int = 0
     # Each change adds only one vote.
     joins: bool = False
-    """Whether the joining node still lacks some of its votes after this configuration change."""
+    """Whether the node stays marked as joining after this edit, because it is due more votes."""
     # Removing two_node in a separate change could cost the running nodes their quorum.
     ends_two_node: bool = False
-    """Whether this configuration change gives a vote to a third node, and therefore also removes the option
-    two_node.
-    """
+    """Whether the edit also removes the two_node option, because a third node gets a vote."""
 
     @property
     def what(self) -> str:
@@ -77,10 +75,9 @@ class Completion:
         return f"{label} was not seen within {JOIN_TIMEOUT_S} s of joining"
 
     def edit(self, text: str, version: int) -> str:
-        """Return the corosync.conf `text` with this step of a node's join or departure applied.
+        """Apply this edit to the corosync.conf `text`, and return the text for config_version `version`.
 
-        `version` is the number of the resulting configuration. Raises OperatorError if the node is no longer in the
-        nodelist, and AlreadyCompleted if another change has already done the step.
+        Raises AlreadyCompleted if the edit was made already, and OperatorError if the node is not in the nodelist.
         """
         self._check_pending(text)
         if self.kind == "count":
@@ -118,9 +115,9 @@ class CompletionPlanner:
         self._retry_delay_s = RETRY_S
 
     def update(self, configuration: Configuration, members: Collection[NodeId], quorate: bool, now: float) -> None:
-        """Plan which joining nodes to give votes to, and which absent joining or leaving nodes to remove.
+        """Plan the edits again after corosync.conf, the membership or quorum has changed.
 
-        `members` must be the members of a ring that has finished synchronizing.
+        `members` must come from a ring that has finished synchronizing.
         """
         view = (configuration.config_version, frozenset(members), quorate)
         if view != self._last_view:
@@ -148,7 +145,8 @@ class CompletionPlanner:
         return max(self._due[0][0], self._not_before) if self._due else inf
 
     def decide(self, now: float) -> Completion | None:
-        """Return the next configuration change to propose for a joining or leaving node; None if none is due yet."""
+        """Return the edit of corosync.conf to propose now, or None. Each one returned doubles the retry delay."""
+        # The delay is capped at RETRY_MAX_S.
         if now < self.next_deadline():
             return None
         self._not_before = now + self._retry_delay_s

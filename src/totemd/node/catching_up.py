@@ -1,7 +1,7 @@
-"""Lets a node fetch changes to the cluster's replicated configuration that it missed.
+"""Updates this node's corosync.conf after it has missed changes, for example while it was down.
 
-When the encryption handshake with a member shows that this node's configuration is outdated, the node downloads the
-newer version from that member and applies it. This works only in an encrypted ring.
+Nodes learn each other's config_version when they authenticate. If this node's is older, it downloads the newer file
+from a ring member and applies it. This needs an encrypted ring.
 """
 
 from collections.abc import Callable

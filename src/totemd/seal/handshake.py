@@ -39,7 +39,7 @@ SHUNNED_S: Final = 5.0
 # After this time, this node accepts the packets of the peer that had rejected it. It cannot wait for the peer's success
 # message, which is sent only once and may be lost.
 RULING_S: Final = 0.1
-"""Seconds to wait after retrying a rejected handshake. If the peer does not reject it again, success is assumed."""
+"""If a peer has not rejected a retried handshake within this time, assume that it has accepted it."""
 
 
 class Environment(Protocol):
@@ -52,7 +52,7 @@ class Environment(Protocol):
         """Return the id of the key that encrypts the ring's packets."""
 
     def session_lost(self, session: Session) -> None:
-        """Stop accepting packets from `session`, an authenticated daemon process of a peer."""
+        """Stop accepting packets from `session`, which is one run of another node's daemon."""
 
 
 class Handshake:
@@ -81,11 +81,10 @@ class Handshake:
         self._logger = HandshakeLog(log)
         self._counters = counters
         self._waiting: dict[NodeId, Peer] = {}
-        """The peers for which two daemons claim the same node id, while this node checks whether the first is alive."""
+        """The nodes whose id a new daemon claims. The newcomer waits while the admitted daemon is checked for life."""
         self._budgets = (Limiter(1000, 500), Limiter(50, 50))
-        """The two rate limiters for handshake messages to unauthenticated senders.
-
-        The first is for senders that use a current cluster key, the second for those with a key retired by rotation.
+        """Rate limits on handshake messages to unauthenticated nodes: (those with a current key, with a retired
+        key).
         """
 
     # Sending challenges
@@ -117,12 +116,11 @@ class Handshake:
     def hear(
         self, header: Header, message: Message, session: Session | None, retired: bool, now: float
     ) -> tuple[bytes, Credentials] | None:
-        """Handle a decrypted handshake message or configuration update from a peer.
+        """Handle a decrypted control message from another node.
 
-        Return (data, sender's credentials) for a configuration update, and otherwise None.
-
-        `session` is None if the sender has not authenticated. For an authenticated sender, the caller must already have
-        checked that the message is not a replay.
+        A handshake message is consumed, and None is returned. A corosync.conf update is handed back as (data, sender's
+        credentials). `session` is None for an unauthenticated sender. For any other sender, the caller must have ruled
+        out a replay. `retired` means that the message used a key that has been rotated out.
         """
         if isinstance(message, Response):
             self._handle_response(header, message, session, retired, now)
@@ -265,8 +263,7 @@ class Handshake:
         self._environment.send_message(session.nodeid, Ruling(session.ident, nonce, session.verdict), session.key_ident)
 
     def _settle_duplicate(self, peer: Peer, now: float) -> None:
-        """Reject a second daemon that claims this peer's node id, because the daemon already admitted has proved to be
-        alive."""
+        """End a conflict over a node id: the admitted daemon has proved to be alive, so reject the newcomer."""
         other, nonce = peer.candidate, peer.candidate_nonce
         if other is None:
             return
@@ -294,9 +291,9 @@ class Handshake:
     # Local changes
 
     def recheck(self, activated: Collection[NodeId]) -> None:
-        """Check the credentials of all admitted peers after a configuration change, and reject those no longer valid.
+        """Check the admitted nodes against a changed corosync.conf, and reject those that no longer qualify.
 
-        `activated` lists the peers that are known to have switched to the same new configuration.
+        `activated` lists the peers that are known to have applied the same change.
         """
         # The credentials of those peers predate the change, so they are treated as having this node's configuration.
         mine = self._credentials()
@@ -319,8 +316,9 @@ class Handshake:
                 self._demote(peer, peer.dealings[False], session)
 
     def renew(self, session: bytes) -> None:
-        """Switch to a new session id (the random id of this daemon's run), and require all peers to authenticate
-        again."""
+        """Start over as if this daemon had restarted: adopt the random id `session`, and authenticate every node
+        again.
+        """
         self._session = session
         for peer in list(self.peers):
             self.forget(peer.nodeid)
@@ -348,9 +346,9 @@ class Handshake:
         return min(min(peer.candidate_until_s, peer.probe_at_s) for peer in self._waiting.values())
 
     def handle_timer(self, now: float) -> None:
-        """Resolve conflicts in which a new daemon claims the node id of an already admitted daemon.
+        """Continue the liveness checks that start when a new daemon claims a node id that is in use.
 
-        Probe the admitted daemon again, or replace it with the new one if it has not answered in time.
+        If the old daemon's time to answer is up, admit the new one in its place. Otherwise probe the old one again.
         """
         for peer in list(self._waiting.values()):
             if peer.candidate is not None and now >= peer.candidate_until_s:

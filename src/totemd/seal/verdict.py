@@ -17,7 +17,7 @@ class Reason(StrEnum):
     REMOVED = "removed"
     """The node was permanently removed from the cluster."""
     WRONG_IDENTITY = "wrong-identity"
-    """The node id belongs to a different host."""
+    """The node uses an id that the nodelist assigns to another host."""
     DUPLICATE = "duplicate"
     """A live node with this id is already admitted."""
     STALE = "stale"
@@ -37,7 +37,7 @@ class Reason(StrEnum):
 
     @property
     def may_catch_up(self) -> bool:
-        """Whether the peer was rejected for having an older or newer configuration, which an update can fix."""
+        """Whether the rejection is due to a different config_version, so that the outdated node can catch up."""
         # Such a peer may still exchange configuration updates with this node.
         return self in (Reason.STALE, Reason.NEWER)
 

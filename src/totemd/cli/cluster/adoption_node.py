@@ -1,4 +1,7 @@
-"""The local steps of converting a ring to a managed cluster: check preconditions, create an identity, stage files."""
+"""Each node's part of `totemctl cluster adopt`, which hands the management of corosync.conf over to totemd.
+
+The node checks that this is safe, creates its UUID and key pair, and stages the new files.
+"""
 
 import os
 import shutil
@@ -64,10 +67,10 @@ class AdoptedHost:
         return self.names.get(nodeid, f"node {nodeid}")
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Validate and save the new configuration and keys sent by the node that leads `totemctl cluster adopt`.
+        """Validate and stage the new corosync.conf and keys in `offer`, sent by the node that leads the conversion.
 
-        `same_file` says whether that node's current corosync.conf is equivalent to this node's. Raise BadPacket,
-        OperatorError or MachineError if the configuration or keys are unusable on this node.
+        `same_file` means that both nodes' existing corosync.conf files are equivalent, so the offered paths can be
+        trusted. Raises BadPacket, OperatorError or MachineError if this node cannot use the offer.
         """
         key_ring = KeyRing.parse(keys_in(offer, self.nodeid, self.identity)).to_bytes()
         keyfile = None if self._arguments.keyfile is None else str(Path(self._arguments.keyfile).absolute())
@@ -127,7 +130,10 @@ def _check_nodes(client: BlockingClient, *, prepared: bool) -> None:
 
 
 def _check_quorum(status: Status, votes: int, quorum: QuorumSettings) -> None:
-    """Raise CommandError if the quorum settings could cause a split brain during the switch to a managed cluster."""
+    """Raise CommandError if converted and unconverted nodes could both have quorum during `totemctl cluster adopt`.
+
+    A missing quorum provider is an error too.
+    """
     if quorum.provider is None:
         raise CommandError("no quorum provider is configured: set provider: corosync_votequorum in the quorum section")
     unsafe = {

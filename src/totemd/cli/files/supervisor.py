@@ -1,11 +1,11 @@
-"""The supervisor process of `totemctl lock`, which runs the user's command and stops it before the lock expires.
+"""The supervisor process of `totemctl lock`: runs the user's command, and stops it before the lock expires.
 
-It is a separate program in its own process group, so that it keeps running if totemctl is killed or suspended. It stops
-the command's descendants too, and exits with the command's status.
+The supervisor has its own Unix process group, so it keeps running if totemctl is killed or suspended. It stops the
+command's descendants too, and exits with the command's status.
 
-totemctl sends it JSON lines through a pipe. The first line describes the command. Each later line is the lock's new
-expiry time (CLOCK_BOOTTIME), or null to stop the command. If the pipe closes, the command is killed at once. Failures
-are reported through a second pipe.
+It reads JSON lines from totemctl through a pipe. Line one describes the command. Each later line is either the lock's
+new expiry time (CLOCK_BOOTTIME), or null to stop the command. If the pipe closes, it kills the command at once. It
+reports failures through a second pipe.
 """
 
 import fcntl
@@ -21,10 +21,10 @@ from typing import Final, TypedDict
 from totemd.cli.files import cgroups, descendants
 
 TERM_SHARE: Final = 0.25
-"""The fraction of the lock's lease that is left when the command is sent SIGTERM, if no renewal has arrived."""
+"""The command gets SIGTERM when the lock's remaining lifetime falls to this fraction of --lease."""
 
 KILL_SHARE: Final = 0.05
-"""The fraction of the lock's lease that is left when the command is sent SIGKILL, if no renewal has arrived."""
+"""The command gets SIGKILL when the lock's remaining lifetime falls to this fraction of --lease."""
 
 # If the lock is about to expire, KILL_SHARE determines the time of SIGKILL instead.
 GRACE_S: Final = 5.0

@@ -32,7 +32,7 @@ STARTUP_NICE: Final = 10
 """The nice increment of the thread that loads the database at startup."""
 
 REPLACED_BYTES: Final = 16 * 1024 * 1024
-"""The bytes of older file versions that may accumulate in memory before they are written to the database."""
+"""Replaced file contents are kept for the history. Above this many bytes in memory, they go to the database."""
 
 
 class Disk:
@@ -54,29 +54,29 @@ class Disk:
         except OSError as error:
             raise self._database.failure(error) from error
         self._version = self.loaded.state.version
-        """The newest file system version that is durable, in either the journal or the database."""
+        """The number of the last file system change that is on disk, in the journal or in the database."""
         self._checkpointed = self.loaded.state.version
-        """The newest file system version that has been written to the database, and not only to the journal."""
+        """The number of the last file system change in the database. Later changes are at most in the journal."""
         self._journaled = Unwritten()
         """The changes that are in the journal but have not been written to the database yet."""
         self._digest = b""
-        """The digest of the replicated state at the latest version on disk."""
+        """The checksum of the file system as of the last change written to disk."""
         self._in_flight: Unwritten | None = None
         """The batch of changes that is being written to disk; None if no write is in progress."""
         self._announced = 0
-        """The number of file operations that have been passed to the journal but not yet applied in memory."""
+        """How many of the operations that `announce` journaled in advance still await their call to `put`."""
         self._next = Unwritten()
         """The changes that are queued for the next disk write."""
         self._on_written: Callable[[Unwritten], None] = lambda _: None
         self._journal_refused = trio.Event()
-        """An event that is set when a batch of changes cannot be journaled and must be written to the database
-        directly.
-        """
+        """Set when the journal cannot take a batch. It wakes the task that writes directly to the database instead."""
         self._checkpoint_wanted = trio.Event()
         self._database_lock = trio.Lock()
         """Serializes access to the database."""
         self.lost_up_to = 0
-        """0 unless the journal has lost records; then the file system version to recover from the other replicas."""
+        """Normally 0. If startup found a gap in the journal, the change number up to which this replica must catch
+        up.
+        """
         self._replay_journal(self.loaded)
 
     def _replay_journal(self, loaded: Loaded) -> None:
@@ -129,9 +129,10 @@ class Disk:
         self._database.close()
 
     def announce(self, causes: Sequence[OperationRecord]) -> None:
-        """Start writing file operations to the journal now, unless other disk writes are running or queued.
+        """Start journaling the file operations `causes` before they are applied in memory.
 
-        Call this before applying the operations in memory. Afterwards, always pass each operation's result to `put`.
+        This does nothing if other writes are running or queued. Either way, the caller must then apply each operation
+        and pass its result to `put`.
         """
         # Starting early lets the disk write overlap with applying the operations.
         if causes and self._in_flight is None and not self._next and self._append(causes):

@@ -147,7 +147,7 @@ def status(node: StatusSources) -> dict[str, object]:
 
 
 def _lease_blocks_quorum(node: StatusSources) -> str | None:
-    """If this node lacks quorum although its ring has enough votes, return a text that says why; otherwise None."""
+    """Explain why this node reports no quorum although its ring has enough votes. Return None in any other state."""
     # This happens when some members withhold their quorum leases, or their leases have lapsed.
     if node.votequorum is None or node.quorum.get_quorate() or not node.votequorum.electorate.quorate:
         return None
@@ -167,7 +167,7 @@ def warnings(node: WarningSources) -> Iterator[RingWarning]:
 
 
 def _link_warnings(node: WarningSources) -> Iterator[RingWarning]:
-    """Yield warnings about bad links that keep a node out of the ring, or may do so at the next membership change."""
+    """Yield a warning for each network fault that keeps a node out of the ring, or may when the ring next re-forms."""
     core = node.ring.core
     yield from detector_report.warnings(core, node.now)
     yield from latent_warnings(core.detector.roll_call.cuts(node.now))

@@ -20,7 +20,7 @@ from totemd.wire.votequorum import DEVICE_NODEID
 
 # With more votes, a cheaper approximation is used, which may refuse some safe changes.
 EXACT_VOTES_MAX: Final = 10_000
-"""The largest vote total for which the split-brain check of a configuration change uses an exact algorithm."""
+"""Up to this many total votes, `overlap` computes its answer exactly."""
 
 
 @record
@@ -61,9 +61,9 @@ def overlap(old: VotingRights, new: VotingRights) -> bool:
 
 
 def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
-    """Return the most `new` votes that any set of nodes can hold while holding at most `left` of the `old` votes.
+    """Among the sets of nodes with at most `left` votes before a change, return the highest vote total after it.
 
-    `old` and `new` map node ids to their votes before and after a configuration change.
+    `old` and `new` give each node's votes before and after the change.
     """
     # This is a knapsack problem.
     free = 0
@@ -112,7 +112,7 @@ def problem(old: Configuration, new: Configuration, members: Collection[NodeId])
 
 
 def _pending_votes(configuration: Configuration, node: NodeEntry) -> int:
-    """Return the additional votes that a joining node will get after it first enters the ring."""
+    """Return how many votes a newly added node is still due. It gets them only after it has entered the ring."""
     wanted = joining_votes(configuration, node)
     return 0 if wanted is None else max(0, wanted - node.quorum_votes)
 
@@ -126,7 +126,7 @@ def _tie_breaker_differs(old: QuorumSettings, new: QuorumSettings) -> bool:
 
 
 def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]) -> str:
-    """Return an error text if `members` lack a majority of the votes without the quorum device; otherwise ""."""
+    """Check that `members` hold a majority, not counting the quorum device. Return "" if so, or else an error text."""
     # Configuration changes need such a majority. A quorum device may give quorum first to one partition and then to a
     # disjoint one. The device stores no configuration, so the second partition would miss the first one's changes.
     votes = configuration.votes
@@ -141,7 +141,10 @@ def lacks_own_majority(configuration: Configuration, members: Collection[NodeId]
 
 
 def can_decide_without_others(configuration: Configuration, nodes: Collection[NodeId]) -> bool:
-    """Return whether `nodes` hold more than half of all nodes' votes or, with two_node, at least one vote."""
+    """Return whether `nodes` alone may decide on a change to corosync.conf.
+
+    They need more than half of all nodes' votes. With two_node, one vote is enough.
+    """
     # Every future ring that can commit changes must then include one of them, and so learns their decision.
     votes = configuration.votes
     present = sum(votes.get(nodeid, 0) for nodeid in nodes)

@@ -1,8 +1,8 @@
-"""Replication of the cluster's event history between members (protocol/, chapter "History").
+"""Copies each node's log of cluster events to all members (protocol/, chapter "History").
 
-When partitions merge, each announces the latest event that it has from every node. All members then know which events
-each member lacks. For each node's events, one member is chosen to send the missing ones in chunks. Afterwards every
-node multicasts its own new events. All members make the same choices, because they use only totally ordered messages.
+When partitions merge, each announces how far its copy of every log goes. For each log, one member then multicasts the
+events that others lack, in chunks. After that, every node multicasts its own new events. The announcements are totally
+ordered, so all members agree on who sends what.
 """
 
 from collections.abc import Callable, Iterable
@@ -56,7 +56,7 @@ class Store(Protocol):
         """Append received history events to the local copy of `node`'s log. They must follow that log's last event."""
 
     def settle(self) -> None:
-        """Mark this node's stored history events as replicated. Called when no other member replicates the history."""
+        """Mark this node's own events as replicated without sending them, because no other member keeps a history."""
         # Members that do not support the history do not count.
 
 
@@ -64,8 +64,9 @@ class Exchange:
     """Replicates history events between this node and the other members."""
 
     def __init__(self, host: Host, store: Store, takes_part: Callable[[NodeId], bool]) -> None:
-        """Set up replication of the history in `store`. `takes_part` returns whether a node has announced support for
-        the history."""
+        """Replicate the event logs in `store` among the nodes for which `takes_part` reports support for this
+        service.
+        """
         self._host = host
         self._store = store
         self._takes_part = takes_part
@@ -78,17 +79,18 @@ class Exchange:
         """The history events that each member has, as {member id: {originating node id: latest event number}}."""
         # When partitions merge, one node speaks for its whole partition if all nodes in it have the same events.
         self._announces_for: tuple[NodeId, ...] = ()
-        """The members on whose behalf this node tells a new ring which history events they already have."""
+        """The nodes that this node's next STATE message speaks for; empty if none is due.
+
+        That message tells the ring how far their copies of the event logs go.
+        """
         self._common: LatestNumbers = {}
-        """The history that all members of this node's previous ring share, as the latest event number per node."""
+        """How far each event log had got in this node's partition before a merge: {node id: last event number}."""
         self._sending = False
         """Whether this node has multicast history events that the ring has not delivered yet."""
         self._awaiting_states = False
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Reset history replication for a new ring, and decide whether this node must announce its latest event
-        numbers.
-        """
+        """Handle a new ring: decide whether this node must tell the members how far its copies of the event logs go."""
         if change.kind is MembershipKind.TRANSITIONAL:
             self._transitional = change.members
             return
@@ -219,9 +221,9 @@ class Exchange:
     # Choosing what to send
 
     def _next_chunk(self) -> tuple[NodeId, int, list[Entry]] | None:
-        """Return the next batch of history events that this node must multicast, or None if there is none.
+        """Return the events that this node must multicast next, or None.
 
-        The result is (id of the recording node, sequence number preceding the batch, events).
+        The result is (the node whose log they come from, the number of the event that they follow, the events).
         """
         me, positions = self._host.nodeid, self._positions
         if me not in positions or (self._awaiting_states and not all(map(self._has_announced, self._members))):

@@ -21,7 +21,10 @@ def neighbours(me: NodeId, nodes: Collection[NodeId]) -> list[NodeId]:
 
 
 def share(me: NodeId, members: Collection[NodeId], tested: Collection[NodeId]) -> list[NodeId]:
-    """Return the quarantined nodes in `tested` whose links member `me` is responsible for testing."""
+    """Return member `me`'s share of the nodes in `tested`: those to which it must send test packets.
+
+    The nodes in `tested` are quarantined: kept out of the ring until their network works again.
+    """
     # The members divide this work so that a majority of them covers all quarantined nodes.
     place = sum([nodeid < me for nodeid in members])
     mine = [nodeid for at, nodeid in enumerate(sorted(tested)) if (place - at) % max(1, len(members)) < FAN_OUT]

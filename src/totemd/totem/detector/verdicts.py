@@ -1,11 +1,12 @@
-"""The failure detector's decisions to evict nodes (protocol/, chapters "Failure detection" and "Quarantine").
+"""Decides when to form a ring without some nodes (protocol/, chapters "Failure detection" and "Quarantine").
 
-There are four verdicts, in any state of the ring:
+A quorum lease is the limited time for which a node may count a member's vote without hearing from it again. There are
+four verdicts, which are possible in any state of the ring:
 
     isolated  this node's quorum lease has expired, so it continues with the nodes that still respond
-    down      no member has heard a node for the duration of a quorum lease
-    sick      link measurements show that a node has stalled the ring several times
-    disputed  a node from another ring has declared other participants failed, so the gather cannot reach consensus
+    down      no member has heard from a node for the length of a quorum lease
+    sick      network measurements blame a node for several ring stalls
+    disputed  GATHER cannot reach consensus, because a node from another ring lists some participants as failed
 """
 
 from collections.abc import Collection
@@ -24,20 +25,20 @@ from totemd.wire.heartbeat import Condition
 
 # Blame is assigned at most twice per failure timeout, so one outage shorter than that timeout never evicts a node.
 STALLS_BEFORE_EVICTION: Final = 3
-"""Number of times a running node must be found to stall the ring before it is evicted."""
+"""A node that is still running is removed from the ring once it has been blamed for this many recent stalls."""
 MEASURE_TIMEOUTS: Final = 5
-"""How long a node keeps testing its links to the other members after a ring stall, in failure timeouts."""
+"""After a ring stall, keep measuring the network paths to the members for this many times the failure timeout."""
 POSTPONE_LEASES: Final = 3
-"""Extra time that the failure detector gets to resolve a ring stall before Totem's own timeouts take over.
+"""How long Totem's timeouts are held off while the failure detector looks for the cause of a ring stall.
 
-The value is a multiple of the quorum lease duration.
+The unit is `Timing.lease_s`, the time for which a member's vote stays valid without renewal.
 """
 
 
 def _contacts(core: Core) -> dict[NodeId, float]:
-    """Return, for each member not declared failed, the time until which it counts as reachable.
+    """Return {member: the time at which it stops counting as reachable}, leaving out the members declared failed.
 
-    Any heartbeat reply keeps a member reachable for the duration of one quorum lease.
+    Each answered heartbeat moves that time to about `Timing.lease_s` after the heartbeat was sent.
     """
     detector = core.detector
     length_s = detector.timing.lease_s * (1 - DRIFT)
@@ -49,9 +50,9 @@ def _contacts(core: Core) -> dict[NodeId, float]:
 
 
 def loses_quorum_by(core: Core, time: float) -> bool:
-    """Return whether this node will lose quorum by `time`, unless it hears from more members before then.
+    """Return whether too few members would still count as reachable at `time` for quorum, if none is heard again.
 
-    Return False if the ring has too few votes for quorum anyway.
+    Always False in a ring that has too few votes anyway.
     """
     contacts = _contacts(core)
     left = [nodeid for nodeid, until in contacts.items() if until > time]
@@ -109,10 +110,7 @@ def give_up(core: Core, cause: Cause) -> None:
 
 
 def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float:
-    """Return the time at which unresponsive node `nodeid` will be declared down.
-
-    All peers in `witnesses` must also report the node as unresponsive. Until they do, the result is inf.
-    """
+    """Return when the silent node `nodeid` may be declared down; inf until all `witnesses` report it silent too."""
     detector, timing = core.detector, core.detector.timing
     reports = [evidence.report_of(core, witness, nodeid) for witness in witnesses if witness != nodeid]
     if any(report is None or report.condition != Condition.SILENT for report in reports):
@@ -129,9 +127,9 @@ def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float
 
 
 def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) -> bool:
-    """Resolve a disagreement in GATHER, where a node from another ring claims that other nodes have failed.
+    """Unblock GATHER when a join message from outside this ring lists other participants as failed.
 
-    Return True if the accusing node or any accused nodes were dropped from the next ring.
+    Either its sender or the nodes that it lists are left out of the next ring. Return True if any node was.
     """
     # Members of this node's ring are never dropped. Plain Totem ignores such claims by non-members, and would wait for
     # the consensus timeout.
@@ -158,9 +156,9 @@ def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) ->
 
 
 def _prefers(core: Core, accused: NodeId, accuser: NodeId, peers: list[NodeId]) -> bool:
-    """Return whether to keep node `accused` in the next ring and drop node `accuser`, which has declared it failed.
+    """Take sides after `accuser` has listed `accused` as failed. Return True to keep `accused` and drop `accuser`.
 
-    `accused` is kept if it is a member of the current ring, or has better links than `accuser`.
+    `accused` wins if it is in this node's ring already, or has the better network connectivity.
     """
     if accused in core.membership.memb:
         return True
@@ -178,7 +176,7 @@ def _stalled_daemon_s(core: Core) -> float:
 
 
 def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
-    """Find the nodes that cause the current ring stall, and evict those that have done so too often."""
+    """Work out which nodes are stalling the ring, and form a new ring without any that have done so repeatedly."""
     detector, now, timing = core.detector, core.now, core.detector.timing
     measured = {} if silent else evidence.paths(core, peers)
     culprits = silent or blame.culprits(_votes(core, peers), measured)
@@ -205,10 +203,10 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
 
 
 def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
-    """Stop lending the token (sending it out of ring order) to unresponsive members.
+    """Start a new ring and return True if the token was lost while on loan.
 
-    If such a member has borrowed the token and the ring has stalled for the failure timeout, start forming a new ring
-    and return True.
+    A loan sends the token directly to one member, out of ring order. It counts as lost if that member does not respond
+    and the ring has stalled for the failure timeout. In any case, unresponsive members get no more loans.
     """
     answering, lending = evidence.responsive(core, peers), core.lending
     cut_off = [nodeid for nodeid in peers if nodeid not in answering]
@@ -222,9 +220,9 @@ def _recover_loan(core: Core, peers: list[NodeId]) -> bool:
 
 
 def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
-    """Blame a node for a ring stall, and return how many times it has been blamed recently.
+    """Count a ring stall against node `nodeid`, and return its number of recent stalls.
 
-    One uninterrupted outage counts only once. A planned pause (`totemctl pause`) does not count.
+    A continuous silence counts as one stall. During a planned pause (`totemctl pause`), count nothing and return 0.
     """
     detector, now = core.detector, core.now
     marks = detector.marks[nodeid] = detector.recent_marks(nodeid, now)
@@ -237,9 +235,7 @@ def _mark(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
 
 
 def postpones(core: Core) -> bool:
-    """Return whether Totem's token and consensus timeouts must wait, because the failure detector needs more time to
-    find the node that stalls the ring.
-    """
+    """Return whether to hold off the token and consensus timeouts while the cause of a ring stall is being sought."""
     detector = core.detector
     if not detector.enabled:
         return False
@@ -251,7 +247,7 @@ def postpones(core: Core) -> bool:
 
 
 def blames_another(core: Core) -> bool:
-    """Return whether to defer "FAILED TO RECEIVE", because this node's missing messages may be another node's fault."""
+    """Return whether another node may be the reason why this one misses messages. "FAILED TO RECEIVE" then waits."""
     # With a long failure timeout, `fail_recv_const` would otherwise expire before the failure detector finds the cause.
     detector = core.detector
     measuring = detector.guards and core.now < detector.progress_at + POSTPONE_LEASES * detector.timing.lease_s

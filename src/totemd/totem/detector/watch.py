@@ -19,11 +19,11 @@ from totemd.wire.packets import encode_probe
 
 # The actual wait is longer by two network round trips.
 ANSWER_INTERVALS: Final = 3
-"""Number of heartbeat intervals that peers get to reply before any of them can be declared failed."""
+"""After the failure detector wakes up, it waits this many heartbeat intervals before declaring any node failed."""
 
 
 def run(core: Core) -> None:
-    """Run the failure detector: send heartbeats and evict failed nodes if that is due, then reschedule the timer."""
+    """Handle the failure detector's timer: send due heartbeats, drop failed nodes, and set the next deadline."""
     detector, now, timing = core.detector, core.now, core.detector.timing
     was_stalled = now - detector.deadline > timing.interval_s
     if not detector.active or was_stalled:
@@ -68,9 +68,9 @@ def run(core: Core) -> None:
 
 
 def _is_late(core: Core) -> bool:
-    """Return whether the token has shown no progress for `timing.late_s`, so that heartbeats should start.
+    """Return whether the token is overdue: the ring has made no progress for `timing.late_s`.
 
-    Always False for an operational single-node ring.
+    The failure detector then starts sending heartbeats. An operational single-node ring is never late.
     """
     detector = core.detector
     if not detector.guards and core.membership.state is State.OPERATIONAL:
@@ -79,9 +79,9 @@ def _is_late(core: Core) -> bool:
 
 
 def _lease_is_old(core: Core) -> bool:
-    """Return whether this node's right to count a peer's vote (its quorum lease) is about to expire.
+    """Return whether the members' votes will soon expire, so that heartbeats must renew them.
 
-    Heartbeats must then renew the lease, without waiting for the token.
+    This node may count a vote only for a limited time (the quorum lease). Normally the token renews it.
     """
     detector = core.detector
     return detector.guards and detector.lease_deadline < core.now + 2 * detector.timing.late_s
@@ -120,7 +120,7 @@ def _send(core: Core, peers: list[NodeId], probed: list[NodeId], *, asks: bool, 
 
 
 def handle_heartbeat(core: Core, heartbeat: Heartbeat) -> None:
-    """Handle a heartbeat. If it comes from another ring that refuses this node, stop trying to join that ring."""
+    """Process a received heartbeat. If it says that the sender's ring keeps this node out, give up merging with it."""
     if not core.parameters.silence_s:
         return
     detector, sender = core.detector, heartbeat.sender
