@@ -12,9 +12,9 @@ _BYTES_32: Final = Struct(">BI")
 
 
 def packed_up_to_bytes(value: object, size: int) -> bytes:
-    """Return the msgpack encoding of `value` without the content of its final byte string, which the caller appends.
+    """Encode `value` as msgpack, so that the caller can append a byte string of `size` bytes to complete it.
 
-    `value` must end with an empty byte string as a placeholder. The result declares that string as `size` bytes long.
+    The last item in `value` must be b"", as a placeholder for that string.
     """
     packed: bytes = msgpack.packb(value)
     return packed[: -_BYTES_8.size] + bytes_head(size)

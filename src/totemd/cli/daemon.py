@@ -193,10 +193,11 @@ def _wait_for_local_address(options: argparse.Namespace) -> "tuple[Configuration
 
 
 def _active_configuration(options: argparse.Namespace) -> "tuple[Configuration, Change | None]":
-    """Load the configuration to run with. Raise ConfigError or MachineError if there is no usable one.
+    """Return the configuration to run with, and the `Change` that produced it, if any.
 
-    If the cluster replicates its configuration, return the last committed version and its change record, both from the
-    state directory. Otherwise return the parsed corosync.conf and None.
+    If totemd replicates corosync.conf, both come from the last committed version in the state directory. Otherwise
+    corosync.conf itself is read, and the change is None. Raise ConfigError or MachineError if there is no usable
+    configuration.
     """
     configuration: Configuration | None = None
     problem: OperatorError | MachineError | None = None

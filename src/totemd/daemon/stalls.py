@@ -57,9 +57,7 @@ class Stalls:
         return {"count": self.count, "longest_ms": round(self.longest_s * 1000, 1)}
 
 
-def _do_nothing() -> None:
-    """Do nothing; this is the default callback for sampling host load."""
+def _do_nothing() -> None: ...
 
 
-def _ignore(length_s: float, what: str) -> None:
-    """Do nothing; this is the default callback for event loop stalls."""
+def _ignore(length_s: float, what: str) -> None: ...

@@ -47,8 +47,10 @@ _MESSAGES_AT: Final = _LENGTHS_AT + PIECE_OVERHEAD
 
 
 class DatagramTemplate:
-    """A cached single-message datagram and its decoded header. Later datagrams are compared with this template instead
-    of being parsed."""
+    """A sample datagram from one sender, holding a single message, with its headers already parsed.
+
+    Later datagrams with the same header bytes reuse the result instead of being parsed.
+    """
 
     __slots__ = (
         "before",
@@ -77,10 +79,10 @@ class DatagramTemplate:
         self.datagram = datagram
         self.size = len(datagram)
         self.before = datagram[:MCAST_NUMBERS_BEGIN]
-        """The bytes that a received datagram must have before its sequence numbers in order to skip parsing."""
+        """The header bytes before the sequence numbers. A matching datagram has the same bytes there."""
         self.between = datagram[MCAST_NUMBERS_END:data_at]
-        """The bytes that a received datagram must have between its sequence numbers and payload in order to skip
-        parsing.
+        """The header bytes between the sequence numbers and the payload. A matching datagram has the same bytes
+        there.
         """
         self.data_at = data_at
         self.body_at = data_at - MCAST_OVERHEAD
@@ -90,9 +92,7 @@ class DatagramTemplate:
         self.head = head
         # A nodelist change replaces the packet filter's function. If that is no longer this one, the template is stale.
         self.node_of = node_of
-        """The function that maps sender addresses to node ids. This template expires if the node replaces that
-        function.
-        """
+        """The lookup from source address to node id that was in use when this template was made."""
 
     def is_like(self, datagram: bytes) -> bool:
         """Return whether the first cpg message in `datagram` has the size and headers stored in this template.
@@ -141,13 +141,13 @@ class ReceiveFastPath:
         """
         self._last_length = b""
         self._last: DatagramTemplate | None = None
-        """The most recently used entry in the per-sender cache of parsed datagram headers, if any."""
+        """The template that was used most recently, or None."""
 
     def take(self, datagram: bytes, source: Sender, now: float) -> bool:
-        """Deliver a received datagram without parsing it, if possible.
+        """Deliver a received datagram without parsing it, and return True.
 
-        The datagram must be next in sequence, and have the same headers as the cached datagram from its sender.
-        Otherwise, return False and change nothing.
+        This works only if it is next in sequence, and its headers match those cached from an earlier datagram of the
+        same sender. Otherwise change nothing and return False.
         """
         known = self._templates.get(source)
         if (
@@ -189,9 +189,7 @@ class ReceiveFastPath:
         return known
 
     def _is_valid(self, known: DatagramTemplate) -> bool:
-        """Return whether the ring and the address-to-node-id mapping are unchanged since the headers `known` were
-        cached.
-        """
+        """Return whether the cached template `known` is still usable. A new ring or nodelist makes it stale."""
         return self._gate.node_of is known.node_of and self._ring.core.membership.ring is known.ring
 
     def record_delivered(self, known: DatagramTemplate, datagrams: list[bytes], now: float) -> None:

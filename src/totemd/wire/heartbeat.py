@@ -17,35 +17,36 @@ from totemd.record import record
 ASKS: Final = 1
 """Heartbeat flag: the sender asks the receivers to send heartbeats too."""
 URGENT: Final = 2
-"""Heartbeat flag: the sender's quorum lease is about to expire, so receivers should reply immediately."""
+"""Heartbeat flag: reply at once. The sender will soon lose quorum unless the other members confirm their votes."""
 OPERATIONAL: Final = 4
 """Heartbeat flag: the sender is in an installed ring, and is not forming a new one."""
 STALLED: Final = 8
 """Heartbeat flag: the sender's ring has stopped making progress."""
 SHORTENS: Final = 16
-"""Heartbeat flag: a planned pause has ended early, so the sender cuts its extended quorum leases back to the normal
-duration.
+"""Heartbeat flag: return to the normal time limit on quorum votes.
+
+A vote expires unless it is renewed. The limit was extended for a planned pause, which has ended early.
 """
 RENOUNCES: Final = 32
-"""Heartbeat flag: the sender has been removed from the nodelist, and no longer counts the other members' votes."""
+"""Heartbeat flag: the sender gives up counting the receivers' quorum votes, because it has left the nodelist."""
 
 # Flags of a report about a peer
 PROBING: Final = 1
-"""Flag in a heartbeat's report on a peer: the sender is testing their link, and asks the peer to send test packets
-too.
-"""
+"""`PeerReport` flag: the sender is sending test packets to this peer, and asks it to do the same in return."""
 PROBED: Final = 2
-"""Per-peer heartbeat flag: both small and full-size link test packets from that peer reach the heartbeat's sender."""
+"""`PeerReport` flag: this peer's test packets, both small and MTU-sized, are reaching the sender."""
 OBJECTS: Final = 4
-"""Per-peer heartbeat flag: the sender asks the other members to keep that peer quarantined (out of the ring)."""
+"""`PeerReport` flag: the sender objects to letting this peer back into the ring."""
 WAITING: Final = 8
-"""Per-peer heartbeat flag: that peer was excluded from the ring for bad links, and its wait to rejoin is not over."""
+"""`PeerReport` flag: this peer was dropped from the ring for network faults, and its back-off delay is still
+running.
+"""
 GONE: Final = 16
 """Flag in a heartbeat's report on a peer: the sender has been notified that the peer shut down or crashed."""
 HOST_ANSWERS: Final = 32
 """Flag in a heartbeat's report on a peer: the peer's daemon does not respond, but its host answers pings."""
 REFUSES: Final = 64
-"""Heartbeat flag: the receiver was excluded from the sender's ring for bad links, and may not rejoin yet."""
+"""`PeerReport` flag: the sender's ring dropped this peer for network faults, and refuses to readmit it yet."""
 
 
 class Condition(IntEnum):
@@ -57,9 +58,7 @@ class Condition(IntEnum):
     SILENT = 2
     """No packets from the peer arrive at the reporting node."""
     DEAF = 3
-    """The peer's packets arrive at the reporting node, but the reporting node's packets do not seem to reach the
-    peer.
-    """
+    """The peer seems unable to hear the reporting node, although packets arrive in the other direction."""
     NO_UNICAST = 4
     NO_LARGE = 5
     LOSSY = 6
@@ -77,12 +76,12 @@ class PeerReport(NamedTuple):
     held_ms: int
     """Milliseconds between receiving the peer's newest heartbeat and sending this report."""
     grant_ms: int
-    """The duration in ms of the quorum lease that the sender grants to the peer, or 0 for none.
+    """For how many milliseconds the peer may count the sender's quorum vote, or 0 if this report grants no time.
 
-    The lease starts when the peer sent the heartbeat that this report acknowledges.
+    The time runs from when the peer sent the heartbeat numbered `echo`.
     """
     probes: int
-    """The sequence number of the last link test packet sent to the peer, from which the peer detects losses."""
+    """The number of the last `Probe` sent to the peer. It lets the peer notice that probes were lost."""
     round_trip_ms: int
     loss_percent: int
     condition: int
@@ -91,9 +90,10 @@ class PeerReport(NamedTuple):
 
 @record
 class Heartbeat:
-    """The failure detector's packet. It reports link quality and renews quorum leases (time-limited grants of votes).
+    """The packet with which nodes monitor each other when the token cannot do that job.
 
-    It is sent while the ring is stalled, and while the links of a node that was excluded from the ring are tested.
+    It is sent while the ring is stalled, and while a node that was dropped for network faults is tested for
+    readmission. It reports network quality, and renews the sender's quorum vote, which would otherwise expire.
     """
 
     sender: NodeId

@@ -15,7 +15,7 @@ BATCH_BYTES: Final = 512 * 1024
 """The maximum number of bytes that an upload sends in one atomic change, unless a single file is larger."""
 
 STEP_BYTES: Final = 100
-"""An upper bound for the bytes that one file operation adds to an upload request, besides names and content."""
+"""The maximum encoding overhead of one file operation (step) in bytes, not counting names and content."""
 
 # Long, because one transaction may have to delete a whole directory tree.
 TIMEOUT_S: Final = 120.0
@@ -62,9 +62,9 @@ class Uploader:
         remove: Iterable[str] = (),
         same_content: Collection[str] = (),
     ) -> None:
-        """Write the entries in `wanted` to the shared files, and delete the directory trees in `remove`.
+        """Upload the items in `wanted`, and recursively delete the paths in `remove`.
 
-        `present` holds the entries that exist already.
+        `present` describes what is already at the destination. Both mappings are keyed by destination path.
         """
         # Operations that free space run first. So if the final result fits the size limits, every step on the way fits
         # too.
@@ -162,7 +162,10 @@ def _is_root(files: Files) -> bool:
 
 
 def batches(groups: Iterable[Group]) -> Iterator[list[Group]]:
-    """Pack groups of file operations into batches, each within the size and step limits of one atomic change."""
+    """Split `groups` into batches that each fit in one transaction, by bytes and by number of operations.
+
+    The operations of one `Group` always stay together.
+    """
     batch: list[Group] = []
     count = size = 0
     for group in groups:

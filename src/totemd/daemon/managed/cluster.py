@@ -113,7 +113,7 @@ class ClusterFront:
         await self._complete()
 
     def push(self, event: object) -> None:
-        """Wake the tasks that wait for a change of membership or quorum. The event's content is ignored."""
+        """Receive a membership or quorum event, and wake the tasks that are waiting for one."""
         self.notice()
 
     def notice(self) -> None:
@@ -344,10 +344,10 @@ class ClusterFront:
         return self._node.envelope.keys.file_for_joiner()
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
-        """Prepare the connectivity test that a joining node at `address` must run against the online members.
+        """Return instructions for a new node's connectivity test, and the results expected on link 0.
 
-        Returns the test's parameters and the secrets that the members will put in their replies on link 0. The joining
-        node passes the test by presenting those secrets.
+        The new node, at `address`, must probe each online member. Each reply contains a secret. The node passes by
+        presenting those secrets, which proves that the replies reached it.
         """
         further = tuple(self._order_for(link.number, link.port) for link in self.configuration.transport.links[1:])
         order = self._order_for(0, self.configuration.transport.port, further)
@@ -376,9 +376,9 @@ class ClusterFront:
         )
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Return the secrets that a joining node must collect from the members to pass its connectivity test.
+        """Return the secrets that the members will send to a new node during the connectivity test `order`.
 
-        `order` describes the test. `address` is the joining node's address on the tested link.
+        The node must present them as proof that it can receive packets at `address`.
         """
         # Members whose totemd is too old to send such a secret are skipped.
         of_order = (
@@ -391,9 +391,9 @@ class ClusterFront:
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
 
     def _proves(self, nodeid: NodeId) -> bool:
-        """Return whether a member's totemd is new enough to put a secret in its replies to a joining node's probes.
+        """Return whether member `nodeid` supports proof of receipt in a new node's connectivity test.
 
-        The joining node presents the secret to prove that the replies reached it.
+        Such a member puts a secret in each reply, which the new node must present. Older totemd releases do not.
         """
         assert self._node.sealing is not None, "else nobody is probed"
         shown = self._node.sealing.seal.shown_by(nodeid)
@@ -405,9 +405,10 @@ class ClusterFront:
         )
 
     async def _propose_join_change(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
-        """Propose the configuration change that adds a joining node or aborts its join.
+        """Propose a corosync.conf change that adds a new node (`kind` is "join") or undoes that addition.
 
-        Passes the outcome to the join's state machine (`sponsor`), and returns that state machine's next actions.
+        `sponsor` is the state machine that admits the node. Report the outcome to it, and return the actions that it
+        requests next.
         """
         who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"
         change_kind: Kind = "join" if kind == "join" else "abort-join"
@@ -483,7 +484,10 @@ class ClusterFront:
         return self._node.envelope.keys.secrets()
 
     def _stranger(self, data: bytes, source: str) -> bool:
-        """Return whether a datagram is a joining node's connectivity probe, and answer the probe if it is valid."""
+        """Handle a datagram if it is a connectivity probe from a node that wants to join. Return whether it is one.
+
+        Only valid probes get a reply.
+        """
         if not data.startswith(MAGIC):
             return False
         answer = self._responder.answer(data, trio.current_time())

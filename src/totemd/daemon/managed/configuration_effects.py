@@ -28,7 +28,7 @@ RETRY_MAX_S: Final = 30.0
 """The longest delay between attempts to write corosync.conf and the key file; the delay doubles up to this limit."""
 
 WAITING_MAX: Final = 1000
-"""The length limit of the queue of configuration writes, and of the queue of configurations to validate."""
+"""Maximum number of queued disk writes. The same limit applies separately to queued validations of corosync.conf."""
 
 ConfigurationEffect: TypeAlias = CheckConfiguration | StoreChange | WriteConfiguration
 
@@ -58,7 +58,7 @@ class ConfigurationWriter:
         pump: Callable[[], None],
     ) -> None:
         self.state = FileState(str(files.file), edited=False, problem="")
-        """The result of the last check of whether corosync.conf matches the committed configuration."""
+        """Whether corosync.conf on disk still matched the cluster's agreed version when it was last checked."""
         self._node = node
         self._files = files
         self._parse = parse

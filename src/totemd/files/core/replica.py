@@ -72,7 +72,7 @@ UNICAST_ACK_S: Final = 0.02
 """The longest time, in seconds, that a replica delays acknowledging a write while it waits for its disk."""
 
 MULTICAST_ACK_S: Final = 0.25
-"""Seconds for which a replica may delay multicasting an acknowledgement of writes that no node is waiting for."""
+"""Seconds that a replica may wait before it multicasts its progress, if no node is waiting for that report."""
 
 UNICAST_ACKS_MAX: Final = 3
 """Maximum number of nodes to which a replica acknowledges writes by unicast. If more are waiting, it multicasts."""
@@ -91,7 +91,7 @@ STALL_S: Final = 0.25
 """If a timer fires more than this many seconds late, this process assumes that it was stalled."""
 
 STALL_GRACE_S: Final = 0.1
-"""Seconds for which a replica postpones its timeouts after its process stalled, to read queued messages first."""
+"""After this process has stalled, its timeouts are suspended for this many seconds so that it can read its backlog."""
 
 
 @record
@@ -136,10 +136,12 @@ class Replica:
         self.reason = "apart"
         """A code for why writes are blocked, such as "no_quorum"; empty while writes are possible."""
         self.founds = False
-        """Whether the operator has asked this node to create the replicated file system if no node has it yet."""
+        """Whether the operator has made this node the founder, which creates the file system if no node has it yet."""
         # Cleared once the request has gone out to the connected replicas in this node's `Hello`.
         self._accepts_loss = False
-        """Whether the operator has asked this node to resume writes without the unreachable replicas."""
+        """Whether the operator has chosen to continue without the missing replicas, losing writes that only they
+        had.
+        """
         self.quorate = False
         self.present: frozenset[bytes] = frozenset()
         """The ids of the replicas that reported their state after the last change of membership or quorum."""
@@ -163,11 +165,11 @@ class Replica:
         self._members: tuple[Member, ...] = ()
         self._me: Member = (identity.nodeid, 0)
         self._excluded: frozenset[Member] = frozenset()
-        """The group members that are left out of replication because they did not respond in time or lacked quorum."""
+        """The totemd-files processes that replication continues without, because they timed out or had no quorum."""
         self._round = b""
         self._awaited: frozenset[Member] = frozenset()
         self._peers: dict[Member, Peer] = {}
-        """The group members that currently take part in replication, each with its reported state."""
+        """The reported state of each totemd-files process that takes part in replication, including this one."""
         self._decision: Decision | None = None
         self._is_replicating = False
         self._source: Source | None = None
@@ -185,7 +187,7 @@ class Replica:
         self._transfer_deadline = inf
         self._stall_grace_until = -inf
         self._reported = (0, 0)
-        """The file system versions that this replica last acknowledged by multicast: (newest applied, newest on
+        """The progress that this replica last multicast, as file system versions: (applied in memory, stored on
         disk).
         """
         self._must_multicast_ack = False
@@ -194,14 +196,12 @@ class Replica:
         """The other nodes' processes that are waiting for this replica to confirm that their writes are on its disk."""
         # The confirmation can wait, because these writers normally reach a majority with other replicas' confirmations.
         self._deferred_ack: set[Member] = set()
-        """The writers (totemd-files processes) to which this replica owes a non-urgent "written to disk" reply."""
+        """The totemd-files processes whose writes this replica has yet to confirm as stored, at low priority."""
         # The check is skipped while the list has this version. A change of membership or nodelist resets this to -1.
         self._replica_set_checked = -1
-        """The version of the list of voting replicas that was last checked and found to need no update."""
+        """The version of the replica list that last needed no additions or removals. It saves repeating that check."""
         self._begin_in_flight = False
-        """Whether this node has multicast a request for all replicas to report their state, and not yet received it
-        back.
-        """
+        """Whether this node awaits delivery of its own `Begin`, the multicast that starts a resynchronization."""
         self._batch_in_flight = False
         """Whether this node has multicast a batch of operations that the ring has not delivered back to it yet."""
 
@@ -228,15 +228,17 @@ class Replica:
 
     @property
     def _is_leader(self) -> bool:
-        """Whether this node is responsible for adding and removing voting replicas.
+        """Whether this node maintains the list of replicas that count towards a write majority.
 
-        That is the node with the lowest id among those whose replica is up to date and responsive.
+        The job falls to the lowest node id among the replicas that are up to date and responsive.
         """
         eligible = (member for member, peer in self._peers.items() if peer.synced and not peer.slow)
         return self._is_up_to_date and self._me == min(eligible, default=None)
 
     def awaits(self, member: Member) -> bool:
-        """Return whether writes wait for the replica `member` to apply them: true if it is up to date and not slow."""
+        """Return whether `member` must apply a write before the write completes. Outdated and slow replicas need
+        not.
+        """
         peer = self._peers.get(member)
         return peer is not None and peer.synced and not peer.slow
 
@@ -255,7 +257,7 @@ class Replica:
     # Inputs
 
     def view(self, me: Member, members: Collection[Member], now: float) -> None:
-        """Suspend replication and resynchronize the replicas, because a totemd-files process joined or left."""
+        """Handle a new member list (view) of the totemd-files CPG group: suspend replication and resynchronize."""
         self.now = now
         self._reassembler.keep(self._members, members)
         self._me, self._members = me, tuple(sorted(members))
@@ -280,7 +282,7 @@ class Replica:
             self._end_round("comparing")
 
     def apart(self, now: float) -> None:
-        """Suspend replication and fail the pending operations, because the connection to the local daemon is lost."""
+        """Handle losing the connection to the local totemd: suspend replication and fail the pending operations."""
         self.quorate = False
         self.view(self._me, (), now)
         self._pending.fail("no_quorum", "there is no connection to the cluster")
@@ -298,7 +300,9 @@ class Replica:
             self._pending.fail("no_quorum", "the cluster has no quorum")
 
     def set_listed(self, nodeids: Collection[int], now: float) -> None:
-        """Set the ids of the configured nodes. Replicas of other nodes stop counting towards the write majority."""
+        """Record which node ids are in the nodelist. Replicas on unlisted nodes stop counting towards a write
+        majority.
+        """
         self.now = now
         self._listed, self._replica_set_checked = frozenset(nodeids), -1
         if self.reason == "no_store":
@@ -323,9 +327,10 @@ class Replica:
             self._on_round_message(sender, message)
 
     def whispered(self, sender: Member, data: bytes, now: float) -> None:
-        """Handle a write acknowledgement that another replica sent by unicast, outside the total order.
+        """Handle a unicast ("whisper") in which another replica acknowledges writes.
 
-        A stale acknowledgement is ignored. Raise BadPacket if the message is malformed.
+        Unicasts bypass the total order, so one may predate the last resynchronization. It is then ignored. Raise
+        BadPacket if the message is malformed.
         """
         self.now = now
         message = decode_message(only_part(data))
@@ -383,8 +388,9 @@ class Replica:
             self._commit()
 
     def promised(self, epoch: int, now: float) -> None:
-        """Tell the other replicas that this one has recorded the new replication epoch on disk, as in a Paxos
-        promise.
+        """Handle the completed disk write of `epoch`: promise the other replicas never to return to a lower one.
+
+        An epoch numbers a period of replication between two resynchronizations, like a Paxos ballot.
         """
         self.now = now
         if self._decision is not None and epoch == self._decision.epoch:
@@ -436,7 +442,10 @@ class Replica:
     # Rounds
 
     def _end_round(self, reason: str) -> None:
-        """Suspend replication. Incoming operations are ignored until the replicas agree again on the newest state."""
+        """End the current period of replication (a round), and block writes for `reason`.
+
+        Incoming operations are ignored until the replicas have agreed again on which has the newest state.
+        """
         self._is_replicating = False
         self.reason = "no_quorum" if reason == "comparing" and not self.quorate else reason
         self._round = b""
@@ -453,9 +462,7 @@ class Replica:
         self._pending.round_ended()
 
     def _coordinator(self) -> Member:
-        """Return the group member that coordinates resynchronizing the replicas: the responsive one with the lowest
-        id.
-        """
+        """Return the totemd-files process that leads resynchronization: the responsive one with the lowest node id."""
         return next((member for member in self._members if member not in self._excluded), self._me)
 
     def _request_round(self) -> None:
@@ -588,7 +595,11 @@ class Replica:
         self._emit(Promise(decision.epoch, decision.store))
 
     def _compare_marks(self) -> None:
-        """Find and log the replicas that have lost writes: those that report an older version than they once stored."""
+        """Find and log the replicas that have lost writes.
+
+        Replicas remember the newest file system version that each has stored (its mark). One that now reports less than
+        its mark has lost writes.
+        """
         hellos = {member: peer.hello for member, peer in self._peers.items()}
         was_damaged = self.is_damaged
         for hello in hellos.values():
@@ -723,10 +734,10 @@ class Replica:
         self._acknowledge()
 
     def _is_in_write_majority_of(self, sender: Member) -> bool:
-        """Return whether this replica is one of those chosen to acknowledge the writes of `sender` promptly.
+        """Return whether this replica should acknowledge a write from `sender` without delay.
 
-        They are the sender and the next replicas in node id order, wrapping around, until they form a majority.
-        Replicas with a lagging disk are skipped.
+        Only a majority needs to. It consists of the sender and the replicas that follow it in node id order, wrapping
+        around. Replicas with a lagging disk are skipped.
         """
         replicas, those = self.state.copies, (sender, self._me)
         eligible = [

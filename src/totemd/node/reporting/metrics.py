@@ -20,9 +20,7 @@ from totemd.totem.core import State
 from totemd.totem.ring import Ring
 
 FIREWALL_GATHERS: Final = 3
-"""Number of consecutive failed attempts to form a ring above which the statistic firewall_enabled_or_nic_failure is
-set.
-"""
+"""Set the statistic firewall_enabled_or_nic_failure after more than this many failures in a row to form a ring."""
 
 Value: TypeAlias = int | float | str | Mapping[str, int] | None
 
@@ -92,9 +90,7 @@ _STATE: Final = MetricKind.STATE
 
 
 def _ring(name: str, text: str, *, mapped: bool = True) -> Metric:
-    """Define the metric for one of the ring protocol's counters. With `mapped`, it also appears in the cmap under
-    stats.srp, as in corosync.
-    """
+    """Define a metric for the Totem counter `name`. If `mapped`, also publish it as the cmap key stats.srp.<name>."""
     key = f"stats.srp.{name}" if mapped else ""
     return Metric(f"ring.{name}", _COUNTER, text, attrgetter(f"ring.stats.{name}"), key=key)
 

@@ -60,14 +60,14 @@ class DryRuns:
             self._send(Check(self._ring, ident, text.encode()))
 
     def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """Start using a new ring, and fail the configuration dry runs that still wait for replies from the old one."""
+        """Handle a membership change: record the new ring, and fail all unfinished dry runs."""
         self._ring, self._members = ring, members
         asked, self._dry_runs = self._dry_runs, {}
         for _, _, done in asked.values():
             done(Outcome(False, why="the membership changed meanwhile; try again", again=True))
 
     def asked(self, message: Check) -> None:
-        """Check the configuration text of a member's dry run, and multicast whether this node would accept it."""
+        """Handle a request to validate a proposed corosync.conf, and multicast whether this node would accept it."""
         try:
             if len(message.data) > TEXT_MAX_BYTES:
                 raise BadPacket(

@@ -56,10 +56,13 @@ class Accepted:
 
 @record
 class Ledger:
-    """A node's on-disk record of the current and previous configuration versions, and of its vote on the next.
+    """A node's on-disk record of corosync.conf versions.
 
-    `previous` is None if unknown. `confirmed` means that a ring has kept quorum with the current version. `reverted`
-    means that this node lost quorum with the current version and has provisionally rolled back to the previous one.
+    - `current`: the newest committed version.
+    - `previous`: the version that it replaced, or None if unknown.
+    - `confirmed`: a ring has kept quorum with `current`.
+    - `reverted`: this node lost quorum with `current`, and has gone back to `previous` for now.
+    - `accepted`: what this node has agreed to in an unfinished two-phase commit, if anything.
     """
 
     current: Change
@@ -71,19 +74,19 @@ class Ledger:
 
     @property
     def active(self) -> Change:
-        """The configuration version in use: the committed one, or the previous one after an automatic rollback."""
+        """The corosync.conf version that this node runs with: `current`, or `previous` after an automatic rollback."""
         return self.previous if self.reverted and self.previous is not None else self.current
 
     def committed(self, change: Change) -> "Ledger":
-        """Return a new `Ledger` in which `change` is the current configuration and the one now in use is the
-        previous.
-        """
+        """Return the ledger as it is after `change` commits. The version in use until then becomes `previous`."""
         # The new version starts unconfirmed, so it can still be rolled back automatically.
         previous = replace(self.active, boxes={})
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
     def without_own_vote(self) -> "Ledger":
-        """Return a copy to send to another node, without this node's vote on any uncommitted configuration change."""
+        """Return a copy for another node. It omits `accepted`, this node's consent to a change that is not committed
+        yet.
+        """
         return replace(self, accepted=None)
 
     def encode(self) -> bytes:
@@ -173,9 +176,10 @@ def load(stored: Mapping[str, bytes]) -> Ledger | None:
 
 
 class WriteOrder:
-    """Keeps two files consistent: "committed" (the active configuration) and "state" (the version bookkeeping).
+    """A guard that keeps the file "state" from getting ahead of the file "committed".
 
-    After a failed write of "committed", it forbids writing "state" until "committed" has been written.
+    "committed" holds the corosync.conf to start with, and "state" tracks its versions. If writing "committed" fails,
+    "state" must not be written until a retry succeeds.
     """
 
     # If only "state" were updated, "committed" would still hold the previous version. After a restart that looks like a
@@ -193,7 +197,7 @@ class WriteOrder:
         )
 
     def written(self, name: str, *, stored: bool) -> None:
-        """Record whether writing the state file `name` succeeded. Only the result for the file "committed" is kept."""
+        """Record whether the file `name` was written successfully. Files other than "committed" are ignored."""
         if name == COMMITTED_FILE:
             self._committed_write_failed = not stored
 

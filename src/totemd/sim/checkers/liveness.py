@@ -72,9 +72,9 @@ def leaves_at_once(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findin
 
 
 def _synchronized(span: Span, members: tuple[NodeId, ...]) -> float | None:
-    """Return the time at which a daemon completed service synchronization in the ring that `span` records.
+    """Return when service synchronization finished in `span`, which is one node's record of one ring.
 
-    Return None if it never did, or if the ring does not consist of exactly `members`.
+    Return None if it never finished, or if the ring's members differ from `members`.
     """
     if span.configured is None or span.configured.members != members:
         return None

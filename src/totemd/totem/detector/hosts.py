@@ -1,7 +1,8 @@
 """Pings that tell a failed host from a failed daemon (protocol/, chapter "Failure detection", section "Hosts").
 
-The ICMP replies are only hints. They explain why a node has gone, and give a stalled daemon a longer timeout. They
-never speed up an eviction, because a "port unreachable" reply may come from a firewall while the daemon is running.
+ICMP replies are only hints. They help explain why a node left, and a hung daemon gets a longer timeout if its host
+still answers. They never get a node declared failed sooner, because a firewall may send "port unreachable" while the
+daemon is running.
 """
 
 from collections.abc import Collection
@@ -32,7 +33,7 @@ class Hosts:
         self.survey_deadline = inf
         self._usually_answer: set[NodeId] = set()
         self._surveyed: set[NodeId] = set()
-        """The hosts that have answered in the current round of routine ICMP probes."""
+        """The nodes that have replied in the latest periodic check of which hosts answer pings."""
         self._survey_times = 0
         self._next_survey_at = -inf
         self._answers: dict[NodeId, bool] = {}
@@ -51,7 +52,11 @@ class Hosts:
         self.survey_deadline = now + SURVEY_AFTER_S if survey else inf
 
     def survey(self, others: Collection[NodeId], now: float) -> tuple[NodeId, ...]:
-        """Return the hosts that are due for a routine ICMP probe, and schedule the next probes."""
+        """Return the nodes to ping now for the survey, and schedule the next attempt.
+
+        The survey periodically finds out which hosts answer pings when healthy. Only for those is a missing reply
+        meaningful.
+        """
         if now >= self._next_survey_at:
             self._next_survey_at = now + SURVEY_EVERY_S
             self._survey_times, self._surveyed = 0, set()
@@ -104,7 +109,7 @@ class Hosts:
         return self._answers.get(nodeid, False)
 
     def departure(self, nodeid: NodeId) -> Departure:
-        """Classify the departure of a node that went silent, based on its host's replies."""
+        """Use the ping results to say why a node went silent: hung daemon, no daemon, unreachable host, or unknown."""
         if nodeid in self._answers:
             return Departure.UNRESPONSIVE if self._answers[nodeid] else Departure.NO_DAEMON
         return Departure.MACHINE_SILENT if nodeid in self._usually_answer else Departure.SILENT
