@@ -36,7 +36,7 @@ TAKEN_MAX: Final = 40
 # The batch size varies with the node id. With equal sizes, all nodes would pause at the same message to update their
 # state in Python.
 SPREAD: Final = 16
-"""The modulus that staggers the C extension's batch size: a node's limit is TAKEN_MAX - nodeid % SPREAD datagrams."""
+"""The number of different batch sizes among the nodes. Each node uses TAKEN_MAX - nodeid % SPREAD."""
 CLIENTS_MAX: Final = 16
 """Maximum number of local recipients of a message that the C extension can serve; with more, Python delivers it."""
 
@@ -82,9 +82,9 @@ class CFastPath:
     """The Python side of the C fast path: it prepares each call to the C code and applies the results to the node."""
 
     def __init__(self, take: _Take, node: Node, transport: Transport, epoll: select.epoll, together_s: float) -> None:
-        """Set up the wrapper around `take`, the C function that waits on `epoll` and delivers ring messages.
+        """Wrap `take`, the C function that waits on `epoll` and delivers ring messages.
 
-        Datagrams less than `together_s` seconds apart count as a burst, during which the socket is read until empty.
+        When datagrams arrive less than `together_s` apart, it reads the socket until it is empty.
         """
         self._take = take
         self._node = node
@@ -174,11 +174,9 @@ class CFastPath:
     def _recipients(
         self, known: DatagramTemplate, least: int
     ) -> list[tuple[QbSession, MemoryChannel, WritePosition]] | None:
-        """Return the local clients to which the C extension must deliver messages, each with its buffer's write
-        position.
+        """Return (session, channel, write position) for each local client that gets messages like `known`.
 
-        `known` gives the messages' sender and process group. Returns None if any recipient must be served from Python,
-        for example because its buffer has fewer than `least` bytes free.
+        Return None if the C extension cannot serve them all, as when a buffer has fewer than `least` bytes free.
         """
         listeners = self._node.cpg.who_hears(known.sender, known.head.group)
         if listeners is None or len(listeners) > CLIENTS_MAX:

@@ -19,12 +19,10 @@ from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.simulation import Daemon, Simulation
 
 GRACE_TIMEOUTS: Final = 15
-"""How many failure timeouts may pass after a simulated fault before healthy nodes must deliver messages on time
-again.
-"""
+"""How long a fault may hold up message delivery on healthy nodes, in multiples of the failure timeout."""
 
 CLOCK_RATES: Final = (0.99, 1.01)
-"""The range of clock speeds, relative to true time, that the quorum lease tolerates."""
+"""The slowest and fastest clock, relative to true time, with which a node must still give up quorum on time."""
 
 # A stalled daemon cannot run its timers, so the checkers allow it to give up quorum late. Shorter iterations are
 # covered by the safety margin of the quorum lease.
@@ -145,7 +143,7 @@ class HealthLog:
 
     @property
     def exemptions(self) -> tuple[Exemption, ...]:
-        """The periods in which the split brain check ignores a node, because of a stall, clock fault or shutdown."""
+        """The periods in which a node is excused for keeping quorum too long: stalls, clock faults and shutdowns."""
         ongoing = (*self._stalled_since.items(), *self._stopping_since.items())
         return (*self._exemptions, *(Exemption(nodeid, since, inf) for nodeid, since in ongoing))
 

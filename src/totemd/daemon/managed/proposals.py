@@ -53,11 +53,12 @@ class Proposer:
         new_key_without: NodeId | None = None,
         rollback_after_s: int = ROLLBACK_AFTER_DEFAULT_S,
     ) -> Outcome:
-        """Propose a configuration change to the cluster and return the outcome, retrying if another change wins.
+        """Propose a change to corosync.conf and return the outcome. Retry if another change is committed first.
 
-        `compose` builds the new text from the committed version; its OperatorError propagates. `what` is the
-        description for the history, or a function that returns it after `compose` has run. If `new_key_without` is a
-        node id, the cluster key is rotated too, and that node does not get the new key.
+        `compose` builds the new text from the committed one, and may raise OperatorError. `what` describes the change
+        for the history. If it is a function, it is called after `compose`.
+
+        To lock a node out, pass its id as `new_key_without`. All other nodes then get a new cluster key.
         """
         for attempt in range(1, ATTEMPTS_MAX + 1):
             client = CLIENT.get()

@@ -11,18 +11,18 @@ from totemd.record import record
 # If the disk is stuck and the limit is exceeded, the oldest versions are dropped. The single largest transaction does
 # not count towards the limit.
 REPLACED_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Memory limit in bytes for older file versions that wait to be written to the file history on disk."""
+"""How much memory the old contents of overwritten or deleted files may use while they wait to be saved."""
 
 OLD_COST_BYTES: Final = 200
-"""The estimated overhead in bytes of keeping one older file version. Size limits count it on top of the content."""
+"""The estimated bookkeeping bytes for each old copy of a file. Size limits add this to the content's size."""
 
 CAUSES_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The size limit in bytes for the operations in one journal write. A larger batch goes directly to the database."""
+"""The most that `Unwritten.causes` may hold. A larger batch skips the journal and goes to the database."""
 
 
 @record
 class Applied:
-    """One applied file transaction with the former state of the files it changed, to be written to the file history."""
+    """The history record of one transaction: when it was applied, and what its files looked like before."""
 
     time_ns: int
     """The time of the change by this node's clock."""
@@ -30,7 +30,7 @@ class Applied:
     replaced: tuple[tuple[str, Entry], ...]
     previous: tuple[tuple[int, Entry | None], ...]
     is_late: bool
-    """Whether this replica missed the change and got it later. Its timestamp is then the time of catching up."""
+    """Whether the change arrived while this replica was catching up. If so, it is older than `time_ns` suggests."""
     cost_bytes: int
 
 
@@ -56,7 +56,7 @@ class Unwritten:
     def __init__(self) -> None:
         self.promise: Promise | None = None
         self.version: int | None = None
-        """The file system's version after this batch; None if the batch holds no state change."""
+        """The file system's change counter after this batch; None if the batch does not change the file system."""
         self.digest = b""
         """The checksum of the replica's whole state after this batch of changes; empty if it has not been computed."""
         self.entries: dict[int, Entry | None] = {}
@@ -64,7 +64,7 @@ class Unwritten:
         self.items: dict[str, bytes | None] = {}
         self.changes: deque[Applied] = deque()
         self.dropped: tuple[int, int] | None = None
-        """The (time, version) up to which file history records were discarded to save memory; None if none were."""
+        """The `time_ns` and `version` of the newest history record discarded to save memory; None if none was."""
         self.replaced_bytes = 0
         """The bytes of memory used by overwritten or deleted file versions that wait to be saved in the file
         history.
@@ -72,9 +72,9 @@ class Unwritten:
         self._largest_bytes = 0
         self._is_late = False
         self.causes: list[OperationRecord] | None = []
-        """The operations that produced this batch of changes, to be written to the journal.
+        """The operations to journal, from which this batch can be replayed.
 
-        None if the batch must be written directly to the database, for example after a state transfer.
+        None if the batch must go straight to the database, as when the state was copied from another replica.
         """
         self.causes_bytes = 0
 

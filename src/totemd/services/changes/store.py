@@ -40,8 +40,10 @@ ParseResult: TypeAlias = Configuration | str | None
 
 
 class ChangeStore:
-    """Stores, parses and activates one node's configuration versions, and keeps their history. `configuration` is the
-    parsed text of the active version."""
+    """One node's copy of the replicated corosync.conf: stores, parses and activates its versions, and logs changes.
+
+    The constructor's `configuration` is the active version, already parsed.
+    """
 
     def __init__(
         self, host: Host, environment: Environment, stored: Mapping[str, bytes], configuration: Configuration
@@ -56,7 +58,7 @@ class ChangeStore:
             self.history.add(entry_of(ledger.current, "committed"))
         self.in_force = ledger.active.ident
         self._on_disk = [ledger]
-        """The values of `ledger` that the disk may hold: the last one written, then those still being written."""
+        """What a restart might load as `ledger`: the last completed write, followed by the pending ones."""
         self.gone = False
         """Whether this node has been removed from the cluster."""
         self._host = host
@@ -152,7 +154,7 @@ class ChangeStore:
             self._write_error = ""
 
     def accept(self, accepted: Accepted, done: Callable[[str | None], None]) -> None:
-        """Store on disk this node's vote on the next configuration version, then call `done` with None or the error."""
+        """Save this node's prepare record for the two-phase commit of a change. Call `done` with None or the error."""
         version = 0 if accepted.change is None else accepted.change.version
         before, highest = self.ledger.accepted, max(self.ledger.highest, version)
         self.ledger = replace(self.ledger, accepted=accepted, highest=highest)
@@ -178,14 +180,14 @@ class ChangeStore:
 
     @property
     def remembers(self) -> bool:
-        """Whether this node's disk may contain its vote for a configuration change that is not committed yet."""
+        """Whether a restart might find a prepared but uncommitted change to corosync.conf on this node's disk."""
         current = self.ledger.current.ident
         known = [ledger.accepted for ledger in self._on_disk if ledger.current.ident == current]
         return any(accepted is not None and accepted.change is not None for accepted in known)
 
     @property
     def accepted(self) -> Accepted | None:
-        """This node's latest two-phase commit vote on a configuration change that has been saved to disk."""
+        """The prepare record (two-phase commit) for the next corosync.conf version, if one is safely on disk."""
         # A vote that is still being written is ignored: its write may fail, and no other node has been told of it.
         known = self._on_disk[0]
         return known.accepted if known.current.ident == self.ledger.current.ident else None
@@ -225,8 +227,10 @@ class ChangeStore:
         return entry
 
     def adopt(self, ledger: Ledger, entries: list[HistoryEntry]) -> None:
-        """Adopt and store another node's newer configuration versions (`ledger`) and history. Call `enforce` afterwards
-        to activate the configuration."""
+        """Catch up with another node by saving its record of corosync.conf versions and its history `entries`.
+
+        The running configuration does not change until `enforce` is called.
+        """
         accepted = self.ledger.accepted if ledger.current.ident == self.ledger.current.ident else None
         highest = max(self.ledger.highest, ledger.highest)
         if ledger.current.ident == self.ledger.current.ident and self.ledger.confirmed:
@@ -238,7 +242,7 @@ class ChangeStore:
         self.store_all()
 
     def confirm(self) -> None:
-        """Record that a ring has kept quorum with the current configuration, so that it will not be rolled back."""
+        """Protect the current corosync.conf from automatic rollback, now that a ring has kept quorum with it."""
         self.ledger = replace(self.ledger, confirmed=True)
         self._store_ledger(self._retry_on_error)
         self._prune_parsed()
@@ -263,10 +267,10 @@ class ChangeStore:
         self.enforce(None)
 
     def enforce(self, key_ring: bytes | None) -> None:
-        """Make the node run with the active configuration version, and write that version to corosync.conf.
+        """Apply `ledger.active` to the running node and write it to corosync.conf. It must already be parsed.
 
-        `key_ring`, if given, holds new encryption keys to use and save. The configuration must have been parsed first.
-        Nothing happens if it is already applied and there are no new keys.
+        If `key_ring` is given, also use and save those encryption keys. Do nothing if there is nothing new. Shut the
+        daemon down if the new settings require a restart.
         """
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:

@@ -1,16 +1,18 @@
 """The cpg service: local clients' requests, messages from all nodes, and synchronization of the process table.
 
-A client's request changes nothing by itself. State changes when the message is delivered in total order, so every node
-goes through the same memberships (protocol/, chapter "Services", section cpg). The exception is synchronization, in
-which every member of the new ring announces its processes:
+A client's request only sends a message. Groups change when that message is delivered in total order, so every node sees
+the same changes (protocol/, chapter "Services", section cpg). Groups also change during synchronization, in which every
+member of a new ring announces its processes:
 
-    sync_init      drop the last round's announcements; note which nodes have been members throughout
+    sync_init      drop earlier announcements; note which nodes have stayed since the last completed synchronization
     sync_process   multicast a down list (for corosync's logs), then join lists, unless there is nothing to announce
     sync_activate  remove lost nodes' processes (nodedown), add announced ones (nodeup), remove the rest (procdown)
 
-Two things differ from corosync, invisibly to peers. A node counts as lost if it was missing from any transitional
-configuration since the last completed round, not just from the last one: a process id that a restarted node reuses is a
-new process. And a client that dies while its leave cannot be queued is left out of the join lists.
+Two things differ from corosync, though other nodes cannot tell:
+
+- A node counts as lost if any transitional configuration since the last completed synchronization lacked it.
+  corosync checks only the latest. So a pid that a restarted node reuses is treated as a new process.
+- If a client dies and its leave message cannot be queued, the join lists omit it.
 """
 
 from collections.abc import Callable, Sequence
@@ -160,10 +162,9 @@ class Cpg:
             self._begin_leave(process, CpgReason.PROC_DOWN)
 
     def dismiss(self, gone: Callable[[], None]) -> bool:
-        """Disconnect all cpg clients, because the daemon is stopping.
+        """Disconnect all cpg clients for shutdown.
 
-        Return True if some clients' group leaves are still in progress. In that case, the callback `gone` is called
-        when the last leave is done.
+        Return True if some have yet to leave their groups. `gone` is then called once they all have.
         """
         for endpoint in (*self._connected.values(), *self._local.listeners()):
             self.disconnect(endpoint)
@@ -327,8 +328,10 @@ class Cpg:
         self._deliver_run(sender, head.group, [head], [message])
 
     def who_hears(self, sender: NodeId, group: bytes) -> list[Listener] | None:
-        """Return the local listeners that receive messages from node `sender` to `group`. Return None if the messages
-        must be dropped because that node has no process in the group."""
+        """Return the local clients that should get a message from node `sender` to `group`.
+
+        Return None if there are such clients but `sender` has no process in the group, so the message must be dropped.
+        """
         hearers = self._local.hearers(group)
         if hearers and not self._table.node_in_group(group, sender):
             return None
@@ -488,8 +491,10 @@ class Cpg:
         self._round = Round(members)
 
     def sync_process(self) -> bool:
-        """Multicast the nodes that were lost (down list) and this node's group processes (join lists), continuing where
-        the last call stopped. Return True when all are queued."""
+        """Multicast the down list (lost nodes) and the join lists (local group members).
+
+        Return False if the send queue fills up. The next call then sends the rest.
+        """
         if self._round is None:
             return True
         if not self._round.down_list_sent and not self._host.sync_at_once:

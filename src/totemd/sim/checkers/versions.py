@@ -67,9 +67,9 @@ class _VersionSequence:
 
 
 def _path(span: Span) -> _VersionSequence | None:
-    """Return the configuration versions that a daemon had in force in one ring.
+    """Return the sequence of corosync.conf versions that a daemon used during `span`, its time in one ring.
 
-    Return None if the ring was never synchronized or no version is known.
+    Return None if service synchronization never finished, or if the initial version is unknown.
     """
     before = _before(span)
     path = _VersionSequence(span)
@@ -119,10 +119,10 @@ def _compare(ring: RingId, one: _VersionSequence, two: _VersionSequence) -> Iter
 
 
 def answers_hold(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a configuration change reported as "accepted" comes into force, and one reported as "refused" never
-    does.
+    """Check that clients were told the truth about their changes to corosync.conf.
 
-    At the end, every quorate node must have each accepted change or a later version.
+    A refused change must never take effect. An accepted one must, and every quorate node must end the run with it or
+    with a later version.
     """
     in_force: dict[bytes, float] = {}
     for event in chronicle.history:

@@ -1,8 +1,10 @@
-"""Token lending: passing an idle ring's token directly to a node that wants to send (protocol/, "The direct token").
+"""Token lending, which lets a node on an idle ring send without waiting for the token to come round.
 
-If all members support this, the representative keeps the token after one rotation without new messages. Another node
-can then borrow it and multicast immediately; its messages count as part of the representative's token visit. The token
-rotates again to confirm receipt, to retransmit, to deliver SAFE messages, or if several nodes want to send.
+After one rotation without new messages, the representative keeps the token. A node that wants to send borrows it: the
+node asks, gets the token by unicast, and multicasts at once. Its messages count as part of the representative's turn.
+All members must support this (protocol/, "The direct token").
+
+The token rotates again to confirm receipt, to retransmit, to deliver SAFE messages, or if several nodes want to send.
 """
 
 from math import inf
@@ -31,20 +33,16 @@ from totemd.wire.packets import (
 )
 
 PACKETS_MAX: Final = 512
-"""Maximum number of packets that may be multicast between two token rotations, by nodes that hold or borrow the
-token.
-"""
+"""How many packets all nodes together may multicast while the token is not rotating."""
 
 BYTES_MAX: Final = 1 << 20
 """Maximum number of bytes that may be multicast between two token rotations, so that no receive buffer overflows."""
 
 ASKS_MAX: Final = 3
-"""Number of unanswered requests to borrow the token of an idle ring, after which a node forces a full token
-rotation.
-"""
+"""How many times a node asks for the held token to be sent to it, before it falls back to a hold cancel."""
 
 HOPS_MAX: Final = 2
-"""Maximum number of times that a request to borrow the token is forwarded towards the node that holds the token."""
+"""How many times a request for the token may be forwarded in search of the node that holds it."""
 
 
 def packets_max(core: Core) -> int:
@@ -53,7 +51,10 @@ def packets_max(core: Core) -> int:
 
 
 def want_token(core: Core) -> None:
-    """Arrange for this node to get the token of an idle ring, by borrowing it or by sending a hold cancel message."""
+    """Note that this node needs the token, for `use_token` to act on.
+
+    If the token cannot be obtained out of turn, send a hold cancel as corosync does.
+    """
     lending = core.lending
     if core.parameters.direct_token and (lending.parked or lending.holding or lending.called):
         # Defer the request until the whole input has been handled, because there may be more to send.
@@ -73,7 +74,7 @@ def cancel_hold(core: Core) -> None:
 
 
 def handle_hold_cancel(core: Core, packet: HoldCancel) -> None:
-    """Handle a token hold cancel message: restart the token's rotation, because a member wants to send."""
+    """Handle a member's request that the held token start rotating again."""
     core.stats.token_hold_cancel_rx += 1
     if packet.ring == core.membership.ring:
         core.ordering.expect_traffic()
@@ -81,7 +82,7 @@ def handle_hold_cancel(core: Core, packet: HoldCancel) -> None:
 
 
 def use_token(core: Core) -> None:
-    """Send queued packets if this node holds the token of an idle ring; otherwise request the token if it is needed."""
+    """Send the queued packets if the token is held here. If it is elsewhere and there is work for it, ask for it."""
     ordering, lending = core.ordering, core.lending
     lending.wanted = False
     if core.membership.state is not State.OPERATIONAL or ordering.token_deadline <= core.now:
@@ -98,9 +99,9 @@ def use_token(core: Core) -> None:
 
 
 def _use(core: Core) -> None:
-    """Multicast this node's queued packets while it holds the token of an idle ring, and deliver them locally.
+    """Multicast the queued packets and deliver them locally. This node must be holding the token.
 
-    Afterwards, keep the token, lend it to a node that has asked for it, or let it rotate again.
+    Then keep the token, send it to a node that has asked for it, or restart its rotation.
     """
     lending = core.lending
     upper = core.upper
@@ -169,7 +170,7 @@ def _send(core: Core) -> int:
 
 
 def _account(core: Core, seq: int) -> None:
-    """Add the messages sent while the token was not rotating, up to number `seq`, to its flow control count (fcc)."""
+    """Update the token's flow control count (fcc) for the messages up to `seq`, sent while it was not rotating."""
     lending = core.lending
     window = window_packets(core.parameters, wide=lending.in_ring)
     # The count is capped at the window size, because a larger value would block all senders for one rotation.
@@ -179,7 +180,7 @@ def _account(core: Core, seq: int) -> None:
 
 
 def rest_ends(core: Core) -> None:
-    """Start a token rotation, because this node has held the token of an idle ring for the maximum time."""
+    """Handle the expiry of the token hold timer by making the token rotate again."""
     lending = core.lending
     lending.hold_deadline = inf
     if lending.parked:
@@ -201,9 +202,9 @@ def request_lap(core: Core) -> None:
 
 
 def note_gap(core: Core) -> None:
-    """Request a token rotation to get a missing message retransmitted.
+    """Make the token rotate, so that it can carry a retransmit request for a missing message.
 
-    Do nothing while a unicast retransmit request to another member may still be answered.
+    Do nothing if this node has asked a member for the message directly, and that request has not timed out.
     """
     if core.now < core.ordering.gap_awaited_until:
         return
@@ -221,9 +222,7 @@ def _rotate(core: Core) -> None:
 
 
 def _give(core: Core, nodeid: NodeId) -> None:
-    """Send the token directly to node `nodeid`, either to lend it to that node or to return it to the
-    representative.
-    """
+    """Unicast the token out of ring order: to a node that wants to send, or back to the representative."""
     lending = core.lending
     token_seq = (core.ordering.my_token_seq + 1) & MASK
     rested_s = core.now + core.rest_s - lending.rest_end
@@ -244,7 +243,7 @@ def _give(core: Core, nodeid: NodeId) -> None:
 
 
 def handle_loan(core: Core, loan: TokenLoan) -> None:
-    """Handle a token sent out of ring order: one lent to this node for sending, or one that a borrower returns."""
+    """Receive the token out of ring order, either in order to send or, as the representative, to take it back."""
     membership, ordering, lending = core.membership, core.ordering, core.lending
     core.stats.token_loan_rx += 1
     if ordering.discard_tokens or loan.ring != membership.ring or membership.state is not State.OPERATIONAL:
@@ -290,9 +289,7 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
 
 
 def handle_taken(core: Core, taken: TokenTaken) -> None:
-    """Handle a node's acknowledgement of the token that this node sent it directly, and stop retransmitting that
-    token.
-    """
+    """Stop retransmitting a token sent out of ring order, now that its recipient has acknowledged it."""
     lending = core.lending
     if (
         taken.ring == core.membership.ring
@@ -304,7 +301,7 @@ def handle_taken(core: Core, taken: TokenTaken) -> None:
 
 
 def note_message(core: Core, sender: NodeId, seq: int) -> None:
-    """Record the sender of the newest multicast message as the node that currently holds the token."""
+    """Infer from a new multicast that `sender` holds the token, since only the holder can send."""
     lending = core.lending
     if sender not in core.membership.memb:
         return
@@ -353,9 +350,7 @@ def _send_ask(core: Core, nodeid: NodeId) -> None:
 
 
 def ask_again(core: Core) -> None:
-    """Repeat an unanswered request to borrow the token. After too many attempts, force a full token rotation
-    instead.
-    """
+    """Handle the timeout of a request for the token: ask again or, after ASKS_MAX tries, send a hold cancel."""
     lending = core.lending
     lending.ask_deadline = inf
     if not core.ordering.current_queue() and not core.upper.waits_for_token():
@@ -368,7 +363,7 @@ def ask_again(core: Core) -> None:
 
 
 def handle_ask(core: Core, ask: TokenAsk) -> None:
-    """Handle a member's request to borrow the token, which has stopped rotating because the ring is idle."""
+    """Handle a member's request to be sent the token out of turn. Forward it if another node holds the token."""
     membership, lending = core.membership, core.lending
     core.stats.token_ask_rx += 1
     if ask.ring != membership.ring or membership.state is not State.OPERATIONAL or ask.asker == core.me:
@@ -391,9 +386,9 @@ def handle_ask(core: Core, ask: TokenAsk) -> None:
 
 
 def _forward(core: Core, ask: TokenAsk) -> None:
-    """Forward a request to borrow the token to the node believed to hold it.
+    """Pass another node's request for the token on to the presumed holder, or else to the representative.
 
-    If the holder is unknown or the request has made too many hops, force a full token rotation instead.
+    If there is no node left to try, or HOPS_MAX is reached, send a hold cancel instead.
     """
     membership = core.membership
     rep = membership.ring.rep

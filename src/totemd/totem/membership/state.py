@@ -18,15 +18,15 @@ RING_SEQ_USUAL: Final = 1 << 48
 
 # Applies above RING_SEQ_USUAL. It keeps bad packets from exhausting the numbers: that would take 2**30 jumps.
 RING_SEQ_STRIDE: Final = 1 << 32
-"""The limit on how far one packet from a peer can raise a ring sequence number that is above RING_SEQ_USUAL."""
+"""The largest jump in the ring sequence number that one received packet may cause."""
 
 RING_SEQ_MAX: Final = 1 << 62
 """The upper limit of ring sequence numbers. It is far above any legitimate value, and guards against overflow."""
 
 RING_SEQ_MARGIN: Final = 1024
-"""Number of ring sequence numbers reserved on disk in advance, so that forming a ring need not wait for a slow disk.
+"""How far the ring sequence number on disk is set ahead of the one in use.
 
-The reserve lasts for about a hundred attempts to form a ring.
+This allows about a hundred attempts to form a ring without waiting for a disk write.
 """
 
 
@@ -71,15 +71,13 @@ class Recovery:
     def __init__(self) -> None:
         # From the complete commit token
         self.commit_seq = 0
-        """The commit token's token_seq when this node forwarded it on its second rotation, used to detect
-        duplicates.
-        """
+        """The token_seq with which this node forwarded the commit token the second time. Lower ones are duplicates."""
         self.timeouts: tuple[float, ...] = ()
-        """The failure timeout of each member of the new ring; empty if that ring has no quorum lease."""
+        """Each member's totem.silence in seconds. Empty if the new ring puts no time limit (lease) on votes."""
         self.withheld: tuple[NodeId, ...] = ()
-        """The new ring's members whose votes do not count yet, because they are still promised to a node outside it."""
+        """Members whose votes the new ring must not count yet, because a node outside it may still be counting them."""
         self.largest_part: tuple[NodeId, ...] = ()
-        """The largest group of the new ring's members that were together in the same previous ring."""
+        """The largest set of members that come from the same old ring. In a merge, this is the biggest partition."""
         self.deliver_from: frozenset[NodeId] = frozenset()
 
         # The old ring's messages
@@ -114,13 +112,13 @@ class Membership:
         rotation.
         """
         self.barred: frozenset[NodeId] = frozenset()
-        """The members of the current ring that this node will exclude when it forms a new ring."""
+        """Nodes that are members now, but that this node will not accept in the next ring."""
         self.over: tuple[RingId, float] = NO_RING, 0.0
-        """The previous ring's id, and the time until which delayed packets from that ring are ignored."""
+        """(Id of the ring that the current one replaced, expiry time). Its late packets are ignored until then."""
         self.newcomers: dict[NodeId, Cause] = {}
-        """The nodes from other rings whose merge is deferred until all members have installed the current ring.
+        """Nodes waiting to merge with this ring, each with the cause to report for that membership change.
 
-        Each maps to the reason that will be reported for the membership change.
+        They wait until every member has installed the current ring.
         """
         # Gather. Sets that go on the wire are dict keys, to keep their order of arrival.
         self.proc: dict[NodeId, None] = {}
@@ -134,16 +132,15 @@ class Membership:
         self.discovery_until = 0.0
         """The time until which a newly started node waits for peers before it forms a ring on its own."""
         self.waiting = False
-        """Whether this node's last join asked peers to delay the new ring until a departed node's quorum lease has
-        expired.
+        """Whether this node's joins ask to delay the new ring, because a lost node may still believe it has quorum.
+
+        The delay ends when that node's quorum lease expires.
         """
         # A peer asks for that until a departed node's quorum lease has expired.
         self.waited_at = -inf
-        """The time of the last join message in which a peer asked to delay forming the new ring."""
+        """When a join last arrived from another node that wants the new ring delayed (JOIN_WAITS)."""
         self.unilateral = False
-        """Whether, in the current membership change, this node has declared nodes failed without the support of a
-        majority.
-        """
+        """Whether this node has declared others failed with no majority behind it. Reset when a ring is installed."""
         self.fresh = True
         """Whether this node has not yet shared a ring with any other node since its daemon started."""
         self.failed_to_receive = False
@@ -152,26 +149,29 @@ class Membership:
         self.features: dict[NodeId, int] = {}
         """For each node, the bit mask of totemd protocol extensions that it announced in its last join message."""
         self.without_lease: set[NodeId] = set()
-        """The nodes that run without totemd's failure detector and quorum leases, according to their last join
-        messages.
+        """The nodes whose latest joins lack JOIN_LEASE: they detect failures and count votes as corosync does.
+
+        A ring that includes any of them puts no time limit (lease) on votes.
         """
         self.join_ring_seqs: dict[NodeId, int] = {}
         """The ring number in each node's last join."""
         self.wills: dict[NodeId, int] = {}
-        """The ring number in the most recent crash notice (last will) of each node."""
+        """Node -> ring sequence number in its latest will, the leave message sent on behalf of a crashed daemon."""
         self.farewells: dict[NodeId, tuple[int, float]] = {}
-        """For each node that has just left: the ring number in its leave message, and the time until which its older
-        packets are dropped as stale.
+        """Node that has just left -> (ring sequence number of its leave message, expiry time).
+
+        Until the entry expires, packets that the node sent before leaving are dropped.
         """
         self.installed_seqs: dict[NodeId, tuple[int, float]] = {}
-        """For each node seen in another ring: that ring's number, and the time until which the node's joins with a
-        lower number are dropped as stale.
+        """Node -> (sequence number of a ring that it is known to have installed, expiry time).
+
+        Until the entry expires, the node's joins with a lower number are dropped as stale.
         """
         # Information sent by this node
         self.nodelist = b""
         """The encoded nodelist that this node advertises to peers by appending it to its join messages."""
         self.announced = 0
-        """A bit mask of optional features above the Totem layer, which this node advertises in its join messages."""
+        """The feature bits that higher layers have asked to include in this node's join messages."""
         # If peers heard this node, they would keep trying to form a ring with it.
         self.silent = False
         """Whether this node suppresses all its multicasts, to stay out of the ring while its MTU is too small."""
@@ -180,14 +180,12 @@ class Membership:
         # Ring numbers
         self.token_ring_seq = self.ring.seq
         self.refused_ring_seq = 0
-        """The ring number of the newest commit token that this node rejected because it disagreed with the member
-        list.
-        """
+        """The highest sequence number of a proposed ring that this node has turned down, e.g. for its members."""
         self.stored = StoredRingSeq(stored_ring_seq, ring_seq_margin)
         self.storing = False
         """Whether the current ring's number is still waiting to be written to disk."""
         self.withheld_token: bytes | None = None
-        """A token that this node sent to itself, held back until the ring number has been written to disk."""
+        """A token from this node to itself. It is not handled until the ring sequence number is on disk."""
         # Commit and recovery
         self.saved = False
         """Whether the state of the last installed ring has been saved for recovery, which happens on first entering
@@ -195,9 +193,7 @@ class Membership:
         self.new_memb: tuple[NodeId, ...] = ()
         self.trans: tuple[NodeId, ...] = ()
         self.commit_answer_s = inf
-        """The current retransmit timeout of the commit token, in seconds; inf if the normal token retransmit timeout
-        applies.
-        """
+        """How long to wait before resending the commit token; inf to use the normal token retransmit timeout."""
         self.recovery = Recovery()
         self.received_flg = True
         # Timers

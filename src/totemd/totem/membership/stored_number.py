@@ -9,7 +9,7 @@ from totemd.totem.effects import PersistRingSeq
 
 
 def stored_at_start(stored: int, margin: int = RING_SEQ_MARGIN) -> int:
-    """Return the highest ring sequence number to reserve at startup. `stored` is the number found on disk."""
+    """Return the ring sequence number to write to disk at startup, given the number `stored` that was found there."""
     # The range is twice the usual reserve (`margin`), because peers that restart too may begin one reserve higher.
     return _ahead(stored, 2 * margin)
 
@@ -20,7 +20,7 @@ def begin(core: Core) -> None:
 
 
 def look_ahead(core: Core) -> None:
-    """Reserve more ring sequence numbers on disk, in the background, if half of the current reserve has been used."""
+    """Raise the ring sequence number on disk, in the background, if it is less than half the margin ahead."""
     membership, stored = core.membership, core.membership.stored
     if stored.requested - membership.token_ring_seq < stored.margin // 2:
         _store_ahead(core, _ahead(membership.token_ring_seq, stored.margin))
@@ -43,7 +43,7 @@ def claim(core: Core, seq: int) -> None:
 
 
 def renew(core: Core, *, lost_members: bool) -> None:
-    """Reserve more ring sequence numbers on disk after a ring is installed."""
+    """After installing a ring, put the sequence number on disk a full margin ahead of the one in use again."""
     # The write also checks that the disk is writable. If members were lost, reserve twice as many: a restarted member
     # continues from the end of its own reserve, and so returns with a much higher number.
     _store_ahead(
