@@ -30,8 +30,9 @@ BATCH_MAX: Final = 600
 """Approximate maximum of datagrams read per wake-up, so that clients and timers get their turn under any flood."""
 
 
+# The limit lets other work run while invalid datagrams flood the socket.
 TOKENS_MAX: Final = BATCH_MAX
-"""Maximum invalid datagrams skipped on the token socket before other work gets a turn."""
+"""Maximum number of datagrams that one read of the token socket tries in search of a valid one."""
 
 TokenRoute: TypeAlias = tuple[int, int, str, str, int]
 """What the C extension needs to forward the token from this node's predecessor in the ring to its successor.

@@ -39,7 +39,7 @@ GROWS_BYTES: Final = 1024 * 1024
 
 # A larger record extends the file only by its own size, so that little padding is written.
 SHORT_BYTES: Final = 64 * 1024
-"""A record up to this size extends the journal file to a multiple of GROWS_BYTES; a larger one only as needed."""
+"""The largest record after which the journal file preallocates space, up to a multiple of GROWS_BYTES."""
 
 PREALLOCATE_MIN_FREE_BYTES: Final = 1 << 30
 """The minimum free disk space at which the journal files are preallocated to their full size."""

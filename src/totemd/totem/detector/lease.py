@@ -67,7 +67,7 @@ class Lease:
         self._visited_at = -inf
         self._rested_s = 0.0
         self.lap_begun_at = -inf
-        """When the token left this node for its last complete rotation. Every member has handled it since then."""
+        """The start time of the token's most recent complete rotation. Every member has handled it since then."""
 
     def check(self) -> None:
         """Assert that only members' votes are counted or withheld, and that the token timestamps are in order."""

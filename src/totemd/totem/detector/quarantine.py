@@ -60,7 +60,7 @@ class Case:
         self.strikes = 0
         self.not_before = now
         self.heard_at = -inf
-        """When any member of this ring last received a packet from the quarantined node."""
+        """The latest time at which any member of this ring received a packet from the quarantined node."""
         self.clean_since = inf
         """When the current fault-free stretch of the node's network test began; inf if the test is failing or not
         running.

@@ -62,9 +62,7 @@ class Ordering:
         self.queue: deque[Outgoing] = deque()
         self.transitional_queue: deque[Outgoing] = deque()
         self.started: list[Outgoing] = []
-        """If a message is only partly sent, the fragments sent so far. A membership change may require resending
-        them.
-        """
+        """The fragments already sent of an unfinished message. A membership change may require resending them."""
         self.waiting_trans_ack = True
         self.this_seqno = 0
         self.trc = 0
