@@ -124,7 +124,9 @@ def test_reload_of_an_unstartable_file_behaves_like_corosync(
     list_nodes(lab, (1, 2), ring, lambda text: text.replace("quorum {\n", device, 1))
     reload(lab, by=1)
     wait_verdicts(lab, verdict)
-    assert wait_until(lambda: f"{said}: cannot be used together" in lab.node(2).log_text(), 5), lab.describe()
+    assert wait_until(lambda: f"{said}: this option cannot be used together" in lab.node(2).log_text(), 5), (
+        lab.describe()
+    )
 
 
 def test_a_running_node_is_not_evicted_by_an_id_change(make_lab: LabMaker) -> None:
