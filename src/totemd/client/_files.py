@@ -166,9 +166,9 @@ class Files(Closing):
             begin, more = False, contents.more
 
     def old_at(self, path: str, time_ns: int) -> tuple[OldVersion, ...]:
-        """Return the versions of the files at or below `path` that were current at the wall-clock time `time_ns`.
+        """Return the entries at or below `path` as they were at the wall-clock time `time_ns`. Requires root.
 
-        Only files, directories and links that have since changed or been removed are included. Requires root.
+        Files, directories and links that are unchanged since then are left out.
         """
         return run_plan(_plans.old_at(path, time_ns), self.call)
 
