@@ -20,14 +20,14 @@ from totemd.files.mount.calls import StoreCalls
 from totemd.files.mount.mountpoint import FILES, GUARD_TMPFS, Log, locked, mounted_source, unmount
 from totemd.files.mount.operations import Operations
 from totemd.files.mount.requests import Requests
-from totemd.files.mount.threads import Threads, who
+from totemd.files.mount.threads import STOP_SIGNALS, Threads, who
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.portability import system_call
 
 STOP_S: Final = 5
 """Seconds that the FUSE server gets at shutdown to finish its requests, before it is killed."""
 
-_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGCHLD)
+_SIGNALS: Final = (*STOP_SIGNALS, signal.SIGCHLD)
 
 # From mount(2) and prctl(2).
 _MS_NOSUID, _MS_NODEV, _MS_NOATIME = 2, 4, 1024
@@ -151,7 +151,6 @@ def _run_server(device: int, socket: str, uid: int, gid: int, ready_writer: int,
         system_call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
         system_call("prctl", _PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
         disable_core_dumps()
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, _SIGNALS)
 
         def began() -> None:
             os.write(ready_writer, b"1")

@@ -14,6 +14,8 @@ from totemd.files.mount.calls import CHANGES_MAX
 from totemd.files.mount.requests import Requests
 from totemd.files.mount.wire import ANSWER, REQUEST, REQUEST_BYTES, WRITE
 
+STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+
 # Each commit in progress blocks one thread. This exceeds the limit on concurrent commits, to leave threads for reads.
 THREADS_MAX: Final = CHANGES_MAX + 100
 """Maximum number of threads that serve FUSE requests."""
@@ -45,8 +47,9 @@ class Threads:
 
     def run(self) -> None:
         """Serve until the file system is unmounted, or SIGTERM, SIGINT or SIGHUP arrives."""
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            signal.signal(number, lambda *_: self._ended.set())
+        # A Python handler would miss a signal that reaches a worker thread, or arrives just before the wait below.
+        signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
+        threading.Thread(target=self._wait_for_signal, daemon=True).start()
         with self._lock:
             self._begin_thread()
         self._ended.wait()
@@ -55,6 +58,10 @@ class Threads:
         # Finish the requests in progress. The supervisor kills this process if that takes too long.
         while self._idle < self._threads:
             time.sleep(POLL_S)
+
+    def _wait_for_signal(self) -> None:
+        signal.sigwait(STOP_SIGNALS)
+        self._ended.set()
 
     def _notify(self, message: bytes) -> None:
         # ENOENT: the kernel has dropped the inode already.
