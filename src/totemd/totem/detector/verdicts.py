@@ -29,9 +29,9 @@ STALLS_BEFORE_EVICTION: Final = 3
 MEASURE_TIMEOUTS: Final = 5
 """After a ring stall, keep measuring the network paths to the members for this many times the failure timeout."""
 POSTPONE_LEASES: Final = 3
-"""How long Totem's timeouts are held off while the failure detector looks for the cause of a ring stall.
+"""Maximum extra time for which Totem's timeouts are held off while the failure detector investigates a ring stall.
 
-The unit is `Timing.lease_s`, the time for which a member's vote stays valid without renewal.
+It is added to the longest wait for a silent node. The unit is the length of a quorum lease (`Timing.lease_s`).
 """
 
 
