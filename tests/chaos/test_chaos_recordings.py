@@ -77,6 +77,14 @@ def test_an_unanswered_message_of_a_killed_daemon_counts_as_accepted(tmp_path: P
     assert (end.life, end.how) == (7, End.CRASH)
 
 
+def test_a_slow_shutdown_explains_only_disconnections_after_its_signal(tmp_path):
+    text = ONE + "10.090000 X the daemon is stopping\n"
+    for ended in range(15, 30):
+        for terminated, cuts in ((10.08, 0), (10.1, 1)):
+            run = DaemonRun(1, "T", 4, 1.0, ended=ended, status=0, asked={15}, terminated=terminated)
+            assert len(recordings(tmp_path, text, runs=(run,)).cuts) == cuts
+
+
 def test_a_disconnected_recorder_is_reported_and_starts_a_new_incarnation(tmp_path: Path) -> None:
     text = ONE + "10.090000 X not read\n10.100000 L 8 8 1 aa\n10.110000 N regular 1.8 1,2 1,2 -\n"
     found = recordings(tmp_path, text)

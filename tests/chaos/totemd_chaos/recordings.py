@@ -12,6 +12,7 @@ which ring came before which.
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
+from math import inf
 from pathlib import Path
 
 from totemd.ids import NodeId, RingId
@@ -35,7 +36,7 @@ STOPPED = "stopped"
 """The reason with which a recorder ends that was told to."""
 
 END_SLACK_S = 4.0
-"""A daemon that closes its clients' connections ends at most so much later: it waits for them to read."""
+"""How far apart the recorder and the harness may notice that a daemon has exited."""
 
 
 @dataclass
@@ -46,8 +47,7 @@ class Reading:
     ours: bool
     configurations: bool
     """Whether its configurations are wanted."""
-    ends: list[tuple[float, End, str]]
-    """When and how the node's daemons ended, ascending."""
+    runs: list[DaemonRun]
     life: LifeId = 0
     unanswered: tuple[int, bool] | None = None
     cut: bool = False
@@ -84,7 +84,7 @@ def read_recordings(
     changes: list[Configured] = []
     for node, path in enumerate(paths, 1):
         ours = kinds[node - 1] == "T"
-        reading = Reading(node, ours, ours or real_configurations, ends_of(run for run in runs if run.node == node))
+        reading = Reading(node, ours, ours or real_configurations, [run for run in runs if run.node == node])
         with path.open() as file:
             events += _read(file, reading)
         events += reading.held
@@ -96,15 +96,14 @@ def read_recordings(
     return Recordings(events, cuts, changes)
 
 
-def ends_of(runs: Iterable[DaemonRun]) -> list[tuple[float, End, str]]:
-    """When and how daemons ended."""
-    found = []
-    for run in runs:
-        if run.ended is None:
-            continue
-        how = End.CRASH if run.status is not None and run.status < 0 else End.LEAVE if run.asked else End.EXIT
-        found.append((run.ended, how, f"status {run.status}"))
-    return sorted(found, key=lambda end: end[0])
+def _distance_from_end(run: DaemonRun, time: float) -> float:
+    """Return how far `time` is from the daemon's shutdown, which lasts from SIGTERM to its exit.
+
+    The daemon disconnects its clients first. It may exit much later, if it or one of them is paused meanwhile.
+    """
+    if run.ended is None:
+        return inf
+    return 0.0 if run.terminated is not None and run.terminated <= time <= run.ended else abs(run.ended - time)
 
 
 def _read(lines: Iterable[str], reading: Reading) -> Iterator[Event]:
@@ -236,9 +235,10 @@ def _ended(reading: Reading, time: float, words: list[str]) -> Iterator[Event]:
     reason = " ".join(words)
     if reason.startswith(STOPPED):
         return
-    found = min(reading.ends, key=lambda end: abs(end[0] - time), default=None)
-    if found is not None and abs(found[0] - time) < END_SLACK_S:
-        _, how, text = found
+    run = min(reading.runs, key=lambda run: _distance_from_end(run, time), default=None)
+    if run is not None and _distance_from_end(run, time) < END_SLACK_S:
+        how = End.CRASH if run.status is not None and run.status < 0 else End.LEAVE if run.asked else End.EXIT
+        text = f"status {run.status}"
     else:
         how, text = End.CRASH, f"the recorder was cut off: {reason}"
         reading.cut = True

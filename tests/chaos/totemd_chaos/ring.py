@@ -55,6 +55,8 @@ class DaemonRun:
     """Its exit status; negative: killed by that signal."""
     asked: set[int] = field(default_factory=set)
     """Signals that we have sent it to end it."""
+    terminated: float | None = None
+    """When it was first sent SIGTERM."""
     began: bool = True
     """Whether it came as far as to say who it is. Before that a signal ends it as any program that is being loaded."""
     samples: list[Sample] = field(default_factory=list)
@@ -295,6 +297,7 @@ class ChaosRing:
         if daemon is None:
             return
         daemon.asked.add(signal.SIGTERM)
+        daemon.terminated = daemon.terminated or time.monotonic()
         self._signal(node, signal.SIGTERM)
         self._start_at[node.nodeid] = time.monotonic() + away_s
 
