@@ -209,7 +209,7 @@ class Driver:
     def _wait(self, timeout: float) -> Ready:
         """Wait up to `timeout` seconds for IO, and return the epoll events.
 
-        The C extension may deliver incoming ring messages to clients during the wait.
+        If no other work is pending, the C extension may deliver incoming ring messages to clients during the wait.
         """
         qb, fast_path, ready = self._qb, self._fast_path, None
         if fast_path is not None and not (self._output or qb.unannounced or qb.has_work or self._transport.unsent):

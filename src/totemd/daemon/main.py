@@ -75,8 +75,8 @@ STOP_MAX_S = 5.0
 PORT_S = 0.3
 """Seconds to wait at startup for the ring's UDP port to become free.
 
-When totemd crashes, a helper process briefly uses that port to tell the other nodes. A quick restart can overlap with
-it.
+When totemd crashes, a helper process holds that port for a few hundredths of a second to tell the other nodes. A quick
+restart can overlap with that.
 """
 
 NOTIFIER_RESTART_S = 10.0

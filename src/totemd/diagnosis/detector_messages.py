@@ -35,7 +35,7 @@ def exclusion_text(status: Status) -> str:
 
 
 def lease_text(status: Status) -> str:
-    """Explain why this node is inquorate although its ring has enough votes. Return "" if that is not the case."""
+    """Explain why the quorum lease keeps this node inquorate although its ring has enough votes, or return ""."""
     # Enough votes are present then, but the quorum lease has expired: members must keep confirming their votes.
     return "" if status.lease is None else status.lease.blocks_quorum
 
@@ -43,7 +43,7 @@ def lease_text(status: Status) -> str:
 def warning_texts(status: Status) -> Iterator[str]:
     """Yield the text of each warning in `status`.
 
-    Each node that is excluded from the ring for network faults gets a detailed warning of its own.
+    The daemon's brief warnings about nodes excluded for bad links are replaced with one detailed warning per node.
     """
     yield from (warning.text for warning in status.warnings if warning.kind != QUARANTINE)
     yield from map(quarantine_text, status.quarantined)

@@ -26,6 +26,7 @@ _MAY_BE_LOST: Final = ("left", "crash", "silence", "unseen")
 
 STALL_S: Final = 1.0
 """The minimum length of a daemon stall that is reported even if no token was lost."""
+# A shorter stall cannot have caused the loss.
 SHORT_STALL_S: Final = 0.5
 """The minimum length of a daemon stall that is reported if it coincided with a token loss."""
 

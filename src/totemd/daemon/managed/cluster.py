@@ -325,7 +325,7 @@ class ClusterFront:
     def quorate(self) -> bool:
         """Whether this node's partition has the quorum to change the configuration.
 
-        While a new ring is forming, this is the answer for the previous ring.
+        While a new ring is forming, this is the answer for the previous ring; changes wait for the new one.
         """
         if not self._node.sync_in_progress:
             self._may_change = not self._changes.obstacle()

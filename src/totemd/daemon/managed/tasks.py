@@ -1,6 +1,7 @@
 """The daemon's additional components for a managed cluster, which is one that replicates its own configuration.
 
-They store the configuration and handle cluster administration. Other clusters never import this module.
+They store the configuration and handle cluster administration. Other clusters never import this module. `Managed` is
+created before the daemon, which then calls its `open`, `attach` and `run` in that order.
 """
 
 import os
@@ -27,6 +28,7 @@ from totemd.node import Node
 from totemd.node.catching_up import CatchingUp
 from totemd.services.changes.ledger import HISTORY_FILE, STATE_FILE, decode_entries, encode_entries, load
 
+# No valid state file name can end with this suffix.
 DAMAGED_SUFFIX: Final = ".damaged~"
 """The suffix added to the name of a corrupt configuration history file, which is kept only for inspection."""
 
@@ -139,7 +141,7 @@ class Managed:
         self._warn_of_forbidden_log_file(logger)
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:
-        """Return the logging `settings`, keeping only the log files that are in directories this host allows."""
+        """Return the logging `settings` without the log files that this host's path allowlist forbids."""
         return self._files.places.permitted(settings)
 
     def _warn_of_forbidden_log_file(self, logger: Logger) -> None:

@@ -55,8 +55,8 @@ def coalesce(sock: socket.socket) -> None:
 def send_together(sock: socket.socket, run: list[bytes], target: tuple[str, int]) -> None:
     """Send several datagrams in one system call. They must be of equal size, except that the last may be shorter.
 
-    Raises OSError. If the error means that segmentation offload was rejected, nothing was sent and the caller should
-    send the datagrams one by one.
+    Raises OSError. An errno in REFUSALS means that segmentation offload was rejected: nothing was sent, and the caller
+    should send the datagrams one by one.
     """
     sock.sendmsg(run, [(SOL_UDP, UDP_SEGMENT, _SIZE.pack(len(run[0])))], 0, target)
 

@@ -68,9 +68,9 @@ class SendSocket:
 def send_over(
     ways: "Iterable[Link | MulticastTarget]", datagrams: list[bytes], outlet_of: Callable[[int], SendSocket | None]
 ) -> None:
-    """Send a copy of `datagrams` over each knet link in `ways`.
+    """Send a copy of `datagrams` over each link in `ways` (knet, udp or udpu).
 
-    `outlet_of` maps a link number to its socket. A link for which it returns None is skipped.
+    `outlet_of` maps a link number to its socket, or to None if the link is not open. Such a link is skipped.
     """
     for link in ways:
         outlet = outlet_of(link.number)

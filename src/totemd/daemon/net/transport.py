@@ -359,7 +359,10 @@ class Transport:
         return parts
 
     def wrap(self, nodeid: NodeId, data: bytes) -> bytes:
-        """Return `data` encrypted for node `nodeid`, or unchanged if the ring is unencrypted."""
+        """Return `data` encrypted for node `nodeid`, or unchanged if the ring is unencrypted.
+
+        The caller sends the result through a socket of its own.
+        """
         return data if self._envelope is None else self._envelope.wrap(data, nodeid)
 
     def _broadcast_targets(self) -> list[tuple[str, int]]:

@@ -29,7 +29,7 @@ class HeldLock:
     """A cluster lock held by a client on this node. No other client can get the lock before the time `until`."""
 
     # `term` is the daemon's quorum generation number from when the lock was committed. That number changes after any
-    # loss of quorum.
+    # break in the daemon's quorum lease.
 
     token: int
     term: int
@@ -47,7 +47,9 @@ class Extensions:
         self._leases = leases
         self._held_locks: dict[str, HeldLock] = {}
         self.term = 0
-        """The id of the latest unbroken period of quorum that the daemon has reported. 0 if none can be relied on."""
+        """The id of the latest period in which the daemon held a majority's quorum lease without a break. 0 if none
+        can be relied on.
+        """
         self._is_confirmed = False
         self._shortest_s = inf
         """The shortest lease, in seconds, among the locks that local clients hold or wait for."""
@@ -78,10 +80,10 @@ class Extensions:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
-        """Record the daemon's answer to "does this node still have quorum?".
+        """Record the daemon's reply to a poll, which decides whether locks may be extended locally.
 
-        `term` identifies the current unbroken period of quorum. It is 0 if the daemon cannot confirm quorum now.
-        `nodes` are the nodes whose votes make up the quorum.
+        `term` identifies the current period in which the daemon has held a majority's quorum lease without a break. It
+        is 0 if the daemon cannot confirm this process's presence now. `nodes` are the nodes that grant that lease.
         """
         self.term, self._is_confirmed = term or self.term, term != 0
         replicas = self._state.copies.values()
@@ -90,9 +92,9 @@ class Extensions:
             self.term, self._held_locks = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
-        """Record that the cluster has granted a lock to a local client. This node may then renew it by itself.
+        """Record that the cluster has granted or renewed a local client's lock. This node may then renew it by itself.
 
-        `token` is the lock's fencing token. `term` is the value that `self.term` had before the lock was requested.
+        `token` is the lock's fencing token. `term` is the value of `self.term` from before the request was submitted.
         """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:
@@ -105,8 +107,8 @@ class Extensions:
 
     def may_extend(self, name: str, now: float) -> bool:
         """Return whether this node may extend the lease of a client's lock without asking the other nodes."""
-        # The lease must still be running. An unchanged `term` shows that this node has had quorum ever since the
-        # cluster last committed an `Acquire` or `Renew` for the lock.
+        # The lease must still be running. An unchanged `term` shows that the daemon has kept its quorum lease ever
+        # since the cluster last committed an `Acquire` or `Renew` for the lock.
         hold = self._held_locks.get(name)
         return hold is not None and hold.term == self.term and now < hold.until
 

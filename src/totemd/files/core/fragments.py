@@ -12,6 +12,7 @@ PART_BYTES: Final = 256 * 1024
 
 # Small fragments reduce latency: the first ones arrive while the rest are still being sent. This size is as much as the
 # daemon reads at once. Only the very largest messages use larger fragments.
+# At the usual packet size, the daemon sends one fragment in two bursts.
 SHORT_BYTES: Final = 120 * 1024 - 256
 """The preferred fragment size, in bytes, for a message that has to be split."""
 

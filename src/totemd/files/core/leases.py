@@ -151,8 +151,9 @@ class Leases:
     # Locks
 
     def follow(self, name: str, lock: Lock | None, now: float) -> None:
-        """Update a lock's expiry timer after the lock was acquired, renewed or released. `lock` is None if it is
-        free.
+        """Update a lock's expiry timer after the lock has changed. `lock` is None if it is free.
+
+        A new holder or a renewal cancels the running timer.
         """
         known = self._countdowns.get(name)
         if lock is not None and known is not None and known.expire == _expiry(name, lock):

@@ -93,7 +93,10 @@ class Promised:
 
 @record
 class Submitted:
-    """A message with a batch of file or lock operations for all replicas to apply, each with its sequence number."""
+    """A message with a batch of file or lock operations for all replicas to apply, each with its sequence number.
+
+    The numbers are unique only within one run of the sending process.
+    """
 
     round: bytes
     time_ns: int

@@ -114,7 +114,10 @@ class Notes:
                 self._send(Values(dict(self._own), whole=True))
 
     def received(self, sender: Member, note: Note) -> None:
-        """Handle a message from a totemd-files process: log entries, a checksum of its log, or its key-value pairs."""
+        """Handle a message from a totemd-files process: log entries, a checksum of its log, or its key-value pairs.
+
+        Messages must be passed in the ring's total order.
+        """
         if isinstance(note, LogEntries):
             self._merge(note.entries)
         elif isinstance(note, LogDigest):

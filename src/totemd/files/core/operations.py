@@ -93,8 +93,8 @@ class Expire:
 class AddReplica:
     """The operation that starts counting a replica towards the majority that writes need. `copy` is the replica's id.
 
-    `since` is the file system version on which the request is based. The request is rejected if replicas were added or
-    removed after that, so only one of two concurrent requests succeeds.
+    `since` is the sender's version of the replica list (`State.copies_since`). The request is rejected unless that
+    version is still current, so only one of two concurrent additions or removals succeeds.
     """
 
     copy: bytes
@@ -107,8 +107,8 @@ class AddReplica:
 class RemoveReplica:
     """The operation that stops counting a replica towards the majority that writes need. `copy` is the replica's id.
 
-    `since` is the file system version on which the request is based. The request is rejected if replicas were added or
-    removed after that, so only one of two concurrent requests succeeds.
+    `Replica.submit` sets `since` to the version of the replica list (`State.copies_since`). The request is rejected
+    unless that version is still current, so only one of two concurrent additions or removals succeeds.
     """
 
     copy: bytes
