@@ -51,7 +51,10 @@ def version_line(program: str) -> str:
 
 
 class Version(argparse.Action):
-    """The argparse action for --version. Unlike argparse's own, it never wraps the output to the terminal width."""
+    """The argparse action for --version. Unlike argparse's own, it never wraps the output to the terminal width.
+
+    `const` is the program name.
+    """
 
     def __init__(self, option_strings: Sequence[str], dest: str, const: str) -> None:
         words = "show program's version number and exit"

@@ -38,7 +38,7 @@ def read_secret(given: str | None, name: str, size_max: int, parse: Callable[[st
     """Return a secret, such as a join ticket, from the command-line argument `given` or from standard input.
 
     Standard input is read if `given` is "-" or None. With None on a terminal, the user is prompted, and Ctrl-D raises
-    CommandError. `parse` is an optional validator: reading stops as soon as it accepts the text.
+    CommandError. `parse` is an optional validator: reading stops as soon as it no longer raises OperatorError.
     """
     if given not in (None, "-"):
         hide_argument(given)

@@ -55,7 +55,7 @@ def entries(path: str | int, *, whole: bool) -> Plan[tuple[FileEntry, ...]]:
 
 
 def old_at(path: str, time_ns: int) -> Plan[tuple[OldVersion, ...]]:
-    """List the files at or below `path` that have changed since `time_ns`, each as it was at that time."""
+    """List the files at or below `path` that were changed or removed since `time_ns`, each as it was at that time."""
     found: list[OldVersion] = []
     after, more = "", True
     while more:

@@ -102,7 +102,7 @@ class HistoryEntry:
     reasons: tuple[NodeReason, ...]
     has_text: bool
     why: str = ""
-    """The general reason why the configuration change failed. Individual nodes' objections are in `reasons`."""
+    """The reason why the configuration change failed, if no node gave one. The nodes' objections are in `reasons`."""
 
 
 def decode_version(value: object) -> ConfigurationVersion:

@@ -82,8 +82,9 @@ class Part:
 
 @record
 class Contents:
-    """One page of file contents from a snapshot of the shared files, keyed by file id (comparable to an inode
-    number).
+    """One page of file contents from a snapshot of the shared files.
+
+    The keys are permanent file ids (`FileEntry.ident`), comparable to inode numbers.
     """
 
     by_ident: Mapping[int, bytes]

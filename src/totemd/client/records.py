@@ -160,9 +160,7 @@ class ConfigurationInForce:
     after_restart: tuple[str, ...] = ()
     """The settings that were changed in corosync.conf but take effect only when the daemon is restarted."""
     all_at_once: tuple[str, ...] = ()
-    """The changed settings that need a full cluster restart, not a rolling one: stop every daemon, then start them
-    all.
-    """
+    """The settings in `after_restart` that need a full cluster restart: stop every daemon, then start them all."""
 
 
 @record
@@ -254,7 +252,7 @@ class QuorumLease:
     blocks_quorum: str = ""
     """A message that explains why a ring with enough votes is inquorate, or "".
 
-    This happens when too few members have confirmed their votes recently.
+    It is set only if quorum leases are the cause: members withhold their votes, or have not renewed them in time.
     """
 
 

@@ -230,12 +230,13 @@ def presence_watch(timeout_s: float) -> Request[None]:
 
 
 def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]]:
-    """Ask whether a majority of the nodes still counts this node as a member.
+    """Ask whether nodes with a majority of the votes still count this node as a member.
 
-    The request is also the heartbeat that `presence_watch` demands; totemd-files uses it that way.
+    The request is also the heartbeat that restarts the timeout of `presence_watch`; totemd-files uses it that way.
 
-    Returns (term, nodes). `nodes` are the nodes that confirm the membership now. `term` is a number that stays the same
-    as long as the confirmation never lapses. It is 0 while the membership is unconfirmed.
+    Returns (term, nodes). `nodes` are the nodes that confirm the membership now. `term` is a number that changes after
+    every lapse of the majority's confirmation. It is 0 if the daemon cannot confirm that the calling process is present
+    in a majority now.
     """
     # A node confirms the membership by granting this node a quorum lease.
 

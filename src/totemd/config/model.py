@@ -151,8 +151,10 @@ class TotemParameters:
     cancel_token_hold_on_retransmit: bool = False
     direct_token: bool = True
     silence_s: float = 0.0
-    """The failure timeout: how long a node may be unreachable before the others continue without it. With 0,
-    totemd's own failure detection is off, and only the token and consensus timeouts apply, as in corosync.
+    """The failure timeout: how long a node may be unreachable before the others continue without it.
+
+    0 turns off totemd's failure detector and quorum leases (time-limited votes). Only the token and consensus timeouts
+    then apply, as in corosync.
     """
     silence_source: TimeoutSource = TimeoutSource.SILENCE
 
@@ -382,7 +384,7 @@ class Configuration:
     after_restart: tuple[str, ...] = ()
     """The configuration keys that a reload changed, but whose new values take effect only when the daemon restarts."""
     all_at_once: tuple[str, ...] = ()
-    """The configuration keys that a reload changed, but whose new values require restarting all nodes together."""
+    """The changed keys in `after_restart` whose new values require restarting all nodes together."""
     join_port: int = JOIN_PORT_DEFAULT
     """The TCP port to which a new host connects to join the cluster (`totemctl cluster join`)."""
     token_node_count: int = 0

@@ -144,8 +144,8 @@ def _reload(key: str) -> Reload:
 def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportSettings:
     """Return the transport settings to use after a reload, given the running (`old`) and reloaded (`new`) ones.
 
-    With knet, the reloaded links and encryption key take effect, but existing links keep their ports. With other
-    transports, the result is `old`.
+    With knet, the reloaded links and encryption key take effect, but existing links keep their ports. The transport's
+    own address and port become those of the new first link. With other transports, the result is `old`.
     """
     if old.knet is None or new.knet is None:
         return old

@@ -1,4 +1,4 @@
-"""`totemctl cluster readmit`: end the waiting period of a node that was put out of the ring for unreliable links."""
+"""`totemctl cluster readmit`: end the waiting period of a node that is quarantined for unreliable links."""
 
 from argparse import Namespace
 

@@ -228,7 +228,10 @@ def quorate(daemon: Daemon) -> bool:
 
 
 class Worker:
-    """The base class for the demo's client threads, each connected to one of the demo's daemons."""
+    """The base class for the demo's client threads, each connected to one of the demo's daemons.
+
+    `finished` raises DemoFailed if the thread has failed.
+    """
 
     def __init__(self, daemon: Daemon, limit_s: float) -> None:
         self.daemon = daemon

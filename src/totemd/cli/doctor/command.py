@@ -153,7 +153,10 @@ def _active_configuration(arguments: Namespace) -> Configuration | None:
 
 
 def probe_port(ring_port: int) -> int:
-    """Return the default UDP port for the test packets of `totemctl cluster doctor`, normally the ring's port + 10."""
+    """Return the default UDP port for the test packets of `totemctl cluster doctor`.
+
+    It is 10 above the ring's port, or 10 below if that would exceed the highest port number.
+    """
     above = ring_port + PORT_DISTANCE
     return above if above <= PORT_MAX else ring_port - PORT_DISTANCE
 

@@ -69,7 +69,10 @@ class Failure(TypedDict):
     """The supervisor process's report of why the command of `totemctl lock` could not start or had to be stopped."""
 
     step: str
-    """What failed: "namespace" (creating a PID namespace), "exec" (starting the command) or "lease" (lock renewal)."""
+    """What failed: "namespace" (creating a PID namespace), "exec" (starting the command) or "lease" (lock renewal).
+
+    `errno` applies only to the first two.
+    """
     errno: int
 
 

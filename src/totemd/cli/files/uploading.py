@@ -126,6 +126,7 @@ class Uploader:
         """Apply a batch of operations to the shared files in one transaction.
 
         If this user may not set a file's mode, owner or time, that failure is recorded and the rest is still applied.
+        The metadata is then set in separate transactions.
         """
         steps = [step for group in batch for step in group.steps]
         optional = [one for group in batch for one in group.optional]

@@ -51,9 +51,9 @@ class _NotReady(Exception):
 
 
 def _caught_up(socket: str | None, answer_s: float) -> int:
-    """Wait until the local replica has every write completed anywhere in the cluster, and return its change counter.
+    """Wait until the local replica has every write acknowledged on any node before this call.
 
-    Raise _NotReady if the replica is not writable or the other replicas do not answer.
+    Return the replica's change counter. Raise _NotReady if it is not writable or the other replicas do not answer.
     """
     with open_files(socket, name="totemctl", timeout_s=answer_s) as files:
         status = files.status()
