@@ -102,12 +102,9 @@ class Quorum:
     def track_start(self, listener: Listener, model: int, *, current: bool, changes: bool) -> None:
         """Subscribe a listener to quorum events.
 
-        `current` requests the current state at once, and `changes` requests later changes.
-
-        ServiceError: EXIST (already subscribed), INVALID_PARAM (unknown `model`).
+        `current` requests the current state at once, and `changes` requests later changes. ServiceError: EXIST (already
+        subscribed; the current state is still sent if requested), INVALID_PARAM (unknown `model`).
         """
-        # A subscribed listener gets EXIST whatever it requests, but is still sent the current state if it asks for
-        # that.
         if model not in (MODEL_NOTIFICATION, MODEL_MEMBERSHIP):
             raise ServiceError(
                 Code.INVALID_PARAM,

@@ -174,7 +174,7 @@ class Calm:
 class Stopping:
     """An event: `nodes` were told to shut down almost simultaneously, while the cluster had no faults.
 
-    The remaining nodes must form a synchronized ring within `within_s` seconds.
+    The remaining nodes must form one synchronized ring without them within `within_s` seconds.
     """
 
     time: float

@@ -134,7 +134,11 @@ class SyncEngine:
 
     @property
     def phase(self) -> str:
-        """The current step of service synchronization as text for status output, such as "idle" or "barrier cpg"."""
+        """The current step of service synchronization as text for status output.
+
+        It is "idle", "waiting" (for the regular configuration), "build", or a step with its services, such as "process
+        cpg" or "barrier cpg, quorum".
+        """
         name: str = self._phase.value
         if self._phase in (_PROCESS, _BARRIER):
             return f"{name} {', '.join(map(self._service_name, self._turns[self._turn]))}"

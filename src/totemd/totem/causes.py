@@ -97,7 +97,10 @@ class Cause:
 
     kind: CauseKind
     nodes: tuple[NodeId, ...] = ()
-    """The nodes that triggered the membership change, such as one that joined or failed. May be empty."""
+    """The nodes that triggered the membership change, such as one that joined or failed.
+
+    Empty if the cause concerns only this node.
+    """
     details: tuple[object, ...] = ()
     """Values to insert into the human-readable description of the cause, such as a timeout or an address."""
 

@@ -27,9 +27,11 @@ __all__ = ["RING_SEQ_MARGIN", "RING_SEQ_MAX", "Core", "Random", "State"]
 Random: TypeAlias = Callable[[], float]
 """A source of random numbers in [0, 1). Like time, randomness is injected by the caller."""
 
-# That happens when the token of an idle ring is lent directly to a node that wants to send.
 LOAN_RETRANSMITS: Final = 10
-"""The divisor that shortens totem.token_retransmit when the token is sent out of ring order."""
+"""The divisor that shortens totem.token_retransmit for a lent token.
+
+An idle ring lends its token by sending it directly to a node that wants to send.
+"""
 LOAN_ANSWER_S: Final = 0.05
 """Upper limit on the retransmit timeout for a lent token, that is, one sent directly to a node that asked for it."""
 

@@ -29,7 +29,7 @@ TIMER: Final = "votequorum.device"
 _ALL_FLAGS: Final = NODE_QDEVICE_REGISTERED | NODE_QDEVICE_ALIVE | NODE_QDEVICE_CAST_VOTE | NODE_QDEVICE_MASTER_WINS
 
 Answer = Callable[[ServiceError | None], None]
-"""Callback for the result of registering a quorum device: None on success, otherwise the error."""
+"""Callback for the result of registering a quorum device. Called once: with None on success, or with the error."""
 
 
 class Owner(Protocol):

@@ -75,7 +75,7 @@ class NodelistChanged:
 
 @record
 class NodeInfoReply:
-    """The reply to votequorum_getinfo: one node's state and votes, and the cluster's total votes and quorum."""
+    """The reply to votequorum_getinfo: one node's state and votes, and the totals and quorum as seen locally."""
 
     nodeid: NodeId
     state: VoterState

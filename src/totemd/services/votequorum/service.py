@@ -185,8 +185,10 @@ class VoteQuorum:
 
     @property
     def quorate(self) -> bool:
-        """Whether this node has quorum."""
-        # A member's vote counts only while the member's time-limited promise of that vote (its lease) is valid.
+        """Whether this node has quorum.
+
+        With quorum leases, a member's vote counts only while its time-limited promise of that vote is valid.
+        """
         return self._electorate.quorate and not self._lease_lapsed
 
     @property
@@ -290,7 +292,8 @@ class VoteQuorum:
         """Set the expected votes to `votes` on all members, for `seconds` or until the absent nodes return.
 
         Going below the configured value risks split brain, so it requires `yes=True`. ServiceError: ACCESS (`yes` is
-        missing), INVALID_PARAM (`votes` or `seconds` out of range), NO_RESOURCES (the send queue is full).
+        missing), INVALID_PARAM (`votes` is below the votes present or would make a quorate cluster lose quorum, or
+        `seconds` is out of range), NO_RESOURCES (the send queue is full).
         """
         if not 1 <= seconds <= FORCED_S_MAX:
             raise ServiceError(
@@ -348,12 +351,9 @@ class VoteQuorum:
     def track_start(self, listener: Listener, *, current: bool, changes: bool) -> None:
         """Subscribe a listener to votequorum events.
 
-        `current` requests the current state at once, and `changes` requests later changes.
-
-        ServiceError: EXIST (already subscribed).
+        `current` requests the current state at once, and `changes` requests later changes. ServiceError: EXIST (already
+        subscribed; the current state is still sent if requested).
         """
-        # A subscribed listener gets EXIST whatever it requests, but is still sent the current state if it asks for
-        # that.
         if current:
             listener.push(self._nodelist_event())
             listener.push(self._quorum_event())

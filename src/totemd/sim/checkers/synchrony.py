@@ -42,7 +42,7 @@ def _same_messages(ring: RingId, following: RingId, spans: list[Span]) -> Iterat
 
 
 def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that a SAFE message delivered in a regular configuration reaches every member that does not crash."""
+    """Check that a SAFE message delivered in a regular configuration reaches every member that keeps running."""
     # The other members may deliver it as late as the following transitional configuration.
     for ring, spans in chronicle.by_ring.items():
         pieces = [piece for span in spans for piece in span.pieces]

@@ -21,7 +21,7 @@ HEALTHY_S: Final = 0.95
 """The longest simulated outage that a node must survive as a ring member: just below the 1 s failure timeout."""
 
 STAY_TOKENS: Final = 40
-"""How long broken network paths stay broken, in token timeouts. The ring must adapt to them within this time."""
+"""How long broken network paths stay broken, in token timeouts."""
 
 _TOTEM_OPTIONS: Final = (
     ("fail_recv_const", "20"),

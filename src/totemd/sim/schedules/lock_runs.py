@@ -151,7 +151,7 @@ class LockRun:
         return how != "freeze"
 
     def _keep_restarting(self, seconds: float) -> None:
-        """Schedule repeated restarts of the file store process on the nodes that do not hold the lock."""
+        """Schedule repeated restarts of the file store process on one or all of the nodes that do not hold the lock."""
         # The restarts are less than one lock lease apart. If each restarted the lease timer, the lock would never
         # expire.
         random = self._random

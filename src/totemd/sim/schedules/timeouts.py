@@ -38,7 +38,7 @@ class Timeouts:
 
     @property
     def lease_s(self) -> float:
-        """How long a node may stay quorate after it last heard from its peers, whose votes it holds only on lease."""
+        """An upper bound on the quorum lease: how long a node may stay quorate after it last heard from its peers."""
         return self.failure_s + LEASE_MARGIN_S
 
     @property

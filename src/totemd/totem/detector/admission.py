@@ -20,7 +20,7 @@ IDLE_S: Final = 1.0
 """Seconds between heartbeats to a node that is being kept out of the ring. They tell it that it must still wait."""
 
 _BROKEN: Final = (Condition.SILENT, Condition.DEAF, Condition.NO_UNICAST)
-"""The network conditions that keep a node out of the ring even if its vote is needed for quorum."""
+"""The link conditions under which no ring can work. They keep a node out even if its vote is needed for quorum."""
 _NOTHING_ARRIVES: Final = (Reason.SILENT, Reason.CUT)
 
 
@@ -148,7 +148,7 @@ def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
     """Evaluate the network tests of the nodes that are waiting to rejoin the ring, and record which have passed.
 
     A node passes when heartbeats have got through in both directions for long enough. A node in `probed` must also have
-    answered test packets.
+    answered this node's test packets. The remaining nodes are probed by other members.
     """
     detector, now, timing = core.detector, core.now, core.detector.timing
     strict = is_strict(core)
