@@ -15,15 +15,15 @@ SECONDS_MAX: Final = 600
 Second: TypeAlias = tuple[float, int, int, int, int, int]
 """The token statistics of one second.
 
-The fields are: end time, token visits, longest time between visits (in 0.1 ms), packets sent, packets received, and
-retransmissions requested.
+The fields are: end time by the node's clock, token visits, longest time between visits (in 0.1 ms), message packets
+sent, message packets received, and retransmissions requested.
 """
 
 
 class Recorder:
-    """A circular buffer of per-second token statistics.
+    """The flight recorder: a circular buffer of per-second token statistics.
 
-    The caller updates the counters itself at each token visit, after calling `turn` if a new second has begun.
+    At each token visit, the caller first calls `turn` if `ends_at` has passed, then updates `visits` and `longest_s`.
     """
 
     __slots__ = ("_counted", "_stats", "ends_at", "longest_s", "seconds", "visits")

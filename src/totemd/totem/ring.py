@@ -137,10 +137,10 @@ class Ring:
         node_of: Callable[[NodeId | str], NodeId | None],
         now: float,
     ) -> int:
-        """Handle a run of in-order multicast messages, faster than `receive` would. Return how many were handled.
+        """Handle a run of in-order multicast messages on the fast path. Return how many were handled.
 
-        The run starts at `datagrams[begin]`, and ends before any datagram that is not the next message in sequence.
-        `node_of` maps source addresses to node ids.
+        The run starts at `datagrams[begin]`. It ends before the first datagram that is not a member's next message in
+        sequence; that datagram has no side effects. `node_of` maps source addresses to node ids.
         """
         core = self._core
         core.now = now
@@ -350,7 +350,7 @@ class Ring:
         return grants.needed_bound_s(self._core)
 
     def bound_stored(self, seconds: float, now: float) -> None:
-        """Confirm that `seconds`, a value returned by `needed_bound_s`, has been saved to disk."""
+        """Record that the limit for granting quorum leases is now on disk: `seconds` of failure timeout plus pause."""
         self._core.now = now
         grants.bound_stored(self._core, seconds)
 
@@ -376,15 +376,17 @@ class Ring:
         self._core.detector.quarantine.readmit(nodeid, now)
 
     def machine_answered(self, nodeid: NodeId, now: float, *, has_daemon: bool) -> None:
-        """Record an ICMP reply from a node's host. `has_daemon` is False if the daemon's UDP port is reported
-        closed.
+        """Record an ICMP reply from a node's host.
+
+        `has_daemon` is False if the daemon's UDP port is reported closed. That can happen only if the probe carried a
+        packet (`ProbeHosts.data`).
         """
         self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)
 
     def effects_performed(self, now: float) -> None:
         """Tell the ring that its sequence number is now on disk, so that the protocol can continue.
 
-        Before calling this, send the packets that were waiting for that write.
+        Before calling this, perform all IO requests that were waiting for that write.
         """
         core = self._core
         core.now = now

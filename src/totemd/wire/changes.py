@@ -127,7 +127,7 @@ class Unable:
 
 @record
 class Commit:
-    """The decision to commit the proposed configuration change `number`, after all members have stored it on disk."""
+    """The decision to commit the proposed configuration change `number`, which all voting members have prepared."""
 
     ring: RingId
     number: int

@@ -23,9 +23,9 @@ OPERATIONAL: Final = 4
 STALLED: Final = 8
 """Heartbeat flag: the sender's ring has stopped making progress."""
 SHORTENS: Final = 16
-"""Heartbeat flag: return to the normal time limit on quorum votes.
+"""Heartbeat flag: a planned pause, for which the quorum leases were extended, has ended early.
 
-A vote expires unless it is renewed. The limit was extended for a planned pause, which has ended early.
+The sender relies on the extended leases that it holds for at most one more normal lease duration.
 """
 RENOUNCES: Final = 32
 """Heartbeat flag: the sender gives up counting the receivers' quorum votes, because it has left the nodelist."""
@@ -36,7 +36,10 @@ PROBING: Final = 1
 PROBED: Final = 2
 """`PeerReport` flag: this peer's test packets, both small and MTU-sized, are reaching the sender."""
 OBJECTS: Final = 4
-"""`PeerReport` flag: the sender objects to letting this peer back into the ring."""
+"""`PeerReport` flag: the sender itself objects to letting this peer back into the ring.
+
+The other members of the sender's ring read this flag.
+"""
 WAITING: Final = 8
 """`PeerReport` flag: this peer was dropped from the ring for network faults, and its back-off delay is still
 running.
@@ -46,7 +49,10 @@ GONE: Final = 16
 HOST_ANSWERS: Final = 32
 """Flag in a heartbeat's report on a peer: the peer's daemon does not respond, but its host answers pings."""
 REFUSES: Final = 64
-"""`PeerReport` flag: the sender's ring dropped this peer for network faults, and refuses to readmit it yet."""
+"""`PeerReport` flag: the sender or another member of its ring objects to readmitting this quarantined peer.
+
+The peer reads this flag.
+"""
 
 
 class Condition(IntEnum):

@@ -271,7 +271,10 @@ class TokenAsk:
 
 
 class Lap(IntEnum):
-    """Whether a token that has stopped rotating should go around the ring again: no, for one lap, or continuously."""
+    """Whether a token that has stopped rotating should go around the ring again: no, for one lap, or continuously.
+
+    A member sends this value to the representative when it returns a borrowed token.
+    """
 
     NONE = 0
     ONE = 1
@@ -436,8 +439,8 @@ _TOKEN_FIELDS: Final = Struct("<5xIIIIIIIQIIii")
 def unpack_plain_token(data: bytes) -> tuple[int, int, int, int, int, NodeId, NodeId, int, int, int, int, int]:
     """Decode a token without retransmit requests into a tuple of its fields, in wire order.
 
-    The caller must have checked the packet's type and size. The ring id appears as two items, rep and seq. The tuple
-    ends with the length of the retransmit list.
+    `data` must have PLAIN_TOKEN_SIZE bytes and start with PLAIN_TOKEN_HEAD. The ring id appears as two items, rep and
+    seq. The tuple ends with the length of the retransmit list.
     """
     return _TOKEN_FIELDS.unpack(data)
 

@@ -111,7 +111,7 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether this node, if restarted, would still honour a promise of its vote that lasts `bound_s` seconds.
+    """Return whether this node may grant quorum leases for a failure timeout plus planned pause of `bound_s` seconds.
 
     That requires a configured or stored limit of at least `bound_s`. If there is none, start writing `bound_s` to disk.
     """
@@ -137,7 +137,7 @@ def needed_bound_s(core: Core) -> float:
 
 
 def bound_stored(core: Core, seconds: float) -> None:
-    """Record that `seconds` is now stored on disk as the limit on how long this node may promise its vote to others."""
+    """Record that the limit for granting quorum leases is now on disk: `seconds` of failure timeout plus pause."""
     core.detector.stored_bound_s = seconds
     if core.detector.pauses:
         _exchange_longer_grants(core)
@@ -165,7 +165,8 @@ def _exchange_longer_grants(core: Core) -> None:
 def pause_is_granted(core: Core) -> bool:
     """Return whether this node can begin its `totemctl pause` without causing a loss of quorum.
 
-    It can once this node and each other member have promised each other their votes until the pause ends.
+    It must hold a quorum lease from each other member that lasts until the pause ends. Each member must also have
+    acknowledged the lease that this node granted for the pause.
     """
     detector = core.detector
     until = detector.pauses.get(core.me, -inf)

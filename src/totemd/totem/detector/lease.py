@@ -210,10 +210,10 @@ class Lease:
         self.forfeited = False
 
     def receive_grant(self, grantor: NodeId, ring_seq: int, asked_at: float, length_s: float) -> None:
-        """Record a quorum lease from node `grantor`, which lets this node count that node's vote for `length_s`
-        seconds.
+        """Record a quorum lease: this node may count the vote of node `grantor` for `length_s` seconds.
 
-        The lease starts at `asked_at`, when this node sent the heartbeat that requested it.
+        The lease starts at `asked_at`, when this node sent the heartbeat that requested it. `ring_seq` identifies the
+        ring in which it was granted.
         """
         if grantor in self._together_since and ring_seq >= self._together_since[grantor]:
             self._hold(grantor, asked_at, length_s)
@@ -243,8 +243,9 @@ class Lease:
         self._held.pop(grantor, None)
 
     def held_until(self) -> dict[NodeId, float]:
-        """Return, for each other member, when this node's right to count its vote expires; -inf if there is no
-        lease.
+        """Return, for each other member, when the lease that it granted to this node expires; -inf if there is none.
+
+        Members whose votes do not count yet (`withheld`) are included.
         """
         self._record_token()
         return {nodeid: self._held.get(nodeid, -inf) for nodeid in self.members if nodeid != self._me}

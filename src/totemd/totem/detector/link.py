@@ -132,9 +132,7 @@ class Link:
         self._announced = number
 
     def answered(self, sent_at: float, round_trip_s: float) -> None:
-        """Record the peer's acknowledgement of a heartbeat that this node sent at `sent_at`, and its round-trip
-        time.
-        """
+        """Record the peer's first acknowledgement of the heartbeat sent at `sent_at`, and its round-trip time."""
         self.answered_at = sent_at
         self.round_trip_s += (max(round_trip_s, 0.0) - self.round_trip_s) / 2
 

@@ -34,10 +34,10 @@ class Voting(Protocol):
         """
 
     def store_bound(self, seconds: float) -> None:
-        """Start saving to disk that this node may promise its vote for up to `seconds`. It needs to know after a
-        restart.
+        """Start saving to disk that this node may grant quorum leases for a failure timeout plus pause of `seconds`.
 
-        The implementation must call `Ring.bound_stored` when the write has finished.
+        A restarted daemon needs the value to honour those leases. The implementation must call `Ring.bound_stored` once
+        the write is durable.
         """
 
 

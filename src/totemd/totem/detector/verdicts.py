@@ -38,7 +38,8 @@ It is added to the longest wait for a silent node. The unit is the length of a q
 def _contacts(core: Core) -> dict[NodeId, float]:
     """Return {member: the time at which it stops counting as reachable}, leaving out the members declared failed.
 
-    Each answered heartbeat moves that time to about `Timing.lease_s` after the heartbeat was sent.
+    Each answered heartbeat moves that time to about `Timing.lease_s` after the heartbeat was sent, even if the member
+    withholds its vote. A quorum lease from the member extends it too.
     """
     detector = core.detector
     length_s = detector.timing.lease_s * (1 - DRIFT)

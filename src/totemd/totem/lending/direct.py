@@ -301,7 +301,7 @@ def handle_taken(core: Core, taken: TokenTaken) -> None:
 
 
 def note_message(core: Core, sender: NodeId, seq: int) -> None:
-    """Infer from a new multicast that `sender` holds the token, since only the holder can send."""
+    """Infer from a new multicast that `sender` holds the token. `seq` must be the highest number received so far."""
     lending = core.lending
     if sender not in core.membership.memb:
         return

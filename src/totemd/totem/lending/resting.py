@@ -30,7 +30,10 @@ QUIET_S: Final = 0.005
 
 # Kept short: more messages are unlikely to follow, and a lost message is only recovered once the token rotates.
 RARE_QUIET_S: Final = 0.001
-"""Seconds that a sender holds the token after an isolated message on an idle ring. Used instead of QUIET_S."""
+"""Seconds that a sender holds the token after an isolated message on an idle ring.
+
+It replaces QUIET_S if the ring was idle for at least QUIET_S - RARE_QUIET_S.
+"""
 
 QUIET_MEMBERS: Final = 16
 """In rings with more members than this, a sender holds the token longer while it waits for more to send."""
@@ -46,9 +49,9 @@ BUSY_LAPS: Final = 4
 """After heavy traffic, the token must make this many quiet rotations in a row before it may stop rotating."""
 
 HURRIED_LAPS: Final = 2
-"""After a slow rotation, the token makes this many rotations without a pause.
+"""Number of rotations that the token makes without a pause after a slow rotation.
 
-A member's quorum vote expires unless rotations renew it, and the slow one has used up part of that time.
+The slow rotation has used up part of the quorum leases, and renewing them takes two rotations.
 """
 
 VISITS_PER_LOAN: Final = 4

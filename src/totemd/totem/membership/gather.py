@@ -181,9 +181,10 @@ def candidates(core: Core) -> set[NodeId]:
 
 
 def meet(core: Core, sender: NodeId, cause: Cause) -> None:
-    """Start a gather to merge with `sender`, a node from another ring.
+    """Start a gather to merge with `sender`, a node from another ring that was heard in OPERATIONAL.
 
-    If some members may still be in RECOVERY, defer the gather: a join can crash a corosync node in that state.
+    If some members may still be in RECOVERY, defer the gather: in that state, corosync fails an assertion if a join
+    arrives together with the token.
     """
     membership = core.membership
     if membership.settled:
@@ -369,7 +370,10 @@ def _is_stale(core: Core, join: Join) -> bool:
 
 
 def _will_refuse(core: Core, join: Join) -> bool:
-    """Return whether the sender of `join` will drop the current commit token, because it expects different members."""
+    """Return whether the sender of `join` will drop the current commit token, because it expects different members.
+
+    The sender cannot come to agree later, since its proc and failed sets only grow during a gather.
+    """
     # The sender rejects it if the join lists a new or failed node that the proposed membership does not reflect.
     membership = core.membership
     if not set(join.proc_list) <= membership.proc.keys():
@@ -438,7 +442,10 @@ def _merge(core: Core, join: Join) -> None:
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Return whether the sender of `join` should be declared failed, instead of the nodes in its failed list."""
+    """Return whether the sender of `join` should be declared failed, instead of the nodes in its failed list.
+
+    Call this only if the sender declared them failed without a majority's backing (JOIN_UNILATERAL).
+    """
     # The join is overruled if this node still reaches some of the accused nodes, and a majority without the sender.
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]
     answering = evidence.responsive(core, others)

@@ -11,7 +11,10 @@ from totemd.wire.packets import Mcast
 
 
 class Window:
-    """A sliding window of a ring's messages, kept by sequence number for delivery and retransmission."""
+    """A sliding window of a ring's messages, kept by sequence number for delivery and retransmission.
+
+    It accepts numbers above `released` and below `released + SEQUENCE_WINDOW`.
+    """
 
     __slots__ = ("items", "released")
 
