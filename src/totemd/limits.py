@@ -90,7 +90,9 @@ CLIENT_SILENCE_MAX_S = 30.0
 
 # A last resort: clients that merely send faster than they read are throttled long before.
 CLIENTS_BACKLOG_BYTES_MAX = 1024 * 1024 * 1024
-"""Maximum bytes queued for all clients together, beyond which the client with the longest queue is disconnected."""
+"""Maximum bytes queued for all clients together. Beyond that, the daemon disconnects clients of the user with the
+most queued output.
+"""
 
 QB_UNREAD_BYTES = 16 * 1024 * 1024
 """A libqb client with more unread bytes than this may send only as fast as it reads."""

@@ -27,8 +27,8 @@ class Peer:
         self.knows_start = False
         """Whether the peer has answered the ping that announced this node's startup."""
         self._highest = SEQUENCE_MAX
-        """The highest sequence number seen from the peer, extended beyond 16 bits. It never decreases, even if the
-        peer restarts.
+        """The highest sequence number seen from the peer, extended beyond 16 bits so that it never decreases.
+        SEQUENCE_MAX is added for each wraparound and each restart of the peer.
         """
         self._window = Window(0)
         self._unfinished: dict[tuple[int, int], Unfinished] = {}

@@ -37,12 +37,12 @@ _TEXT_MAX: Final = 1024
 
 @record
 class LeaderAnnouncement:
-    """The message that identifies the coordinating node while `totemctl cluster adopt` runs on all nodes.
+    """The message that identifies the leader while `totemctl cluster adopt` runs on all nodes.
 
-    `digest` is a hash of the settings in the coordinator's corosync.conf.
+    `digest` is a hash of the settings in the leader's corosync.conf.
     """
 
-    # The coordinator sends this whenever the command starts on another node. The hash ignores comments and formatting.
+    # The leader sends this whenever the command starts on another node. The hash ignores comments and formatting.
 
     digest: bytes
 
@@ -60,10 +60,10 @@ class Registration:
 
 @record
 class Offer:
-    """The message in which the coordinator of `totemctl cluster adopt` proposes the new configuration and cluster keys.
+    """The message in which the leader of `totemctl cluster adopt` proposes the new configuration and cluster keys.
 
     `ident` is the offer's random id. `boxes` holds the keys, encrypted separately for each node. `public_key` is the
-    coordinator's, which is needed to decrypt them.
+    leader's, which is needed to decrypt them.
     """
 
     ident: bytes
@@ -100,7 +100,7 @@ Message: TypeAlias = LeaderAnnouncement | Registration | Offer | Ready | OfferRe
 
 
 class WrongCode(OperatorError):
-    """The secret code given to `totemctl cluster adopt` on this node does not match that of the coordinating node."""
+    """The secret code given to `totemctl cluster adopt` on this node does not match that of the leader."""
 
 
 def code_of(secret: bytes) -> str:
@@ -239,7 +239,7 @@ def _context(ident: bytes) -> bytes:
 
 
 class Leader:
-    """The coordinator of `totemctl cluster adopt`, which puts a hand-edited corosync.conf under totemd's management.
+    """The leader of `totemctl cluster adopt`, which puts a hand-edited corosync.conf under totemd's management.
 
     It collects every node's registration, offers a new corosync.conf, and tracks which nodes accept it. `compose`
     builds that file's text from the registrations, or raises OperatorError.

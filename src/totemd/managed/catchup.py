@@ -56,7 +56,7 @@ NEW_PARCEL_S: Final = 0.5
 """Minimum interval between two configuration downloads by the same node."""
 
 PARCELS_PER_S: Final = 10
-"""How many downloads of corosync.conf this node may start serving per second, on average."""
+"""How many downloads of corosync.conf this node may start serving per second in total, after a burst of SERVED_MAX."""
 
 PIECES_PER_S: Final = 200.0
 """Maximum number of configuration chunks sent to one node per second, so that downloads cannot flood the network."""
@@ -84,9 +84,7 @@ class Environment(Protocol):
         """Return a node's public key from this node's configuration."""
 
     def handover(self) -> Handover | None:
-        """Return what an outdated node needs: the cluster's agreed corosync.conf and keys. None if there is no such
-        file yet.
-        """
+        """Return the committed corosync.conf and the keys, for an outdated node. None if nothing is committed yet."""
 
     def take(self, nodeid: NodeId, handed: Handover) -> int:
         """Install the corosync.conf and cluster keys that were downloaded from member `nodeid`.

@@ -1,7 +1,7 @@
 """Updates this node's corosync.conf after it has missed changes, for example while it was down.
 
 Nodes learn each other's config_version when they authenticate. If this node's is older, it downloads the newer file
-from a ring member and applies it. This needs an encrypted ring.
+from a ring member and applies it. This needs an encrypted ring, and a cluster that replicates its configuration.
 """
 
 from collections.abc import Callable

@@ -663,7 +663,7 @@ class Node:
 
     def stood_still(self, seconds: float, what: str, pressure: Mapping[str, float], now: float) -> None:
         """Record in the cluster history that the daemon was stalled for `seconds`. `what` describes the stall, and
-        `pressure` holds the host's pressure stall (PSI) percentages by resource.
+        `pressure` gives the percentage of that time for which the host was short of each resource (Linux PSI).
         """
         self.context.now = now
         if self.reporter is not None:

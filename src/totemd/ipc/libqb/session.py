@@ -38,7 +38,7 @@ THROTTLE_MAX_S: Final = 0.1
 """The daemon pauses the requests of a client that reads too slowly. A pause lasts at most this many seconds."""
 
 _REFUSED: Final = 0
-"""The message id of a response that carries only an error code. It is the same for all services."""
+"""The message id of the error response to a rejected request. It is the same for all services."""
 
 
 class Channel(Protocol):

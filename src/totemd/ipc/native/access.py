@@ -1,12 +1,13 @@
 """Access control for the daemon's sockets, decided once per connection from the client's uid and gid.
 
-There are three levels of access:
+The kernel reports both as the socket's peer credentials. There are three levels of access:
 
 - Administrator: root and the daemon's own user. This level is required for lasting changes to membership, quorum,
   access rights and the daemon's files, and for joining the CPG groups reserved for totemd.
-- Full: the users in the `uidgid` sections of corosync.conf. They may do everything else, so they can disrupt the ring.
-  An administrator can add users at run time by setting the cmap key uidgid.uid.NUMBER or uidgid.gid.NUMBER to 1 (u8).
-- Read-only: the users in the `readers` section. They may send only the requests marked `for_readers`.
+- Full: the users and groups in the `uidgid` sections of corosync.conf. They may do everything else, so they can disrupt
+  the ring. An administrator can add more at run time by setting the cmap key uidgid.uid.NUMBER or uidgid.gid.NUMBER
+  to 1 (u8).
+- Read-only: the users listed only in the `readers` section. They may send only the requests marked `for_readers`.
 
 Everybody else is rejected with a message that tells the operator what to configure.
 """
@@ -73,9 +74,9 @@ class AccessPolicy:
         )
 
     def reads_only(self, peer: Credentials) -> bool:
-        """Return True unless the client is root, the daemon's own user, or listed under `uidgid`.
+        """Return whether the client gets read-only access at most. Call this once, when it connects.
 
-        Such a client gets read-only access at most. Call this once per connection.
+        False for root, the daemon's own user, and the users and groups allowed by a `uidgid` section or cmap key.
         """
         return not (
             self.administers(peer)

@@ -25,9 +25,7 @@ class Credentials:
 
 @record
 class Synchronized:
-    """The event that all services have synchronized on the new `ring`. Clients may now retry requests rejected as
-    busy.
-    """
+    """The event that all services have synchronized on the new `ring`. Requests that got try_again may be retried."""
 
     ring: RingId
 

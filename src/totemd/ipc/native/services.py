@@ -88,8 +88,10 @@ class Services:
         self.replicated: ConfigurationPort | None = None
         """The handler for requests about the replicated configuration. None if corosync.conf is maintained by hand."""
         self.renew_session: Callable[[], None] = _reject_unencrypted
-        """A callback that starts a new encryption session on this node. Raises NOT_SUPPORTED if the ring is
-        unencrypted.
+        """A callback that starts a new encryption session on this node.
+
+        The default raises ServiceError (NOT_SUPPORTED). The daemon replaces it if the ring uses totemd's own
+        encryption.
         """
         self.backlog = Backlog(lambda: node.now)
         self.group_events = GroupEventEncoder()
@@ -111,7 +113,7 @@ class Services:
         return not reader or len(self.readers) < READERS_MAX
 
     def queue_became_ready(self) -> None:
-        """Tell all clients whose requests were rejected as busy (try_again) that they may retry."""
+        """Tell the clients that wait after a try_again error that they may retry, and clear the waiting list."""
         # The node calls this when synchronization completes, and then after each token visit that finds room in the
         # send queue. It does so even if the queue was never full, because try_again has other causes too, such as a
         # process group leave in progress. The call costs nothing while no client waits.

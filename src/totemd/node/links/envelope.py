@@ -170,7 +170,7 @@ class OneLink(Protocol):
 
     def wrap_will(self, data: bytes, /) -> bytes:
         """Return the datagram for this node's last will: a notice, prepared in advance, that is sent to all nodes if
-        the daemon crashes.
+        the daemon crashes. It must be sent only after this node's last packet.
         """
 
 

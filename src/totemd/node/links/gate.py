@@ -34,7 +34,9 @@ SEALED = b"tSD\x01"
 
 # These drops are only counted. The difference between the nodelists is logged instead.
 KEPT_OUT = "node is kept out while the nodelists differ"
-"""The drop reason for a packet whose sender is in some nodes' nodelists but not in others."""
+"""The drop reason for a packet whose sender is in some node's nodelist, but is excluded from the ring while the
+nodelists differ.
+"""
 
 
 def _no_node(sender: Sender) -> NodeId | None:
@@ -71,10 +73,9 @@ class Gate:
         self._me = nodeid
         self._senders: dict[Sender, NodeId] = {}
         """The ids in the nodelist. Each is keyed twice: by IP address, and by itself for authenticated packets."""
-        # Keyed by both address and id. Covers the nodelist, and removed nodes that are still ring members.
         # Unlike `_senders`, this includes members that were removed from the nodelist, until the next ring forms.
         self._accepted: dict[Sender, NodeId] = {}
-        """The nodes whose packets are accepted now, keyed like `_senders`."""
+        """The ids of the nodes whose packets are accepted now, keyed both by IP address and by id."""
         self.configure(configuration)
 
     def configure(self, configuration: Configuration, members: Collection[NodeId] = ()) -> None:

@@ -134,7 +134,10 @@ def _received(link: Link) -> dict[str, int]:
 
 
 def _protected(knet: Knet, counts: Callable[[Link], dict[str, int]]) -> int:
-    """Return the number of packets that knet has encrypted or decrypted, summed over all links; 0 without a key."""
+    """Return how many sent or received datagrams (selected by `counts`) were encrypted or carried an HMAC.
+
+    This is all datagrams on all links if knet uses a key, and 0 otherwise.
+    """
     if not knet.is_protected:
         return 0
     return sum(sum(counts(link).values()) for peer in knet.others() for link in peer.links.values())

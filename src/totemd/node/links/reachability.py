@@ -27,7 +27,7 @@ BEAT_S: Final = 2.0
 # Each member multiplies this by the number of other members to get its own sending interval. That limits the wake-ups
 # of an idle daemon in a large ring.
 HEARD_S: Final = 1.0
-"""A node should receive about one probe in this many seconds, counting the probes of all members together."""
+"""Minimum average interval between the link quality probes that a node receives from all members together."""
 
 SAMPLES_MIN: Final = 10
 """Number of link quality probes needed from a peer before its packet loss is estimated."""

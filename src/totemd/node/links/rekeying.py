@@ -38,7 +38,7 @@ class Rekeying:
         self, context: NodeContext, ring: Ring, groups: Groups, knet: Knet, reread_key: Callable[[], None]
     ) -> None:
         """Set up key changes for a knet node. `reread_key` is a callback that asks the daemon to reload the key from
-        disk.
+        disk. The result must be passed to `want`.
         """
         self._context = context
         self._ring = ring
