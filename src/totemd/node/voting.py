@@ -66,9 +66,9 @@ class NodeVoting:
         self._stored_s = self._asked_s
 
     def start(self) -> None:
-        """Make a restarted node keep the promises that it may have made before the restart.
+        """Make a restarted node honor the quorum leases that it may have granted before the restart.
 
-        A node promises each member that, for a limited time, it will not vote in a ring without that member.
+        With a lease, a node promises a member that, for a limited time, it will not vote in a ring without that member.
         """
         # The maximum duration of such promises (quorum leases) is also stored for the next restart.
         context = self._context

@@ -22,7 +22,8 @@ PREFIX_SIZE: Final = _PREFIX.size
 NONCE_AT: Final = 25
 """Offset of the 12-byte encryption nonce in a datagram's header.
 
-The nonce consists of the last four bytes of the sender's session id, followed by the packet counter.
+The nonce consists of the last four bytes of the sender's session id, followed by the packet counter. Four bytes are
+enough, because the whole session id goes into the key derivation.
 """
 TAG_SIZE: Final = 16
 OVERHEAD_BYTES: Final = HEADER_SIZE + TAG_SIZE

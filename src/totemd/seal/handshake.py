@@ -81,7 +81,9 @@ class Handshake:
         self._logger = HandshakeLog(log)
         self._counters = counters
         self._waiting: dict[NodeId, Peer] = {}
-        """The nodes whose id a new daemon claims. The newcomer waits while the admitted daemon is checked for life."""
+        """The nodes whose id a second daemon claims. That daemon takes over unless the first proves that it is
+        alive.
+        """
         self._budgets = (Limiter(1000, 500), Limiter(50, 50))
         """Rate limits on handshake messages to unauthenticated nodes: (those with a current key, with a retired
         key).

@@ -25,7 +25,7 @@ SECRET_SIZE_MIN: Final = 32
 SECRET_SIZE_MAX: Final = 4096
 SECRET_SIZE: Final = 32
 """Size in bytes of a newly generated key."""
-# The threshold is raised slightly for long keys. For comparison, 32 random digits compress to 25 bytes.
+# The threshold is raised slightly for long keys. The weakest valid key, 32 random digits, compresses to 25 bytes.
 DEFLATED_SIZE_MIN: Final = 20
 """The compressed size in bytes below which a key is considered too repetitive to be random."""
 IDENT_SIZE: Final = 4

@@ -145,9 +145,7 @@ class Peers:
         return self._peers.get(nodeid)
 
     def remember(self, nodeid: NodeId) -> Peer | None:
-        """Return a peer's authentication state, creating it if needed. Return None if the peer table has no room for
-        it.
-        """
+        """Return a peer's authentication state, creating it if needed; None if the table is full of admitted peers."""
         peer = self._peers.get(nodeid)
         if peer is None:
             if len(self._peers) >= PEERS_MAX and not self._make_room():
@@ -160,9 +158,7 @@ class Peers:
         self._peers.pop(nodeid, None)
 
     def _make_room(self) -> bool:
-        """Evict the oldest peer that has not passed the handshake from the peer table. Return False if there is
-        none.
-        """
+        """Evict the oldest peer that has no admitted session. Return False if there is none."""
         for nodeid, peer in self._peers.items():
             if peer.full is None:
                 del self._peers[nodeid]

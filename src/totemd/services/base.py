@@ -86,9 +86,9 @@ class Host(Protocol):
         """Return the content of the state file `name` from before the daemon's restart; None if there is none."""
 
     def persist(self, name: str, data: bytes, stored: Callable[[str | None], None] | None = None) -> None:
-        """Atomically write `data` to the file `name` in the state directory.
+        """Atomically write `data`, at most STATE_FILE_BYTES_MAX bytes, to the file `name` in the state directory.
 
-        The callback `stored` is called with None when the file is on disk, or with the error text if the write fails.
+        The callback `stored` is called with None when the file is durable, or with the error text if the write fails.
         The file may by then hold the data of a later call.
         """
 
@@ -125,7 +125,7 @@ class MessageHandler(Protocol):
     """The calls that every service receives from the node. Messages are passed whole, with their 16-byte header."""
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Handle a message that the ring has delivered, even one from this node. Raise BadPacket if it is invalid."""
+        """Handle a message in total order, even one from this node. Raise BadPacket if it is invalid."""
 
     def membership_changed(self, change: RingMembership) -> None:
         """Handle a change of the ring's membership (transitional or regular). Called before the services

@@ -268,8 +268,9 @@ class Nodelists:
         self._ring_list_adopted = self._unsent_ring_list = self._own_list_sent = False
 
     def synchronized(self, members: tuple[NodeId, ...]) -> None:
-        """Compare the members' nodelists once a new ring has synchronized. If they differ, multicast this node's
-        list and decide again which list applies.
+        """Compare the members' nodelists once a new ring has synchronized and its quorum state is known.
+
+        If they differ, multicast this node's list and decide again which list applies.
         """
         self._members = members
         if not set(members).isdisjoint(self._excluded_by):

@@ -82,7 +82,8 @@ def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
 def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
     """Return the warning that a removed quorum device still counts towards expected votes.
 
-    `waits_for` lists the nodes that have yet to remove the device from their configuration.
+    `waits_for` lists the nodes that have yet to remove the device from their configuration, and so may still have
+    quorum through its votes.
     """
     begin = "expected votes still include the removed quorum device votes until the configuration of"
     return _waiting(begin, waits_for, "has changed as well")

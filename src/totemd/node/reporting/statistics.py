@@ -65,7 +65,7 @@ class StallsSource:
         self._pauses: deque[tuple[int, float]] = deque(maxlen=PAUSES_MAX)
 
     def add(self, at_ms: int, late_ms: float) -> None:
-        """Record a scheduling stall of `late_ms` milliseconds that ended at the timestamp `at_ms`."""
+        """Record a scheduling stall of `late_ms` milliseconds that ended at `at_ms` (wall-clock time, if known)."""
         known = set(self.names())
         self._pauses.appendleft((at_ms, late_ms))
         self._statistics.came([name for name in self.names() if name not in known])

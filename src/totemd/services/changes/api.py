@@ -50,7 +50,7 @@ class Environment(Protocol):
     def store(self, name: str, data: bytes, ident: bytes) -> None:
         """Start writing `data` to the state file `name`, after all earlier writes.
 
-        The node reports completion by calling `change_stored` with the write's id, `ident`.
+        When the data is durable or the write has failed, the node calls `change_stored` with the write's id, `ident`.
         """
 
     def write(self, text: str, key_ring: bytes | None) -> None:

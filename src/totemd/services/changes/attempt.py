@@ -35,14 +35,17 @@ class Attempt:
     refused: Change | None = None
     why: str = ""
     reasons: dict[NodeId, str] = field(default_factory=dict)
-    """The error text from each node that rejected the configuration change, by node id."""
+    """The error text from each node that rejected the configuration change, by node id.
+
+    An attempt that commits a rejection inherits these from the failed attempt before it.
+    """
     unable: dict[NodeId, str] = field(default_factory=dict)
     # A later ring might contain no node that knows of the rejection. That ring could still commit the change, if one of
     # its members has kept a copy.
     forgettable: bool = False
     """Whether the change's rejection could be forgotten, because too few members managed to write it to disk."""
     remembered: bool = False
-    """Whether a copy of the proposal may remain on the disk of a member that reported a write error."""
+    """Whether a copy of the proposal may remain on the disk of a member that reported a failed or slow write."""
     storing_since: float = inf
     """The start time of this node's pending disk write for this attempt; inf if there is none."""
     prepared: set[NodeId] = field(default_factory=set)

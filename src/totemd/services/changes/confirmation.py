@@ -21,9 +21,12 @@ from totemd.totem.causes import Cause, CauseKind
 from totemd.wire.changes import ChangesMessage, Confirm, Revert
 
 CONFIRM_AFTER_MIN_S: Final = 0.1
-# The required time is one token timeout, capped at this value. A working configuration is safe from automatic rollback.
 CONFIRM_AFTER_MAX_S: Final = 5.0
-"""Upper limit, in seconds, of the trial period in which the ring must keep quorum with a new corosync.conf."""
+"""Upper limit, in seconds, of the trial period in which the ring must keep quorum with a new corosync.conf.
+
+The period is one token timeout, but at least CONFIRM_AFTER_MIN_S. After it, the version is never rolled back
+automatically.
+"""
 
 ROLLBACK_AGAIN_S: Final = 10.0
 

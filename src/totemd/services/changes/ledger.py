@@ -25,7 +25,11 @@ STATE_FILE: Final = "state"
 HISTORY_FILE: Final = "history"
 
 HISTORY_MAX: Final = 100
-"""Maximum number of entries in the configuration history. Only recent entries include the configuration's text."""
+"""Maximum number of entries in the configuration history.
+
+Only recent entries include the configuration's text. The next two constants limit the number and total size of those
+texts.
+"""
 
 HISTORY_TEXTS_MAX: Final = 20
 HISTORY_TEXT_BYTES_MAX: Final = 1024 * 1024

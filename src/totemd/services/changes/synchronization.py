@@ -33,9 +33,10 @@ from totemd.wire.changes import (
 
 @dataclass(slots=True, eq=False)
 class InDoubt:
-    """A corosync.conf change that was left undecided because the ring broke up during its two-phase commit.
+    """A corosync.conf change whose outcome is unknown, because the ring broke up during its two-phase commit.
 
-    `holders` are the members that have a copy. The one with the lowest node id proposes it again.
+    That ring may already have committed it. `holders` are the members that have a copy. The one with the lowest node id
+    proposes it again.
     """
 
     ident: bytes
@@ -76,7 +77,7 @@ class Synchronization:
         """The highest configuration version number that any member has seen, whether committed or only proposed."""
         self.in_doubt: InDoubt | None = None
         self.spares = False
-        """Whether a corosync.conf change can spare one member, and commit although that member cannot store it.
+        """Whether a corosync.conf change may commit without the members that cannot write it to disk.
 
         True only if all members run a totemd release that supports this.
         """

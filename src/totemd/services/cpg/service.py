@@ -324,7 +324,7 @@ class Cpg:
         return heads[0] if heads else None
 
     def receive_known(self, sender: NodeId, head: McastHead, message: bytes) -> None:
-        """Deliver a cpg multicast whose header is already decoded to the group's local members."""
+        """Deliver a cpg multicast to the group's local members. `head` is its header, as decoded by `head_of`."""
         self._deliver_run(sender, head.group, [head], [message])
 
     def who_hears(self, sender: NodeId, group: bytes) -> list[Listener] | None:

@@ -84,7 +84,10 @@ class Exchange:
         That message tells the ring how far their copies of the event logs go.
         """
         self._common: LatestNumbers = {}
-        """How far each event log had got in this node's partition before a merge: {node id: last event number}."""
+        """The events that all nodes in `_announces_for` have, as {originating node id: latest event number}.
+
+        Used only if there are several such nodes.
+        """
         self._sending = False
         """Whether this node has multicast history events that the ring has not delivered yet."""
         self._awaiting_states = False
