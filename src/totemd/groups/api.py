@@ -25,7 +25,7 @@ class RingPort(Protocol):
         """
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """Requeue all fragments of a message that was only partly sent when the ring changed.
+        """Requeue all fragments of a message in the current send queue that was only partly sent when the ring changed.
 
         The packet `preface` is sent first, to make receivers discard the fragments that they already have.
         """

@@ -35,7 +35,8 @@ class StateDirectory:
     def load_ring_seq(self) -> int:
         """Return the ring sequence number that the daemon stored in its previous run, or 0 if there is none.
 
-        This also writes the ringid file, in order to detect an unwritable disk at startup.
+        This also writes the number for this run (`stored_at_start`) to the ringid file, so an unwritable disk is
+        detected at startup.
         """
         data = read_file(self._ring_file, STATE_FILE_BYTES_MAX)
         if data is None:

@@ -288,7 +288,8 @@ class State:
         """Start a new epoch (like a Raft term) after a change of membership or quorum.
 
         `lives` are the ids of the totemd-files processes still connected. Clients of any other process stop waiting for
-        locks. `copies`, if given, replaces the set of replicas that count towards a write majority.
+        locks. `copies` is given if the operator has declared the absent replicas lost. It replaces the set of replicas
+        that count towards a write majority.
         """
         # The epoch forms the high bits of the version, which so rises above any version that an absent replica can
         # have.

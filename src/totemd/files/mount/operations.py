@@ -391,6 +391,7 @@ class Operations:
 
     def _path(self, directory: Inode, name: str) -> str:
         """Return the current absolute path, within the shared files, of the entry `name` in `directory`."""
+        # Replicated operations identify a new entry by its path.
         return f"{self._entries.fetch(directory.ident).path.rstrip('/')}/{_check_utf8(name)}"
 
     def _make(self, directory: Inode, name: str, kind: str, mode: int, step: Mapping[str, object]) -> Inode:

@@ -24,7 +24,7 @@ FILES_MAX: Final = 1000
 """Maximum number of files that are saved locally after failed commits. Beyond it, the oldest are deleted."""
 
 REPORT_S: Final = 10.0
-"""Seconds between attempts to report failed file commits to the cluster's event history."""
+"""Minimum seconds between reports of failed file commits to the cluster's event history; also the retry interval."""
 
 REPORT_TRIES: Final = 8640
 
@@ -54,8 +54,9 @@ class Rescue:
         self._is_reporting = False
 
     def prepare(self) -> None:
-        """Get the rescue directory's path from totemd-files. Call this before accepting writes: it may be down
-        later.
+        """Get the rescue directory's path from totemd-files.
+
+        Call this before accepting writes, because totemd-files may be down when a file has to be rescued.
         """
         if self._directory is None:
             self._directory = Path(self._calls.ask(Request("files_rescue_directory", {}, as_map))["directory"])

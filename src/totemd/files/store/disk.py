@@ -139,7 +139,7 @@ class Disk:
             self._in_flight, self._announced = Unwritten(), len(causes)
 
     def put(self, effect: Store | Promise) -> None:
-        """Queue a change of the replica's persistent state for the next disk write, without starting that write."""
+        """Queue a change of the replica's persistent state for the next disk write, which `begin` starts."""
         if not self._announced:
             self._next.add(effect, time.time_ns(), self.loaded.ctimes)
             return
@@ -150,7 +150,9 @@ class Disk:
             self._in_flight.digest = self.loaded.state.digest()
 
     def begin(self) -> None:
-        """Start writing all queued changes to disk as one batch, unless another write is still in progress."""
+        """Start writing all queued changes to disk as one batch. If a write is in progress, they follow when it
+        ends.
+        """
         if self._in_flight is None and self._next:
             batch, self._next = self._next, Unwritten()
             batch.digest = self.loaded.state.digest()
@@ -170,8 +172,9 @@ class Disk:
     async def run(
         self, readiness: Readiness, written: Callable[[Unwritten], None], log: Callable[[str, str], None]
     ) -> None:
-        """Run the background disk writes until cancelled. Call `written` with each batch of changes once it is
-        durable.
+        """Run the background disk writes until cancelled.
+
+        Call `written` with each batch of changes, in order, once it is durable.
         """
         self._on_written = written
         readiness.register(self._worker.bell, self._on_journal_write)

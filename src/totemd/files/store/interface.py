@@ -185,8 +185,8 @@ class Interface(LockRequests, HistoryRequests):
     def list(self, given: Arguments, ident: int) -> Answer:
         """Return one page of a directory listing, sorted by path.
 
-        If the request sets `whole`, include all subdirectories that the user may read. The reply's `more` field says
-        whether another page follows.
+        If the request sets `whole`, include all subdirectories that the user may read. If the reply's `more` is true,
+        the client passes the page's last path as `after` to get the next page.
         """
         tree, entry = self._store.state.tree, self._requested_entry(given)
         path = self._path(entry)

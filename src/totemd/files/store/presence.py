@@ -16,8 +16,9 @@ from totemd.files.store.readiness import Readiness
 
 
 class Presence:
-    """Polls the local daemon for quorum. While quorum is confirmed, clients' locks can be renewed without a
-    multicast.
+    """Polls the local daemon to confirm that this process has stayed connected and the node has kept its quorum lease.
+
+    While both hold without interruption, clients' locks can be renewed without a multicast. Quorum alone is not enough.
     """
 
     # Concurrent renewals share one poll. Each connection to the daemon gets a new instance.
@@ -26,19 +27,17 @@ class Presence:
         self.extensions = extensions
         self._wanted = trio.Event()
         self._answered = trio.Event()
-        """A trio event that is set when the daemon next reports whether this node has quorum. Lock renewals wait on
-        it.
-        """
+        """Set when the daemon answers the next poll, which has not been sent yet. Lock renewals wait on it."""
         self._in_flight = trio.Event()
 
     async def confirm(self) -> None:
-        """Ask the daemon whether this node still has quorum, and wait until the reply is recorded."""
+        """Ask the daemon whether locks may still be renewed locally, and wait until `extensions` has the reply."""
         # A poll that is already in flight does not count, because its reply may describe a time before this call.
         self._wanted.set()
         await self._answered.wait()
 
     async def run(self, main: Daemon, path: str | None, readiness: Readiness) -> None:
-        """Poll the daemon for this node's quorum state, periodically and on demand, until cancelled.
+        """Ask the daemon whether locks may be renewed locally, periodically and on demand, until cancelled.
 
         The polls use their own connection. If that connection fails, the primary connection `main` is closed too.
         """

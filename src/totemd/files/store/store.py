@@ -89,7 +89,7 @@ class FileStore:
         self._marks_file = MarksFile(disk.path)
         self._outbox: deque[Send] = deque()
         self._daemon: Daemon | None = None
-        """The connection to the totemd daemon; None until this process has connected and joined its process group."""
+        """The connection to the totemd daemon; None while disconnected, and until the process group is joined."""
         self._nodes_changed = trio.Event()
         self._wakes_at = inf
         """The monotonic time at which the task that runs the replica's timers will next wake up."""
@@ -102,8 +102,7 @@ class FileStore:
         self.replica: Replica | None = None
         """The replication state machine; None until the daemon has reported this node's id."""
         self.presence: Presence | None = None
-        """Polls totemd to confirm that this node has quorum. While it has, locks are renewed without asking other
-        nodes.
+        """Polls totemd to confirm this node's quorum lease, which is needed to renew locks without asking other nodes.
 
         None if totemd is disconnected, or is a release that does not support these polls.
         """

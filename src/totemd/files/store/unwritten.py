@@ -17,7 +17,7 @@ OLD_COST_BYTES: Final = 200
 """The estimated bookkeeping bytes for each old copy of a file. Size limits add this to the content's size."""
 
 CAUSES_BYTES_MAX: Final = 4 * 1024 * 1024
-"""The most that `Unwritten.causes` may hold. A larger batch skips the journal and goes to the database."""
+"""Size limit for the operations in one journal record. A larger batch skips the journal and goes to the database."""
 
 
 @record

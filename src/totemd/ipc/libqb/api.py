@@ -25,7 +25,10 @@ class Port(Protocol):
         """Whether the client has read-only access."""
 
     def respond(self, message: bytes) -> None:
-        """Send the client a delayed response to an earlier request. Do nothing if the client has disconnected."""
+        """Send the delayed response to a request for which `Front.handle` returned None.
+
+        Do nothing if the client has disconnected.
+        """
 
     def send_event(self, message: bytes) -> None:
         """Send an event to the client, after all earlier ones. A client that leaves too much unread is disconnected."""

@@ -21,6 +21,7 @@ from totemd.services.base import Listener, ServiceId
 from totemd.services.cmap import CmapChanged, TrackKind
 from totemd.services.cmap.rules import is_public
 
+# The other flag bits of a track request are those of `TrackKind`.
 TRACK_PREFIX: Final = 8
 """The flag with which a libcmap client tracks all keys that start with a given prefix, instead of one exact key."""
 
