@@ -30,7 +30,10 @@ class WheelHook(BuildHookInterface[Any]):
     PLUGIN_NAME = "custom"
 
     def dependencies(self) -> list[str]:
-        """Return extra build requirements. A missing one fails the install, so only TOTEMD_COMPILE=1 has any."""
+        """Return the compilation tools as build requirements, but only with TOTEMD_COMPILE=1.
+
+        An unavailable build requirement fails the install, which must not happen when compilation is optional.
+        """
         return TOOLS if self.target_name == "wheel" and os.environ.get(SWITCH) == "1" else []
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
@@ -71,8 +74,9 @@ class WheelHook(BuildHookInterface[Any]):
 
 
 def documents(root: Path, into: Path) -> dict[str, str]:
-    """Generate the man pages in `into`. Return source and install paths for them and for the examples."""
-    # The commands' parsers need nothing but Python. No bytecode: the source may be another user's.
+    """Generate the man pages in `into`. Return a map from source to install path for the man pages and examples."""
+    # The man pages are generated from the argument parsers, which need only the standard library.
+    # Write no .pyc files, because the source tree may belong to another user.
     environment = {**os.environ, "PYTHONPATH": str(root / SOURCE), "PYTHONDONTWRITEBYTECODE": "1"}
     command = [sys.executable, str(root / "packaging" / "manuals.py"), str(into), "man"]
     subprocess.run(command, env=environment, stdout=subprocess.DEVNULL, check=True)

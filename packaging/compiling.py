@@ -1,10 +1,10 @@
-"""Compiles the modules that messages pass through, by mypyc and the C compiler: compiling.py DIRECTORY.
+"""Compiles the performance-critical modules with mypyc and the C compiler. Usage: compiling.py DIRECTORY | --check.
 
-The libraries lie in DIRECTORY as in site-packages. What is in the way is said in the last line. With --check instead of
-a directory only the C compiler is tried.
+The extension modules are written to DIRECTORY, laid out like site-packages. On failure, the last line of standard error
+gives the reason. --check only tests whether the C compiler can build a Python extension.
 
-mypyc compiles plain classes well, and does not know our decorator `record`: so it is given a copy of the source, in
-which each record is the plain class, spelled out, that the decorator would have made of it.
+mypyc compiles plain classes well, but does not understand totemd's dataclass-like decorator `@record`. It therefore
+gets a copy of the source in which each such class is expanded into the equivalent plain class.
 """
 
 import ast
@@ -51,36 +51,36 @@ HOT: Final = (
     "files/mount/{callers,calls,entries,files,inodes,operations,owners,requests,rescue,snapshots,threads,wire}.py",
     "client/protocol.py",
 )
-"""What a message, the token and a change of the cluster's files pass through; the rest would gain nothing."""
+"""The modules to compile: those that handle each message, token or replicated file write. Others would gain nothing."""
 
 IN_C: Final = ("daemon/lone.c",)
-"""Libraries that are written in C."""
+"""The sources of the extension modules that are written directly in C."""
 
 EFFORT: Final = "1"
-"""gcc's optimization level. With 3 nothing was measurably faster, and compiling takes half as long again."""
+"""gcc's optimization level. Level 3 gave no measurable speedup and takes 50 % longer to compile."""
 
 COMPILER_KB: Final = 300_000
-"""What one compiler may need."""
+"""The estimated peak memory of one compiler process, in KiB."""
 
 SHARED_HEADER_MIN: Final = 10
 """Headers are precompiled when at least this many sources start with them."""
 
 LICENSE: Final = "totemd/mypyc-LICENSE.txt"
-"""Where the license of what mypyc adds to the libraries lies beside them."""
+"""The output path for the license of mypyc's runtime code, which is linked into the extension modules."""
 
 
 class CannotCompile(Exception):
-    """Why not, in a few words."""
+    """Compilation is impossible or has failed. The message gives a short reason."""
 
 
 def c_compiler() -> list[str]:
-    """The command that compiles C for this Python."""
+    """Return the C compiler command, with the include path for this Python's headers."""
     named = os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc"
     return [*shlex.split(named), f"-I{sysconfig.get_path('include')}"]
 
 
 def check_compiler() -> None:
-    """Raises CannotCompile if an extension of Python cannot be compiled here: nobody should wait to learn that."""
+    """Raise CannotCompile if this host cannot build a Python extension. This fails fast, before the slow mypyc run."""
     command = [*c_compiler(), "-x", "c", "-", "-shared", "-fPIC", "-o"]
     with tempfile.TemporaryDirectory() as scratch:
         try:
@@ -100,11 +100,11 @@ def check_compiler() -> None:
 
 
 def compile_hot_modules(root: Path, into: Path) -> list[Path]:
-    """The libraries, which are made in `into`. Raises CannotCompile."""
+    """Build the extension modules in the directory `into` and return their paths. Raise CannotCompile on failure."""
     with tempfile.TemporaryDirectory(prefix="totemd-mypyc-") as scratch:
         extensions = _write_c(root, Path(scratch)) + _written_in_c(Path(scratch) / SOURCE / "totemd")
         jobs = [(Path(source), extension) for extension in extensions for source in extension.sources]
-        # The largest first, so that nobody is left with it at the end.
+        # Start the largest files first, so that the build does not end up waiting for one long compilation.
         jobs.sort(key=lambda job: job[0].stat().st_size, reverse=True)
         commands = _compiler_commands(jobs, Path(scratch))
         with ThreadPoolExecutor(_workers()) as workers:
@@ -114,14 +114,17 @@ def compile_hot_modules(root: Path, into: Path) -> list[Path]:
 
 
 def _workers() -> int:
-    """As many compilers at once as there are processors, and memory for."""
+    """Return how many compilers to run in parallel: one per CPU, limited by the available memory."""
     with open("/proc/meminfo") as file:
         available_kb = next(int(line.split()[1]) for line in file if line.startswith("MemAvailable"))
     return max(1, min(len(os.sched_getaffinity(0)), available_kb // COMPILER_KB))
 
 
 def _write_c(root: Path, scratch: Path) -> "list[Extension]":
-    """Have mypyc write a file of C for each module: one for all would keep a single processor busy for long."""
+    """Generate C code with mypyc in `scratch`, and return the extensions to build.
+
+    Each module gets its own C file, because a single large file could not be compiled in parallel.
+    """
     from mypyc.build import mypycify
 
     package = scratch / SOURCE / "totemd"
@@ -132,7 +135,7 @@ def _write_c(root: Path, scratch: Path) -> "list[Extension]":
     options = ["--config-file=", "--ignore-missing-imports", "--explicit-package-bases", "--namespace-packages"]
     os.environ["MYPYPATH"] = str(scratch / SOURCE)
     before = Path.cwd()
-    # The paths are in tracebacks.
+    # Give mypyc relative source paths, because they appear in tracebacks.
     os.chdir(scratch)
     try:
         return mypycify(
@@ -150,14 +153,17 @@ def _write_c(root: Path, scratch: Path) -> "list[Extension]":
 
 
 def _written_in_c(package: Path) -> "list[Extension]":
-    """What is not generated, in the copy of the source: beside it lies what the compiler makes."""
+    """Return the extensions that are written directly in C.
+
+    `package` must be the temporary copy of the source tree, because object files are written next to their sources.
+    """
     from setuptools import Extension
 
     return [Extension(f"totemd.{name[:-2].replace('/', '.')}", [str(package / name)]) for name in IN_C]
 
 
 def _alternatives(pattern: str) -> list[str]:
-    """The patterns that one with {a,b} stands for."""
+    """Expand one brace group as a shell does: "{a,b}.py" gives "a.py" and "b.py"."""
     before, brace, rest = pattern.partition("{")
     names, _, after = rest.partition("}")
     return [before + name + after for name in names.split(",")] if brace else [pattern]
@@ -166,7 +172,7 @@ def _alternatives(pattern: str) -> list[str]:
 def _copy_license(to: Path) -> None:
     texts = [file for file in distribution("mypy").files or () if file.name == "LICENSE" and "dist-info" in str(file)]
     to.parent.mkdir(parents=True, exist_ok=True)
-    # Others are those of parts that nothing is taken from.
+    # Use mypy's top-level license. The others cover bundled components that are not in the compiled modules.
     to.write_text(min(texts, key=lambda file: len(file.parts)).read_text())
 
 
@@ -188,7 +194,7 @@ def _compiler_commands(jobs: "list[tuple[Path, Extension]]", scratch: Path) -> l
             header = scratch / f"shared{number}.h"
             header.write_text(includes)
             precompile = [*compiler, "-x", "c-header", str(header), "-o", f"{header}.gch"]
-            # A compiler without precompiled headers is only slower.
+            # If precompiling fails, the build still works, only more slowly.
             if subprocess.run(precompile, capture_output=True, check=False).returncode == 0:
                 options[kind] += ["-include", header]
     sources = [source for source, _ in jobs]
@@ -203,16 +209,16 @@ def _leading_includes(source: Path) -> str:
 def _compiler_for(extension: "Extension") -> tuple[str, ...]:
     wanted = [*shlex.split(sysconfig.get_config_var("CFLAGS")), *shlex.split(sysconfig.get_config_var("CCSHARED"))]
     wanted += [*extension.extra_compile_args, *(f"-I{directory}" for directory in extension.include_dirs)]
-    # Last, so that it counts. Generated code needs no warnings.
+    # The user's CFLAGS come last, to override the other flags. -w disables warnings, as the code is generated.
     wanted += ["-w", *shlex.split(os.environ.get("CFLAGS", ""))]
     return (*c_compiler(), *wanted)
 
 
 def _link(extension: "Extension", into: Path) -> Path:
-    """Its library, at the place that its name tells."""
+    """Link an extension's object files into a shared library at its module path under `into`. Return that path."""
     library = into / f"{extension.name.replace('.', '/')}{sysconfig.get_config_var('EXT_SUFFIX')}"
     library.parent.mkdir(parents=True, exist_ok=True)
-    # The first word is the compiler again.
+    # LDSHARED starts with the compiler's name. Keep only its flags.
     wanted = shlex.split(sysconfig.get_config_var("LDSHARED"))[1:]
     _run(*c_compiler(), *wanted, *(_object(Path(source)) for source in extension.sources), "-o", library)
     return library
@@ -225,7 +231,7 @@ def _run(*command: str | Path) -> None:
 
 
 def spell_out_records(source: str) -> str:
-    """The module `source` with plain classes in the place of records."""
+    """Return the module `source` with each `@record` class expanded into a plain class with explicit methods."""
     tree = ast.parse(source)
     found = False
     for node in ast.walk(tree):
@@ -237,7 +243,7 @@ def spell_out_records(source: str) -> str:
                 found = True
     if not found:
         return source
-    # Behind the module's docstring.
+    # Insert the import after the module's docstring.
     tree.body[1:1] = ast.parse("from typing import ClassVar").body
     return ast.unparse(tree)
 
@@ -274,7 +280,7 @@ def _spell_out(node: ast.ClassDef) -> None:
 
 
 def main() -> int:
-    """The exit status."""
+    """Check the compiler, compile unless --check is given, and return the exit status."""
     (what,) = sys.argv[1:]
     try:
         check_compiler()
