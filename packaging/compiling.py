@@ -36,14 +36,15 @@ HOT: Final = (
     "totem/{detector,lending,membership,ordering}/*.py",
     "groups/*.py",
     "knet/*.py",
+    "seal/{datagram,handshake,seal,window}.py",
     "services/base.py",
     "services/cpg/*.py",
     "ipc/native/{arguments,backlog,client,events,frames,group_requests,outbox,ports,services,session,subscriptions}.py",
     "ipc/libqb/{api,codec,cpg,cpg_messages,handling,ring,session,sessions}.py",
-    "daemon/{batching,driver,emitter,fast_path,stalls}.py",
+    "daemon/{batching,clock,driver,emitter,stalls}.py",
     "daemon/net/{knet_transport,receiver,segments,sender,transport}.py",
     "daemon/clients/{native,output,qb_connection,qb_datagrams,qb_dispatcher,qb_memory}.py",
-    "node/{context,fast_path,held_effects,host,keys,node,registry,timers,unicast,upcalls}.py",
+    "node/{context,held_effects,host,keys,node,registry,timers,unicast,upcalls}.py",
     "node/links/{arrival,encryption,envelope,gate,knet_links,networks}.py",
     "files/core/{effects,entry,fragments,leases,locks,messages,operation_bytes,pending,replica,round,state,tree}.py",
     "files/store/{arguments,change_times,daemon,disk,disk_worker,journal,kernel_writes,readiness,store}.py",
@@ -53,7 +54,7 @@ HOT: Final = (
 )
 """The modules to compile: those that handle each message, token or replicated file write. Others would gain nothing."""
 
-IN_C: Final = ("daemon/lone.c",)
+IN_C: Final = ("daemon/_syscalls.c",)
 """The sources of the extension modules that are written directly in C."""
 
 EFFORT: Final = "1"
@@ -259,7 +260,8 @@ def _spell_out(node: ast.ClassDef) -> None:
         settings.append(f"        self.{name} = {name}")
         names.append(name)
         field.value = None
-    mine, its = ("".join(f"{whose}.{name}, " for name in names) for whose in ("self", "other"))
+    mine = "".join(f"self.{name}, " for name in names)
+    equal = " and ".join(f"self.{name} == other.{name}" for name in names) or "True"
     shown = ", ".join(f"{name}={{self.{name}!r}}" for name in names)
     methods = f"""class _:
     __match_args__: ClassVar[tuple[str, ...]] = {tuple(names)!r}
@@ -268,7 +270,7 @@ def _spell_out(node: ast.ClassDef) -> None:
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, {node.name}):
             return NotImplemented
-        return ({mine}) == ({its})
+        return {equal}
     def __hash__(self) -> int:
         return hash(({mine}))
     def __repr__(self) -> str:

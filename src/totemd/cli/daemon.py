@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn, cast
 
 from totemd.cli.command_line import Help, Version, flush_or_discard_output, os_error_text, prepare_streams, print_error
 from totemd.cli.deferred import defer
@@ -18,6 +18,8 @@ from totemd.errors import AddressAway, ConfigError, MachineError, OperatorError
 from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
 
 if TYPE_CHECKING:
+    import trio
+
     from totemd.config.model import LoggingSettings
     from totemd.daemon.last_will import CrashNotifier
     from totemd.daemon.main import Daemon
@@ -332,6 +334,7 @@ def _serve(
     configuration: Configuration, committed: "Change | None", options: argparse.Namespace, keeper: "CrashNotifier"
 ) -> int:
     from totemd.cli.running import run
+    from totemd.daemon.clock import Clock
     from totemd.daemon.main import Daemon
     from totemd.host.logs import Logger
 
@@ -360,7 +363,7 @@ def _serve(
             keeper=keeper,
         )
         handled = _ignore_signals_after_shutdown(daemon)
-        status = run(daemon.run)
+        status = run(daemon.run, cast("trio.abc.Clock", Clock()))
         restarts = status == EXIT_ERROR and managed is not None and managed.needs_restart
         for number in handled:
             # At exit Python resets signal handlers to the default action, but leaves ignored signals ignored.

@@ -8,14 +8,14 @@ import trio
 T = TypeVar("T")
 
 
-def run(main: Callable[[], Awaitable[T]]) -> T:
+def run(main: Callable[[], Awaitable[T]], clock: trio.abc.Clock | None = None) -> T:
     """Call `trio.run(main)`, raising a plain exception instead of an exception group where possible.
 
     A group that contains a KeyboardInterrupt is replaced by that interrupt. A group of one exception is replaced by
     that exception. Any other group is raised unchanged.
     """
     try:
-        return trio.run(main)
+        return trio.run(main, clock=clock)
     except BaseExceptionGroup as group:
         single = _single(group)
         if single is None:

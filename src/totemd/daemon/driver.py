@@ -12,11 +12,9 @@ from typing import TYPE_CHECKING, Final
 from totemd.daemon.batching import Batching
 from totemd.daemon.clients.native import Clients
 from totemd.daemon.clients.qb_dispatcher import QbDispatcher
-from totemd.daemon.fast_path import CFastPath, Ready, library
-from totemd.daemon.net.transport import BATCH_MAX, Transport
+from totemd.daemon.net.transport import Transport
 from totemd.daemon.stalls import Stalls
 from totemd.node import Node
-from totemd.node.links.envelope import Datagram, Sender
 from totemd.totem.lending.resting import is_busy
 
 if TYPE_CHECKING:
@@ -27,17 +25,6 @@ EVENTS_MAX: Final = 256
 
 CLIENTS_TURN_S: Final = 0.0003
 """Time budget for serving clients before returning to ring traffic. At least one client is always served."""
-
-
-# During a burst the socket is read until it is empty. Otherwise it is read only once, which saves a system call.
-DRAIN_GAP_S: Final = 0.0002
-"""If datagrams arrive at most this many seconds apart, the daemon reads them in batches instead of one by one."""
-
-FAST_PATH_STREAK_MIN: Final = 2
-"""The C extension takes over receiving after this many similar ring messages in a row.
-
-Messages are similar if they have the same sender and, except for sequence numbers, the same headers.
-"""
 
 
 class Driver:
@@ -76,26 +63,9 @@ class Driver:
         self._output, self._resumable = node.api.with_output, node.api.resumable
         self._busy_poll_s = busy_poll_s
         self._spin_until = 0.0
-        self.deadline_stale = True
-        """Whether the node's next timer deadline must be recomputed. Any code that may have changed the deadline sets
-        this."""
-        # Not updated for each token. A token only postpones timers, so at worst the loop wakes early and recomputes the
-        # deadline.
-        self._deadline = 0.0
-        """The cached time at which the node's next timer expires."""
+        self._has_all_up_to = node.has_all_up_to
         self._served_last = -1
         """The file descriptor of the client that was served last, from which round-robin serving resumes."""
-        self._read_at = 0.0
-        """The time at which ring messages were last read from the socket."""
-        # At FAST_PATH_STREAK_MIN, the C extension takes over receiving.
-        self._streak = 0
-        """Number of multicasts received in a row from one sender, with headers that differ only in sequence numbers."""
-        self._streak_sender: Sender = ""
-        """The source address of the consecutive multicasts that `_streak` counts."""
-        take = library()
-        self._fast_path: CFastPath | None = None
-        if take is not None and isinstance(transport, Transport) and not busy_poll_s:
-            self._fast_path = CFastPath(take, node, transport, epoll, DRAIN_GAP_S)
         self._batching = Batching(waited_s, transport.wake_for_messages) if isinstance(transport, Transport) else None
         self._yielded_at = inf
         self.trio_wanted = False
@@ -109,9 +79,8 @@ class Driver:
         """Handle packets, timers and client requests until a trio task is runnable, or for at most `timeout`
         seconds.
         """
-        clock, poll, transport, stalls = self._clock, self._epoll.poll, self._transport, self._stalls
+        clock, poll, stalls = self._clock, self._epoll.poll, self._stalls
         node, qb, clients = self._node, self._qb, self._clients
-        core = node.ring.core
         self.trio_wanted = False
         now = clock()
         if now - self._yielded_at > stalls.bound_s:
@@ -121,48 +90,16 @@ class Driver:
             if qb.listen_at <= now:
                 qb.listen()
             read_at = min(self._read_batch(now), qb.listen_at)
-            if self.deadline_stale:
-                self.deadline_stale = False
-                self._deadline = node.next_deadline()
-            until = now if self.trio_wanted else min(min(self._deadline, yield_at), read_at)
-            if until <= now or now < self._spin_until or qb.busy or clients.busy:
-                ready = poll(0, EVENTS_MAX)
-                now = clock()
-            else:
-                ready = (
-                    poll(until - now, EVENTS_MAX) if self._streak < FAST_PATH_STREAK_MIN else self._wait(until - now)
-                )
-                now = clock()
-                if now - until > stalls.bound_s:
-                    stalls.add(now - until, "was not scheduled")
-            token: Datagram | None = None
-            trio_ready = only_messages = False
+            deadline = node.next_deadline()
+            until = min(min(deadline, yield_at), read_at)
+            sleeps = now < until and now >= self._spin_until and not (self.trio_wanted or qb.busy or clients.busy)
+            ready = poll(until - now if sleeps else 0.0, EVENTS_MAX)
+            now = clock()
+            if sleeps and now - until > stalls.bound_s:
+                stalls.add(now - until, "was not scheduled")
             if ready:
-                if self._busy_poll_s:
-                    self._spin_until = now + self._busy_poll_s
-                first = ready[0][0]
-                if first == transport.token_descriptor:
-                    token = transport.receive_token()
-                    # Read the clock again: a lease grant must count from a time after its packet arrived.
-                    now = clock()
-                elif first == transport.data_descriptor:
-                    only_messages = len(ready) == 1 and now < self._deadline
-            # Fast path: most token visits end here.
-            if (
-                token is not None
-                and len(ready) == 1
-                and now < self._deadline
-                and node.pass_plain_token(token[0], token[1], now)
-            ):
-                if self._output or qb.unannounced or transport.unsent or core.lending.wanted or core.lending.parked:
-                    self.pump()
-                elif core.membership.merge_deadline < self._deadline:
-                    # Only this deadline and that of a parked token can move earlier.
-                    self._deadline = core.membership.merge_deadline
-            elif only_messages:
-                self._receive_messages(now)
-            else:
-                trio_ready = self._handle(ready, token, now)
+                self._spin_until = now + self._busy_poll_s
+            trio_ready = self._handle(ready, timer_due=deadline <= now)
             woken, now = now, clock()
             if now - woken > stalls.bound_s:
                 stalls.add(now - woken, "was busy with incoming data, or not scheduled,")
@@ -173,7 +110,7 @@ class Driver:
                 return
 
     def pump(self) -> None:
-        """Flush pending output to clients and the network, and mark the cached timer deadline for recomputation.
+        """Flush pending output to clients and the network.
 
         Call this after the node has handled a packet, timer or request.
         """
@@ -189,7 +126,6 @@ class Driver:
             backlog.enforce()
             self._qb.flush()
             self._clients.flush()
-        self.deadline_stale = True
 
     def _read_batch(self, now: float) -> float:
         """Read the waiting multicasts if the batch timer has expired. Return when it next expires, or inf.
@@ -200,103 +136,48 @@ class Driver:
         if batching is None:
             return inf
         if batching.read_at <= now:
-            self._receive(None, now, tokens=False, data=True)
+            self._receive(tokens=False, data=True)
         batching.look(now, busy=is_busy(self._node.ring.core))
-        if batching.read_at != inf:
-            self._streak = 0
         return batching.read_at
 
-    def _wait(self, timeout: float) -> Ready:
-        """Wait up to `timeout` seconds for IO, and return the epoll events.
-
-        If no other work is pending, the C extension may deliver incoming ring messages to clients during the wait.
-        """
-        qb, fast_path, ready = self._qb, self._fast_path, None
-        if fast_path is not None and not (self._output or qb.unannounced or qb.has_work or self._transport.unsent):
-            ready = fast_path.wait(timeout, self._clock)
-            if fast_path.taken:
-                self._read_at = self._clock()
-            if fast_path.left:
-                datagrams, fast_path.left = fast_path.left, []
-                self._pass_to_node(datagrams, exhausted=False)
-            elif qb.unannounced or qb.has_work:
-                self.pump()
-        if ready is None or (fast_path is not None and fast_path.taken < FAST_PATH_STREAK_MIN):
-            self._streak = 0
-        return self._epoll.poll(timeout, EVENTS_MAX) if ready is None else ready
-
-    def _handle(self, ready: list[tuple[int, int]], token: Datagram | None, now: float) -> bool:
+    def _handle(self, ready: list[tuple[int, int]], *, timer_due: bool) -> bool:
         """Run one iteration of the event loop: handle received packets, expired timers and client requests.
 
-        `ready` holds the epoll events, and `token` a token that was already read, if any. Returns whether trio has IO
-        to handle.
+        `ready` holds the epoll events. Returns whether trio has IO to handle.
         """
-        transport, trio_ready = self._transport, False
-        tokens, data = False, False
+        transport = self._transport
+        tokens = data = trio_ready = False
         ready_clients: list[tuple[int, int]] = []
         for entry in ready:
             descriptor = entry[0]
-            if descriptor == transport.data_descriptor or descriptor == transport.further_descriptor:
+            if transport.carries_messages(descriptor):
                 data = True
             elif descriptor == transport.token_descriptor:
-                tokens = token is None
+                tokens = True
             elif descriptor == self.trio_descriptor:
                 trio_ready = True
             else:
                 ready_clients.append(entry)
-        if tokens or data or token is not None:
-            self._receive(token, now, tokens=tokens, data=data)
+        if tokens or data:
+            self._receive(tokens=tokens, data=data)
+        if timer_due:
             now = self._clock()
-        if self._deadline <= now:
-            self._deadline = self._node.next_deadline()
-            if self._deadline <= now:
+            if self._node.next_deadline() <= now:
                 self._node.handle_timer(now)
                 self.pump()
         if ready_clients or self._qb.busy or self._clients.busy:
             self._serve_clients(ready_clients)
         return trio_ready
 
-    def _receive_messages(self, now: float) -> None:
-        """Read and handle waiting multicasts. This is a shortcut for when no token, client or timer is ready."""
-        node, qb = self._node, self._qb
-        isolated = now - self._read_at > DRAIN_GAP_S and not node.context.stale_joins
-        self._read_at = now
-        datagrams, exhausted = self._transport.receive_messages(1 if isolated else BATCH_MAX)
-        if len(datagrams) == 1:
-            data, source = datagrams[0]
-            if node.alike.take(data, source, now):
-                self._extend_streak(source)
-                # No deadline has moved earlier, and most clients only need a wake-up.
-                if node.ring.core.lending.wanted or qb.has_work or self._output:
-                    self.pump()
-                elif qb.unannounced:
-                    qb.announce()
-                return
-        self._pass_to_node(datagrams, exhausted)
-        if datagrams and node.alike.is_expected(*datagrams[-1]):
-            self._extend_streak(datagrams[-1][1])
-        else:
-            self._streak = 0
-
-    def _extend_streak(self, source: Sender) -> None:
-        """Count one more multicast in a row from `source`. A different sender restarts the count at 1."""
-        # The count decides when the C extension takes over receiving.
-        self._streak = self._streak + 1 if source == self._streak_sender else 1
-        self._streak_sender = source
-
-    def _receive(self, token: Datagram | None, now: float, *, tokens: bool, data: bool) -> None:
-        datagrams, exhausted = self._transport.receive(self._node.has_all_up_to, token, tokens=tokens, data=data)
+    def _receive(self, *, tokens: bool, data: bool) -> None:
+        datagrams, exhausted = self._transport.receive(self._has_all_up_to, tokens=tokens, data=data)
+        # Read the clock only now: a lease grant must count from a time after its packet arrived.
+        now = self._clock()
         if exhausted and self._batching is not None:
             self._batching.all_read(now)
-        self._pass_to_node(datagrams, exhausted)
-
-    def _pass_to_node(self, datagrams: list[Datagram], exhausted: bool) -> None:
         if datagrams:
-            self._node.receive_datagrams(datagrams, self._clock(), exhausted=exhausted)
+            self._node.receive_datagrams(datagrams, now, exhausted=exhausted)
             self.pump()
-        else:
-            # The encryption layer may have consumed a control packet, which can change the deadline.
-            self.deadline_stale = True
 
     def _serve_clients(self, ready: list[tuple[int, int]]) -> None:
         """Serve clients for one short time slice, so that many busy clients cannot delay the token."""

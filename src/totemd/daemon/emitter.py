@@ -47,9 +47,7 @@ class Emitter:
         elif isinstance(effect, Unicast):
             transport.unicast(effect.nodeid, effect.data)
         elif isinstance(effect, Broadcast):
-            # Hold back a single message until local clients have it: sending to many nodes takes longer than that.
-            more = not transport.unsent or (self.node is not None and self.node.sends_more)
-            transport.broadcast(effect.data, more=more)
+            transport.broadcast(effect.data, more=self.node is not None and self.node.sends_more)
         else:
             transport.flush()
             self._perform(effect)

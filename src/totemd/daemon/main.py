@@ -340,7 +340,6 @@ class Daemon:
 
     def _on_stall(self, length_s: float, what: str) -> None:
         self._node.stood_still(length_s, what.rstrip(","), self._pressure.during(length_s), trio.current_time())
-        self._driver.deadline_stale = True
 
     def _sample_pressure(self) -> None:
         self._node.processor.looked_at(self._pressure.look())

@@ -157,10 +157,8 @@ class Groups:
             return 0
         available = free - _SPARE_PACKETS
         count = 0
-        last_head, head = b"", self._service_header
-        for given, piece in zip(heads, data, strict=True):
-            if given is not last_head:
-                last_head, head = given, self._service_header + given
+        for index, piece in enumerate(data):
+            head = self._service_header + heads[index]
             if available < (len(head) + len(piece)) // per_packet + 1:
                 break
             count += 1

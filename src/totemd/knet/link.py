@@ -337,5 +337,9 @@ class LinkCounts:
 
     def add_data(self, datagrams: Sequence[bytes]) -> None:
         """Add `datagrams` to the link's counters of sent data packets and bytes."""
-        self.sent["data"] += len(datagrams)
-        self.sent_bytes["data"] += sum(map(len, datagrams))
+        self.count_data(len(datagrams), sum(map(len, datagrams)))
+
+    def count_data(self, packets: int, size_bytes: int) -> None:
+        """Count sent data packets, given their number and total size."""
+        self.sent["data"] += packets
+        self.sent_bytes["data"] += size_bytes

@@ -29,7 +29,6 @@ from totemd.ipc.native.services import Services
 from totemd.ipc.native.session import Session
 from totemd.node.context import NodeContext
 from totemd.node.effects import NodeEffect
-from totemd.node.fast_path import ReceiveFastPath
 from totemd.node.files import Files, Load
 from totemd.node.host import ServiceHost
 from totemd.node.keys import publish_services
@@ -71,7 +70,7 @@ from totemd.totem.ring import Ring
 from totemd.wire.cfg import RELOAD_RESULT_FUNCTION
 from totemd.wire.cpg import CpgFunction
 from totemd.wire.groups import SERVICE_GROUP, SYNC_GROUP
-from totemd.wire.packets import FEATURE_AT_ONCE, FEATURE_GAPS, Join
+from totemd.wire.packets import FEATURE_AT_ONCE, FEATURE_GAPS, PLAIN_TOKEN_HEAD, PLAIN_TOKEN_SIZE, Join
 from totemd.wire.service import decode_service_header
 
 if TYPE_CHECKING:
@@ -176,7 +175,6 @@ class Node:
             self._make_history(boot)
         self.sync = self._registry.create_sync(context, self.ring, self.groups, self._synchronized)
         self._sync_watchdog = SyncWatchdog(context, self.ring, self.sync)
-        self.alike = ReceiveFastPath(context, self.gate, self.ring, self.groups, self.cpg, self.traffic)
         self._make_sessions(own_uid)
         self._fill_cmap()
 
@@ -446,7 +444,8 @@ class Node:
         """Handle a batch of received datagrams, already decrypted. `exhausted` means that no more are waiting in the
         sockets."""
         if (
-            now - self._expected_wakeup > self.context.configuration.totem.token_timeout_s / 2
+            now > self._expected_wakeup
+            and now - self._expected_wakeup > self.context.configuration.totem.token_timeout_s / 2
             and not self.context.stale_joins
         ):
             self.context.stale_joins = True
@@ -457,21 +456,11 @@ class Node:
             self._stalls.add(int((now + self.context.clock_ahead_s()) * 1000), late * 1000)
         self.context.now = now
         self.ring.check_lease(now)
-        single = len(datagrams) == 1
-        if single:
-            data, sender = datagrams[0]
-            if self.alike.take(data, sender, now):
-                if exhausted:
-                    self.context.stale_joins = False
-                return
-            if self.pass_plain_token(data, sender, now):
-                return
-        datagrams, at, node_of = arrange(datagrams), 0, self.gate.node_of
+        datagrams, at = arrange(datagrams), 0
         while at < len(datagrams):
-            taken = self.ring.receive_plain_messages(datagrams, at, node_of, now)
+            taken = self.ring.receive_plain_messages(datagrams, at, self.gate.senders, now)
             if taken:
                 at += taken
-                self.alike.learn(*datagrams[at - 1])
                 continue
             data, sender = datagrams[at]
             at += 1
@@ -501,16 +490,13 @@ class Node:
             self.context.stale_joins = False
 
     def pass_plain_token(self, data: bytes, sender: Sender, now: float) -> bool:
-        """Forward a received token at once if it needs no other work (the fast path).
+        """Handle `data` and return True if it is a token without retransmit requests; otherwise return False.
 
-        Return False, changing nothing, if `data` is not such a token. It must then go to `receive_datagrams`.
+        Kept for compatibility with earlier releases. `receive_datagrams` handles all packets.
         """
-        # The caller need not recompute its wake-up time afterwards, unless the ring now has messages for `use_token` to
-        # send.
-        node = self.gate.node_of(sender)
-        if node is None or not self.ring.receive_plain_token(data, node, now):
+        if len(data) != PLAIN_TOKEN_SIZE or not data.startswith(PLAIN_TOKEN_HEAD) or sender not in self.gate.senders:
             return False
-        self.context.now = now
+        self.receive_datagrams([(data, sender)], now, exhausted=False)
         return True
 
     def use_token(self, now: float) -> None:

@@ -47,12 +47,12 @@ _counter_of: Final = Struct("<Q").unpack_from
 class Opener:
     """Decrypts ("opens") the Totem packets that one node sends with one key, and detects replays."""
 
-    __slots__ = ("decrypt", "nodeid", "take")
+    __slots__ = ("decrypt", "nodeid", "window")
 
     def __init__(self, nodeid: NodeId, aead: Aead, window: Window) -> None:
         self.nodeid = nodeid
         self.decrypt = aead.decrypt
-        self.take = window.take
+        self.window = window
 
 
 class Seal:
@@ -159,7 +159,7 @@ class Seal:
         except self._failures:
             self.counters["forged or damaged"] += 1
             return None
-        if not opener.take(_counter_of(data, PREFIX_SIZE)[0]):
+        if not opener.window.take(_counter_of(data, PREFIX_SIZE)[0]):
             self.counters["replayed"] += 1
             return None
         return opener.nodeid, plain

@@ -5,8 +5,9 @@ After each input, the caller performs them strictly in order, then sleeps until 
 never causes an exception.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from math import inf
+from typing import Final
 
 from totemd.config.model import TotemParameters
 from totemd.errors import BadPacket
@@ -22,7 +23,6 @@ from totemd.totem.membership import commit, gather, last_will, merging, recovery
 from totemd.totem.membership.farewell import Farewell
 from totemd.totem.ordering import circulation, gaps, receiving
 from totemd.totem.ordering.fast_messages import take_in_order
-from totemd.totem.ordering.fast_token import handle_token_fast
 from totemd.totem.ordering.token import handle_token
 from totemd.totem.stats import RingStats
 from totemd.wire.heartbeat import Heartbeat, Probe
@@ -42,7 +42,7 @@ from totemd.wire.packets import (
     decode_packet,
 )
 
-LOOPBACK_STEPS = 4
+LOOPBACK_STEPS: Final = 4
 """Maximum number of self-addressed packets that the ring processes per call.
 
 Without a limit, a single-node ring that keeps passing the token to itself would block the caller.
@@ -132,36 +132,22 @@ class Ring:
 
     def receive_plain_messages(
         self,
-        datagrams: Sequence[tuple[bytes, NodeId | str]],
+        datagrams: list[tuple[bytes, NodeId | str]],
         begin: int,
-        node_of: Callable[[NodeId | str], NodeId | None],
+        senders: dict[NodeId | str, NodeId],
         now: float,
     ) -> int:
         """Handle a run of in-order multicast messages on the fast path. Return how many were handled.
 
         The run starts at `datagrams[begin]`. It ends before the first datagram that is not a member's next message in
-        sequence; that datagram has no side effects. `node_of` maps source addresses to node ids.
+        sequence; that datagram has no side effects. `senders` maps source addresses to node ids.
         """
         core = self._core
         core.now = now
-        taken = take_in_order(core, datagrams, begin, node_of)
+        taken = take_in_order(core, datagrams, begin, senders)
         if core.loopback:
             self._run_loopback()
         return taken
-
-    def receive_plain_token(self, data: bytes, sender: NodeId, now: float) -> bool:
-        """Forward a token that needs no other work, faster than `receive` would, and return True.
-
-        Return False, leaving the datagram unhandled, if this shortcut does not apply.
-        """
-        core = self._core
-        if core.loopback:
-            return False
-        core.now = now
-        if not handle_token_fast(core, data, sender):
-            return False
-        self._run_loopback()
-        return True
 
     def submit(self, payload: bytes, safe: bool, goes_on: bool = False) -> bool:
         """Queue a packet for totally ordered delivery. Return False if the queue is full.

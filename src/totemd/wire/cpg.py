@@ -129,6 +129,7 @@ PARTIAL_MCAST_OVERHEAD: Final = _PARTIAL.size
 """Size in bytes of the headers before the payload in one fragment of a large cpg message."""
 
 
+_unpack_mcast_head: Final = Struct("<16xI4x128sI4xI").unpack_from
 _MCAST_IDENT: Final = (_SERVICE | 3).to_bytes(4, "little")
 
 
@@ -273,7 +274,7 @@ def read_mcast_head(head: bytes) -> tuple[bytes, int, int]:
     """Return the group, pid and payload size from an mcast's headers. Raise BadPacket if they are malformed."""
     if len(head) < MCAST_OVERHEAD:
         raise BadPacket("cpg mcast truncated", f"{len(head)} bytes, expected at least {MCAST_OVERHEAD}")
-    _, _, length, name, size, pid, _, _ = _MCAST.unpack_from(head)
+    length, name, size, pid = _unpack_mcast_head(head)
     return _name(length, name), pid, size
 
 

@@ -90,17 +90,18 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
     size = len(payload)
     if size < GROUP_PACKET_HEADER_SIZE:
         return None
-    _, _, fragmented, continuation, count = _HEADER.unpack_from(payload)
+    # Compiled code reads single bytes without allocating an object.
+    fragmented, continuation, count = payload[4], payload[5], payload[6] + 256 * payload[7]
     start = GROUP_PACKET_HEADER_SIZE + PIECE_OVERHEAD * count
-    if fragmented or continuation or not 0 < count < len(_LENGTHS) or size < start:
+    if fragmented or continuation or not count or size < start:
         return None
-    header_size = len(header)
     bodies = []
-    for length in _LENGTHS[count].unpack_from(payload, GROUP_PACKET_HEADER_SIZE):
-        if length < header_size or not payload.startswith(header, start):
+    for index in range(count):
+        at = GROUP_PACKET_HEADER_SIZE + PIECE_OVERHEAD * index
+        begin, end = start + len(header), start + payload[at] + 256 * payload[at + 1]
+        if end < begin or payload[start:begin] != header:
             return None
-        end = start + length
-        bodies.append(payload[start + header_size : end])
+        bodies.append(payload[begin:end])
         start = end
     return bodies if start == size else None
 

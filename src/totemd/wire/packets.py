@@ -458,13 +458,7 @@ def pack_plain_token(*fields: int) -> bytes:
 PLAIN_MCAST_HEAD: Final = bytes((0x70, 0xC0, VERSION, PacketType.MCAST, ORDINARY))
 """The bytes with which an ordinary multicast packet starts. Messages encapsulated during recovery start differently."""
 
-_MCAST_FIELDS: Final = Struct("<5xI4xIIiIQ4xi")
-_MCAST_NUMBERS: Final = Struct("<Ii")
-# One sender's messages with equal content differ only between these two offsets.
-MCAST_NUMBERS_BEGIN: Final = 17
-"""The byte offset at which the sequence numbers (seq and this_seqno) begin in a multicast message's header."""
-MCAST_NUMBERS_END: Final = MCAST_NUMBERS_BEGIN + _MCAST_NUMBERS.size
-"""The byte offset at which the sequence numbers (seq and this_seqno) end in a multicast message's header."""
+_unpack_mcast_fields: Final = Struct("<5xI4xIIiIQ4xi").unpack_from
 
 
 def unpack_plain_mcast(data: bytes) -> tuple[NodeId, NodeId, int, int, NodeId, int, int]:
@@ -472,12 +466,7 @@ def unpack_plain_mcast(data: bytes) -> tuple[NodeId, NodeId, int, int, NodeId, i
 
     `data` must have at least MCAST_HEADER_SIZE bytes.
     """
-    return _MCAST_FIELDS.unpack_from(data)
-
-
-def unpack_mcast_numbers(data: bytes) -> tuple[int, int]:
-    """Return the seq and this_seqno of an encoded message."""
-    return _MCAST_NUMBERS.unpack_from(data, MCAST_NUMBERS_BEGIN)
+    return _unpack_mcast_fields(data)
 
 
 def _decode_mcast(data: bytes) -> Mcast:
@@ -827,7 +816,7 @@ _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
 
 def decode_packet(data: bytes) -> Packet:
     """Decode one datagram. Raise BadPacket, with a stable reason label for counters, if it is malformed."""
-    if len(data) < _HEADER.size:
+    if len(data) < HEADER_SIZE:
         raise BadPacket(
             "shorter than a header", f"the Totem packet has {len(data)} bytes, expected at least {_HEADER.size}"
         )

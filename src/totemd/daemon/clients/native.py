@@ -5,7 +5,7 @@ import resource
 import select
 import socket
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from typing import Final
@@ -71,7 +71,7 @@ class Connection:
             await trio.lowlevel.wait_writable(self.socket)
             self.flush()
 
-    def _send(self, more: Sequence[bytes]) -> None:
+    def _send(self, more: list[bytes]) -> None:
         try:
             count = self.unwritten.write(more, self.socket.send)
         except OSError:
@@ -103,6 +103,7 @@ class Clients:
         """The connections with buffered requests that have not been handled yet."""
         self._by_session: dict[object, Connection] = {}
         self._pump = pump
+        self._clock = trio.lowlevel.current_clock().current_time
         self._connections: set[Connection] = set()
         self._connections_max = connections_max(CLIENTS_MAX)
         self._shutting_down = False
@@ -174,7 +175,7 @@ class Clients:
 
     def _handle(self, connection: Connection, data: bytes) -> None:
         session = connection.session
-        self._node.session_receive(session, data, trio.current_time())
+        self._node.session_receive(session, data, self._clock())
         if session.blocked is connection.watched:
             self._watch(connection, on=not session.blocked)
         if session.has_pending_input:

@@ -4,7 +4,7 @@ Many clients receive the same data, so chunks are queued by reference and never 
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
 from totemd.wire.groups import Buffer
@@ -29,7 +29,7 @@ class Output:
     def __bool__(self) -> bool:
         return bool(self._chunks)
 
-    def write(self, more: Sequence[bytes], send: Callable[[Buffer], int]) -> int:
+    def write(self, more: list[bytes], send: Callable[[Buffer], int]) -> int:
         """Append the chunks in `more` to a client's output queue, and write as much as possible without blocking.
 
         Returns the number of bytes written. `send` is the socket's send function; its errors propagate, except for

@@ -72,7 +72,8 @@ class QbClients:
         self._kind = ConnectionType.SOCKET if wants_sockets else ConnectionType.SHARED_MEMORY
         self._pump = pump
         self._epoll = epoll
-        self.dispatcher = QbDispatcher(node, trio.current_time, pump, self._close, self._schedule_retry)
+        clock = trio.lowlevel.current_clock().current_time
+        self.dispatcher = QbDispatcher(node, clock, pump, self._close, self._schedule_retry)
         self._by_session: dict[QbSession, QbConnection] = {}
         self._work = trio.Event()
         self._retrying = False

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from struct import Struct
-from typing import Final, TypeAlias
+from typing import Final
 
 from totemd.daemon.clients.qb_memory import SharedMemory
 from totemd.errors import BadRing
@@ -41,19 +41,6 @@ _WAKEUP_BYTE: Final = bytes(1)
 
 FLOW: Final = Struct("=i")
 
-WritePosition: TypeAlias = tuple[int, int, int, int, int, int]
-"""A tuple that tells the C extension where to write events in a client's shared-memory ring buffer.
-
-The fields are the buffer's file descriptor, its size, the write offset, the free bytes, the semaphore's address and the
-descriptor of the client's socket.
-"""
-
-UNDONE_NOTICE: Final = 1
-"""The C extension wrote a client's events, but left it to Python to send the wake-up bytes on the client's socket."""
-UNDONE_ANNOUNCEMENT: Final = 2
-"""The C extension wrote a client's events, but left it to Python to post the semaphore and send the wake-up bytes."""
-UNDONE_MESSAGE: Final = 3
-"""The C extension could not write all events to a client's shared memory, and left the rest to Python."""
 
 Watch = Callable[[int, int], None]
 """A callback that changes the epoll(7) event mask of a descriptor."""
@@ -194,7 +181,7 @@ class MemoryChannel:
             self.announce()
         return False
 
-    def put_events(self, messages: Sequence[bytes]) -> int:
+    def put_events(self, messages: list[bytes]) -> int:
         count = self._events.write_all(messages)
         if count:
             self._unannounced[self] = None
@@ -232,31 +219,6 @@ class MemoryChannel:
         """Start or stop watching the client's socket for requests. With `at_once`, each request wakes the daemon."""
         self._listens = at_once
         self._watch_stream()
-
-    def place(self, least: int) -> WritePosition | None:
-        """Return where the C extension may write the next events in this client's shared-memory buffer.
-
-        Returns None if fewer than `least` bytes are free, or if the client has yet to be notified of earlier events.
-        Raises BadRing if the buffer is broken.
-        """
-        place = None if self._pending_wakeups else self._events.place(least)
-        if place is None:
-            return None
-        memory = self._memory
-        return memory.events_data.descriptor, *place, memory.events_semaphore.address, self._stream.fileno()
-
-    def went_on(self, at: int, undone: int, behind: int) -> None:
-        """Record that the C extension has written events to the client's buffer, up to offset `at`.
-
-        `undone` says what the extension left for Python to do (an UNDONE_* code). If that is notifying the client, a
-        notification of the last `behind` events is scheduled.
-        """
-        self._events.went_on(at, behind if undone == UNDONE_ANNOUNCEMENT else 0)
-        if undone == UNDONE_ANNOUNCEMENT:
-            self._unannounced[self] = None
-        elif undone == UNDONE_NOTICE:
-            self._pending_wakeups += behind
-            self._watch_stream()
 
     def send_pending_wakeups(self) -> None:
         """Send the wake-up bytes that did not fit into the client's stream socket earlier. Raise BadRing if the client

@@ -73,7 +73,7 @@ class Datagrams:
     def put_event(self, message: bytes) -> bool:
         return self._send(self._events, message)
 
-    def put_events(self, messages: Sequence[bytes]) -> int:
+    def put_events(self, messages: list[bytes]) -> int:
         for count, message in enumerate(messages):
             if not self._send(self._events, message):
                 return count

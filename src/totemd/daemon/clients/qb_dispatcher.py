@@ -65,12 +65,6 @@ class QbDispatcher:
         """Whether any client has pending requests that can be handled now."""
         return len(self._unfinished) > 0
 
-    @property
-    def has_work(self) -> bool:
-        """Whether any libqb client has queued output, blocked requests, or request buffer space that must be freed."""
-        # Pending event notifications (`unannounced`) and changes in the ring's state are not considered.
-        return len(self._with_work) > 0 or len(self._waiting) > 0 or self._served is not None
-
     def ready(self, descriptor: int, events: int) -> None:
         """Handle an epoll event on a libqb client's socket, and serve a limited number of that client's requests."""
         connection, now = self.by_descriptor[descriptor], self._clock()

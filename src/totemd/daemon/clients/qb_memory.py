@@ -9,7 +9,6 @@ to give futex an address.
 """
 
 import ctypes
-import errno
 import mmap
 import os
 import platform
@@ -17,13 +16,12 @@ import shutil
 import stat
 import sys
 import tempfile
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from functools import partial
 from pathlib import Path
 from struct import Struct
 from typing import Final
 
+from totemd.daemon.syscalls import FUTEX_NUMBER, FUTEX_STEP_MAX, futex_add
 from totemd.errors import BadRing, MachineError
 from totemd.host.access_lists import ENTER, READ, WRITE, allow_user
 from totemd.host.portability import anonymous_file
@@ -44,22 +42,8 @@ CONTROL_FLOW: Final = 4
 """The byte offset of the flow-control flag in libqb's control file, which only socket-based connections have."""
 
 _WORD: Final = Struct("=I")
-# The daemon expects a semaphore's count in its first word. That holds on 64-bit little-endian architectures, so only
-# those are listed.
-_FUTEX_NUMBERS: Final = {"x86_64": 202, "aarch64": 98, "riscv64": 98, "loongarch64": 98, "ppc64le": 221}
-"""The system call number of futex(2) for each supported CPU architecture."""
-_WAKE_OP: Final = 5
-_ADD: Final = 1 << 28
-"""FUTEX_OP_ADD from linux/futex.h, as the `op` bits of FUTEX_WAKE_OP's argument."""
-# FUTEX_WAKE_OP does a second wake-up if its comparison holds. A semaphore's count is never less than 0, so this
-# comparison disables that wake-up.
-_LESS_THAN: Final = 2 << 24
-"""FUTEX_OP_CMP_LT from linux/futex.h, as the `cmp` bits of FUTEX_WAKE_OP's argument."""
-_STEP_MAX: Final = 2047
-"""The largest amount by which one futex(2) call can change a semaphore's count."""
-# Building the call's ctypes arguments costs as much as delivering several messages.
-_CACHED_STEP_MAX: Final = 16
-"""The largest semaphore increment or decrement for which a prepared futex(2) call is cached."""
+_pwrite: Final = os.pwrite
+
 _READ_WRITE: Final = 3
 _SHARED: Final = 1
 
@@ -69,14 +53,7 @@ _LIBC.mmap.argtypes = [
     ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long,
 ]  # fmt: skip
 _LIBC.munmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t]
-_LIBC.syscall.restype = ctypes.c_long
-_SYSCALL: Final = _LIBC.syscall
-_FUTEX: Final = _FUTEX_NUMBERS.get(platform.machine(), -1) if sys.maxsize > 1 << 32 else -1
 _MAP_FAILED: Final = ctypes.c_void_p(-1).value
-
-
-def _operation(step: int) -> int:
-    return _ADD | _LESS_THAN | (step & 0xFFF) << 12
 
 
 class SharedFile:
@@ -95,7 +72,7 @@ class SharedFile:
 
     def write(self, offset: int, data: bytes) -> None:
         try:
-            written = os.pwrite(self.descriptor, data, offset)
+            written = _pwrite(self.descriptor, data, offset)
         except OSError as error:
             raise BadRing(f"shared memory cannot be written: {error.strerror}") from None
         if written < len(data):
@@ -105,7 +82,7 @@ class SharedFile:
 class SharedSemaphore:
     """The semaphore in a ring buffer's header."""
 
-    __slots__ = ("_add_one", "_file", "_page", "_steps", "_take_one")
+    __slots__ = ("_file", "_page", "address")
 
     def __init__(self, descriptor: int) -> None:
         """Map the semaphore from a ring buffer's header file into memory, or raise MachineError.
@@ -118,50 +95,22 @@ class SharedSemaphore:
         if page is None or page == _MAP_FAILED:
             raise MachineError(f"cannot map shared memory: {os.strerror(ctypes.get_errno())}")
         self._page: int | None = page
-        # Prepare these calls in advance, because every message needs them.
-        self._add_one = self._prepare_add(1)
-        self._take_one = self._prepare_add(-1)
-        self._steps: dict[int, Callable[[], int]] = {}
-
-    def _prepare_add(self, step: int) -> Callable[[], int]:
-        """Return a function that adds `step` to the semaphore with futex(2).
-
-        A positive step also wakes a waiting process.
-        """
-        if self._page is None:
-            return _no_semaphore
-        address = ctypes.c_void_p(self.address)
-        numbers = (_FUTEX, _WAKE_OP, 1 if step > 0 else 0, 0, _operation(step))
-        number, operation, waiters, none, change = map(ctypes.c_long, numbers)
-        return partial(_SYSCALL, number, address, operation, waiters, none, address, change)
-
-    @property
-    def address(self) -> int:
+        self.address = page + ring.SEMAPHORE % PAGE_SIZE
         """The semaphore's address for futex(2), or 0 after `close`."""
-        return 0 if self._page is None else self._page + ring.SEMAPHORE % PAGE_SIZE
 
     def post(self, count: int) -> None:
-        if count != 1:
-            self._change(count, 1)
-        elif self._add_one() < 0:
-            raise _semaphore_error()
+        self._change(count, 1)
 
     def take(self, count: int) -> None:
-        if count != 1:
-            self._change(count, -1)
-        elif self._take_one() < 0:
-            raise _semaphore_error()
+        self._change(count, -1)
 
     def _change(self, count: int, sign: int) -> None:
         while count:
-            step = min(count, _STEP_MAX)
-            change = self._steps.get(sign * step)
-            if change is None:
-                change = self._prepare_add(sign * step)
-                if step <= _CACHED_STEP_MAX:
-                    self._steps[sign * step] = change
-            if change() < 0:
-                raise _semaphore_error()
+            step = min(count, FUTEX_STEP_MAX)
+            try:
+                futex_add(self.address, sign * step)
+            except OSError as error:
+                raise BadRing(f"a ring buffer's semaphore is gone: {error.strerror}") from None
             count -= step
 
     def value(self) -> int:
@@ -176,17 +125,7 @@ class SharedSemaphore:
         if self._page is not None:
             _LIBC.munmap(self._page, PAGE_SIZE)
             self._page = None
-            self._add_one = self._take_one = _no_semaphore
-            self._steps.clear()
-
-
-def _no_semaphore() -> int:
-    ctypes.set_errno(errno.EFAULT)
-    return -1
-
-
-def _semaphore_error() -> BadRing:
-    return BadRing(f"a ring buffer's semaphore is gone: {os.strerror(ctypes.get_errno())}")
+            self.address = 0
 
 
 def new_semaphore(value: int = 0) -> bytes:
@@ -199,7 +138,7 @@ def new_semaphore(value: int = 0) -> bytes:
 
 def check_semaphore_support() -> None:
     """Raise MachineError if the semaphores shared with libqb clients cannot be updated with futex(2) on this host."""
-    if _FUTEX < 0 or sys.byteorder != "little":
+    if FUTEX_NUMBER < 0 or sys.byteorder != "little":
         raise MachineError(f"shared semaphores are not supported on {platform.machine()}")
     try:
         _try_semaphore()
@@ -322,7 +261,6 @@ class SharedMemory:
         self.requests = RingReader(*request, self._size, message_max)
         self.responses = RingWriter(*response, self._size)
         self.events = RingWriter(*event, self._size)
-        _, self.events_data, self.events_semaphore = event
 
     def _make_ring(self, name: str) -> tuple[SharedFile, SharedFile, SharedSemaphore]:
         header, data = self._directory.make(f"{name}-header"), self._directory.make(f"{name}-data")

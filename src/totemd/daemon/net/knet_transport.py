@@ -1,7 +1,6 @@
 """The knet transport: one non-blocking socket per link, read in batches.
 
-It has the same interface as the udp/udpu transport. The event loop polls a single epoll descriptor that covers all
-links.
+It has the same interface as the udp/udpu transport.
 """
 
 import select
@@ -45,19 +44,17 @@ class KnetTransport:
         self.receive_errors: Counter[str] = Counter()
         self.send_errors: Counter[str] = Counter()
         self.unsent: list[bytes] = []
-        self.token_descriptor = self.further_descriptor = -1
+        self.token_descriptor = -1
         self._outlets: dict[int, SendSocket] = {}
         self._numbers: dict[int, int] = {}
         """Link numbers by socket descriptor."""
-        self._ready = select.epoll()
-        self.data_descriptor = self._ready.fileno()
+        self._epoll = epoll
         try:
             for number in self._missing():
                 self._open_link(number)
         except MachineError:
             self.close()
             raise
-        epoll.register(self.data_descriptor, select.EPOLLIN)
 
     def use_links(self, links: KnetLinks, clock: Callable[[], float]) -> None:
         """Attach the knet protocol layer (`links`), which decrypts and routes datagrams.
@@ -107,11 +104,14 @@ class KnetTransport:
         coalesce(opened)
         self._outlets[number] = SendSocket(opened, self._lost(number))
         self._numbers[opened.fileno()] = number
-        self._ready.register(opened.fileno(), select.EPOLLIN)
+        self._epoll.register(opened.fileno(), select.EPOLLIN)
 
     def _close_link(self, number: int) -> None:
         opened = self._outlets.pop(number).socket
         del self._numbers[opened.fileno()]
+        if not self._epoll.closed:
+            # Closing is not enough, because the crash notifier holds a duplicate of the socket.
+            self._epoll.unregister(opened.fileno())
         opened.close()
 
     def _lost(self, number: int) -> Callable[[Target, str, int], None]:
@@ -153,40 +153,29 @@ class KnetTransport:
     def close(self) -> None:
         for number in list(self._outlets):
             self._close_link(number)
-        self._ready.close()
 
-    def receive_token(self) -> Datagram | None:
-        """Return None: on knet, tokens arrive together with all other packets."""
-        return None
+    def carries_messages(self, descriptor: int) -> bool:
+        """Return whether `descriptor` is a link's socket. On knet, tokens arrive together with all other packets."""
+        return descriptor in self._numbers
 
     def receive(
-        self,
-        has_all_up_to: Callable[[int], bool],
-        token: Datagram | None = None,
-        *,
-        tokens: bool = True,
-        data: bool = True,
+        self, has_all_up_to: Callable[[int], bool], *, tokens: bool = True, data: bool = True
     ) -> tuple[list[Datagram], bool]:
-        """Read a batch of datagrams from all knet links. Return them, and True if no more are waiting."""
-        return self.receive_messages(BATCH_MAX)
-
-    def receive_messages(self, limit: int) -> tuple[list[Datagram], bool]:
-        """Read up to about `limit` datagrams from each knet link. Return them, and True if no more are waiting."""
+        """Read a batch of datagrams from each knet link. Return them, and True if no more are waiting."""
+        links = self._links
+        assert links is not None
         datagrams: list[Datagram] = []
         exhausted = True
-        for descriptor, _ in self._ready.poll(0):
-            exhausted &= self._drain(descriptor, datagrams, limit)
+        for number, outlet in self._outlets.items():
+            raw: list[tuple[bytes, str]] = []
+            if not drain(outlet.socket, raw, BATCH_MAX, self.receive_errors):
+                exhausted = False
+            now = self._clock()
+            for wrapped, source in raw:
+                opened = links.open(wrapped, source, number, now)
+                if opened is not None:
+                    datagrams.append(opened)
         return datagrams, exhausted
-
-    def _drain(self, descriptor: int, into: list[Datagram], limit: int) -> bool:
-        number = self._numbers[descriptor]
-        raw: list[tuple[bytes, str]] = []
-        exhausted = drain(self._outlets[number].socket, raw, limit, self.receive_errors)
-        links, now = self._links, self._clock()
-        assert links is not None
-        opened = (links.open(data, source, number, now) for data, source in raw)
-        into += [datagram for datagram in opened if datagram is not None]
-        return exhausted
 
     def broadcast(self, data: bytes, *, more: bool = False) -> None:
         """Send a packet to all other nodes.
@@ -208,8 +197,7 @@ class KnetTransport:
         self.unsent = []
         assert self._links is not None
         knet = self._links.knet
-        for peer in knet.others():
-            send_over(knet.ways(peer.nodeid), datagrams, self._outlets.get)
+        send_over([link for peer in knet.others() for link in knet.ways(peer.nodeid)], datagrams, self._outlets.get)
 
     def unicast(self, nodeid: NodeId, data: bytes) -> None:
         """Send the packet `data` to node `nodeid`, after sending any buffered multicasts."""

@@ -3,8 +3,7 @@
 import socket
 from collections import Counter
 
-from totemd.daemon.net.segments import CONTROL_SIZE, split
-from totemd.limits import DATAGRAM_SIZE_MAX
+from totemd.daemon.syscalls import receive_many
 
 
 def drain(receiver: socket.socket, into: list[tuple[bytes, str]], limit: int, errors: Counter[str]) -> bool:
@@ -12,21 +11,9 @@ def drain(receiver: socket.socket, into: list[tuple[bytes, str]], limit: int, er
 
     Returns whether the socket was drained. Socket errors are counted in `errors`.
     """
-    receive = receiver.recvmsg
-    while len(into) < limit:
-        try:
-            data, control, _, source = receive(DATAGRAM_SIZE_MAX, CONTROL_SIZE)
-        except BlockingIOError:
-            return True
-        except OSError as error:
-            # This is an ICMP error from an earlier send, or the interface went down.
-            errors[error.strerror or "error"] += 1
-            return True
-        address: str = source[0]
-        if "%" in address:
-            address = address.partition("%")[0]
-        if control:
-            into += [(part, address) for part in split(data, control)]
-        else:
-            into.append((data, address))
-    return False
+    try:
+        return receive_many(receiver, into, limit)
+    except OSError as error:
+        # This is an ICMP error from an earlier send, or the interface went down.
+        errors[error.strerror or "error"] += 1
+        return True

@@ -8,7 +8,6 @@ A receiver gets consecutive datagrams in one buffer, together with their size. T
 
 import errno
 import socket
-from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from struct import Struct
 from typing import Final
@@ -58,27 +57,34 @@ def send_together(sock: socket.socket, run: list[bytes], target: tuple[str, int]
     Raises OSError. An errno in REFUSALS means that segmentation offload was rejected: nothing was sent, and the caller
     should send the datagrams one by one.
     """
-    sock.sendmsg(run, [(SOL_UDP, UDP_SEGMENT, _SIZE.pack(len(run[0])))], 0, target)
+    sock.sendmsg(run, segmentation(len(run[0])), 0, target)
 
 
-def runs(datagrams: Iterable[bytes]) -> Iterator[list[bytes]]:
+def segmentation(size: int) -> Control:
+    """Return the control message that makes the kernel split a buffer into datagrams of `size` bytes."""
+    return [(SOL_UDP, UDP_SEGMENT, _SIZE.pack(size))]
+
+
+def runs(datagrams: list[bytes]) -> list[list[bytes]]:
     """Split datagrams, in order, into groups that can each be sent in one system call.
 
     The datagrams in a group are of equal size, except that the last may be shorter.
     """
+    found: list[list[bytes]] = []
     run: list[bytes] = []
     size = left = 0
     for data in datagrams:
         length = len(data)
         if run and (not 0 < length <= size or length > left or len(run) >= SEGMENTS_MAX or len(run[-1]) < size):
-            yield run
+            found.append(run)
             run = []
         if not run:
             size, left = length, SEGMENTS_BYTES_MAX
         run.append(data)
         left -= length
     if run:
-        yield run
+        found.append(run)
+    return found
 
 
 def split(data: bytes, control: Control) -> list[bytes]:

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, TypeAlias
 
 from totemd.daemon.net.segments import REFUSALS, can_segment, runs, send_together
+from totemd.daemon.syscalls import send_to_many
 from totemd.limits import DATAGRAM_SIZE_MAX
 
 if TYPE_CHECKING:
@@ -39,30 +40,36 @@ class SendSocket:
             self._lost(target, error.strerror or "error", 1)
 
     def send_many(self, datagrams: list[bytes], target: Target) -> None:
-        """Send datagrams in order."""
-        if len(datagrams) == 1:
-            self.send(datagrams[0], target)
-            return
+        """Send datagrams in order to one target."""
+        self.send_to_all(datagrams, [target])
+
+    def send_to_all(self, datagrams: list[bytes], targets: list[Target]) -> None:
+        """Send datagrams in order to each target. One system call serves all targets."""
         for run in runs(datagrams):
-            offload = len(run) > 1 and self._can_segment and len(run[0]) < self._refused_size
-            if not offload or not self._send_run(run, target):
+            if len(run) > 1 and self._can_segment and len(run[0]) < self._refused_size:
+                self._send_run(run, b"".join(run), len(run[0]), targets)
+            else:
                 for data in run:
-                    self.send(data, target)
+                    self._send_run([data], data, 0, targets)
 
-    def _send_run(self, run: list[bytes], target: Target) -> bool:
-        """Send equal-sized datagrams in one system call, using segmentation offload.
+    def _send_run(self, run: list[bytes], joined: bytes, segment_size: int, targets: list[Target]) -> None:
+        while (served := send_to_many(self.socket, joined, segment_size, targets)) < len(targets):
+            self._retry(run, targets[served])
+            targets = targets[served + 1 :]
 
-        Returns False if the kernel rejects offload for this size; such datagrams must then be sent one by one.
-        """
-        try:
-            send_together(self.socket, run, target)
-        except OSError as error:
-            if error.errno in REFUSALS:
+    def _retry(self, run: list[bytes], target: Target) -> None:
+        """Send to a target on its own, because sendmmsg(2) does not say why it has failed there."""
+        if len(run) > 1:
+            try:
+                return send_together(self.socket, run, target)
+            except OSError as error:
+                if error.errno not in REFUSALS:
+                    return self._lost(target, error.strerror or "error", len(run))
                 # Usually the datagrams exceed the MTU. A device with no support at all soon rejects every size.
                 self._refused_size = len(run[0])
-                return False
-            self._lost(target, error.strerror or "error", len(run))
-        return True
+        for data in run:
+            self.send(data, target)
+        return None
 
 
 def send_over(
@@ -72,8 +79,15 @@ def send_over(
 
     `outlet_of` maps a link number to its socket, or to None if the link is not open. Such a link is skipped.
     """
+    size = 0
+    for data in datagrams:
+        size += len(data)
+    by_number: dict[int, list[Link | MulticastTarget]] = {}
     for link in ways:
-        outlet = outlet_of(link.number)
+        by_number.setdefault(link.number, []).append(link)
+    for number, links in by_number.items():
+        outlet = outlet_of(number)
         if outlet is not None:
-            link.counts.add_data(datagrams)
-            outlet.send_many(datagrams, link.target)
+            outlet.send_to_all(datagrams, [link.target for link in links])
+            for link in links:
+                link.counts.count_data(len(datagrams), size)

@@ -9,7 +9,7 @@ import select
 import socket
 from collections import Counter
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from totemd.config.model import Configuration, TransportKind
 from totemd.daemon.last_will import CrashNotice
@@ -18,12 +18,12 @@ from totemd.daemon.net.segments import SEGMENTS_MAX
 from totemd.daemon.net.sender import SendSocket, send_over
 from totemd.daemon.net.sockets import RingSockets
 from totemd.ids import NodeId
-from totemd.limits import DATAGRAM_SIZE_MAX
 from totemd.node.links.arrival import ReadOrder
-from totemd.node.links.envelope import Datagram, OneLink
+from totemd.node.links.envelope import Datagram
 
 if TYPE_CHECKING:
     from totemd.daemon.net.extra_links import ExtraLinks
+    from totemd.node.links.encryption import EncryptedEnvelope
     from totemd.node.links.networks import Networks
 
 BATCH_MAX: Final = 600
@@ -33,12 +33,6 @@ BATCH_MAX: Final = 600
 # The limit lets other work run while invalid datagrams flood the socket.
 TOKENS_MAX: Final = BATCH_MAX
 """Maximum number of datagrams that one read of the token socket tries in search of a valid one."""
-
-TokenRoute: TypeAlias = tuple[int, int, str, str, int]
-"""What the C extension needs to forward the token from this node's predecessor in the ring to its successor.
-
-The fields are (receiving descriptor, sending descriptor, predecessor's address, successor's address, successor's port).
-"""
 
 
 class Transport:
@@ -52,7 +46,7 @@ class Transport:
         `cannot_send(address, reason)` is called for each datagram that the kernel refuses to send.
         """
         self._cannot_send = cannot_send
-        self._envelope: OneLink | None = None
+        self._envelope: EncryptedEnvelope | None = None
         self._reading = ReadOrder()
         self.receive_errors: Counter[str] = Counter()
         self.send_errors: Counter[str] = Counter()
@@ -71,12 +65,12 @@ class Transport:
         self._extra_links: ExtraLinks | None = None
         self.further_descriptor = -1
         """One descriptor to poll for input on all the additional (redundant) links; -1 until those are opened."""
-        self.gone = b""
-        """A token that the C extension has already sent. `unicast` skips these bytes once, to avoid a duplicate."""
         self._register()
         self.configure(configuration)
 
-    def use_envelope(self, envelope: OneLink, clock: Callable[[], float], networks: "Networks | None" = None) -> None:
+    def use_envelope(
+        self, envelope: "EncryptedEnvelope", clock: Callable[[], float], networks: "Networks | None" = None
+    ) -> None:
         """Encrypt and decrypt all datagrams with `envelope`. Call this before sending or receiving anything.
 
         `clock` returns the node's current time. With redundant links, `networks` chooses which ones carry each packet.
@@ -170,20 +164,9 @@ class Transport:
         if self._extra_links is not None:
             self._extra_links.close()
 
-    @property
-    def is_bare(self) -> bool:
-        """Whether the ring uses neither encryption nor redundant links. The C extension's fast path requires this."""
-        return self._envelope is None and self._extra_links is None
-
-    def token_route(self, sender: NodeId, target: NodeId) -> TokenRoute | None:
-        """Return the route for a token that arrives from `sender` and goes on to `target`.
-
-        Return None if either node's address is unknown, or if tokens and messages share a socket, as with udpu.
-        """
-        source, to = self._targets.get(sender), self._targets.get(target)
-        if self.token_descriptor < 0 or source is None or to is None:
-            return None
-        return self.token_descriptor, self._sockets.sender.fileno(), source[0], *to
+    def carries_messages(self, descriptor: int) -> bool:
+        """Return whether `descriptor` becoming readable means that ring messages may be waiting."""
+        return descriptor in (self.data_descriptor, self.further_descriptor)
 
     def receive_token(self) -> Datagram | None:
         """Read and decrypt one datagram from the token socket, skipping any that fail authentication.
@@ -196,42 +179,29 @@ class Transport:
             datagram = self._read_token()
             if datagram is None:
                 return None
-            opened = self._envelope.open(*datagram, self._clock())
+            opened = self._envelope.open(datagram[0], datagram[1], self._clock())
             if opened is not None:
                 return opened
         return None
 
     def _read_token(self) -> tuple[bytes, str] | None:
-        if self._token_receiver is None:
-            return None
-        try:
-            data, source = self._token_receiver.recvfrom(DATAGRAM_SIZE_MAX)
-        except BlockingIOError:
-            return None
-        except OSError as error:
-            self.receive_errors[error.strerror or "error"] += 1
-            return None
-        return data, source[0].partition("%")[0]
+        read: list[tuple[bytes, str]] = []
+        if self._token_receiver is not None:
+            drain(self._token_receiver, read, 1, self.receive_errors)
+        return read[0] if read else None
 
     def receive(
-        self,
-        has_all_up_to: Callable[[int], bool],
-        token: Datagram | None = None,
-        *,
-        tokens: bool = True,
-        data: bool = True,
+        self, has_all_up_to: Callable[[int], bool], *, tokens: bool = True, data: bool = True
     ) -> tuple[list[Datagram], bool]:
         """Read a batch of datagrams. Return them, token first, and whether the sockets are known to be empty.
 
         The token may be returned alone if this node already has every message sent before it. To find out, this calls
         `has_all_up_to` with the token's sequence number.
 
-        If the caller has already read a token, it passes that as `token`. It passes `tokens=False` or `data=False` if
-        it knows that the token socket or the message socket is empty.
+        Pass `tokens=False` or `data=False` if the token socket or the message socket is known to be empty.
         """
-        if token is None and tokens:
-            # A healthy ring has only one token. If more are waiting, the next iteration reads them at once.
-            token = self.receive_token()
+        # A healthy ring has only one token. If more are waiting, the next iteration reads them at once.
+        token = self.receive_token() if tokens else None
         if self._reading.is_token_enough(token, has_all_up_to, messages_wait=data):
             assert token is not None
             return [token], False
@@ -289,14 +259,10 @@ class Transport:
         if self._multilink is not None:
             send_over(self._multilink.ways_to_all, datagrams, self._outlet_of)
             return
-        for target in self._broadcast_targets():
-            self._outlet.send_many(datagrams, target)
+        self._outlet.send_to_all(datagrams, self._broadcast_targets())
 
     def unicast(self, nodeid: NodeId, data: bytes) -> None:
         """Send to one node."""
-        if data == self.gone:
-            self.gone = b""
-            return
         if self._multilink is not None:
             self._multilink.sends(data, nodeid, self._clock())
         if self._envelope is not None:
@@ -308,7 +274,7 @@ class Transport:
             return
         target = self._targets.get(nodeid)
         if target is not None:
-            self._outlet.send(data, target)
+            self._outlet.send_many([data], target)
 
     def _outlet_of(self, number: int) -> SendSocket | None:
         """Return the sending socket of link `number`, or None if the host currently lacks this node's address on that

@@ -33,7 +33,7 @@ class Port(Protocol):
     def send_event(self, message: bytes) -> None:
         """Send an event to the client, after all earlier ones. A client that leaves too much unread is disconnected."""
 
-    def send_events(self, messages: Sequence[bytes]) -> None:
+    def send_events(self, messages: list[bytes]) -> None:
         """Send several events to the client, in order. A client that leaves too much unread is disconnected."""
 
 

@@ -20,7 +20,6 @@ from totemd.services.cpg import (
     CpgMembershipChanged,
     CpgPartialDelivered,
     CpgRun,
-    McastHead,
     TotemMembershipChanged,
 )
 from totemd.wire.cpg import MCAST_OVERHEAD
@@ -97,6 +96,8 @@ _DELIVERED: Final = Struct("=i4xi4xi4xI4x128sI4xI4xI4x")
 _PARTIAL_DELIVERED: Final = Struct("=i4xi4xi4xI4x128sI4xI4xI4xI4xI4x")
 
 _OK: Final = int(Code.OK)
+_pack_delivered: Final = _DELIVERED.pack
+_DELIVERED_SIZE: Final = _DELIVERED.size
 _DELIVERED_ID: Final = int(CpgEvent.DELIVERED)
 
 
@@ -162,26 +163,14 @@ def delivered_run(run: CpgRun) -> list[bytes]:
     """Encode a libcpg delivery event for each message in a batch of received multicasts."""
     # The events are cached in `run`, so that the group's other local clients can reuse them.
     if not run.encoded:
-        last, start = None, b""
-        bodies = run.bodies
         for index, head in enumerate(run.heads):
-            body = bodies[index]
-            if head is not last:
-                last, start = head, head.encoded or _delivered_head(head, run.nodeid)
+            body, group, size = run.bodies[index], head.group, head.size
+            start = _pack_delivered(
+                _DELIVERED_ID, _DELIVERED_SIZE + size, _OK, len(group), group, size, run.nodeid, head.pid
+            )
             data = body[MCAST_OVERHEAD:] if head.size <= SMALL else memoryview(body)[MCAST_OVERHEAD:]
             run.encoded.append(start + data)
     return run.encoded
-
-
-def _delivered_head(head: McastHead, nodeid: NodeId) -> bytes:
-    """Encode the header of a libcpg delivery event: group name, payload size and sender."""
-    # The result is cached in `head`, although it includes the sender's node id. That is safe because messages from
-    # different nodes never share a `head`.
-    group, size = head.group, head.size
-    head.encoded = _DELIVERED.pack(
-        _DELIVERED_ID, _DELIVERED.size + size, _OK, len(group), group, size, nodeid, head.pid
-    )
-    return head.encoded
 
 
 def partial_delivered(event: CpgPartialDelivered) -> bytes:

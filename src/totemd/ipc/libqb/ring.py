@@ -40,6 +40,7 @@ HEADER_SIZE: Final = 8252
 
 _HEADER_START: Final = Struct("=III4096s4096si")
 _POSITION: Final = Struct("=I")
+_pack_chunk_header: Final = CHUNK_HEADER.pack
 _read_chunk_header: Final = CHUNK_HEADER.unpack_from
 
 READ_AT_ONCE: Final = 65536
@@ -47,10 +48,6 @@ READ_AT_ONCE: Final = 65536
 REQUEST_SIZE_ESTIMATE: Final = 256
 LARGE: Final = 65536
 """The size in bytes from which a request is read on its own instead of in a batch with others."""
-# `RingWriter.place` computes the free space from a cached read position. The client may have read much more since, so
-# the buffer can seem fuller than it is.
-READ_AHEAD: Final = 65536
-"""If fewer bytes than this seem to be free in a ring buffer, the daemon checks how far the client has read by now."""
 WRITE_AT_ONCE: Final = 65536
 """The number of bytes of outgoing messages to collect before writing them to a client's ring buffer in one call."""
 
@@ -234,8 +231,6 @@ class RingWriter:
         """
         self._parts_at = 0  # the offset at which `_parts` will be written
         self._parts_size = 0
-        self._last_length = -1
-        self._last_header = b""
         self.unannounced = 0
         """The number of messages written to the ring buffer that the client has not yet been told about through the
         semaphore."""
@@ -245,9 +240,9 @@ class RingWriter:
 
         Raises BadRing if the buffer is corrupt.
         """
-        return self.write_all((message,)) > 0
+        return self.write_all([message]) > 0
 
-    def write_all(self, messages: Sequence[bytes]) -> int:
+    def write_all(self, messages: list[bytes]) -> int:
         """Add as many of `messages` to the ring buffer as fit, and return their number. Raise BadRing if it is
         corrupt.
         """
@@ -263,11 +258,9 @@ class RingWriter:
                     break
             if free == self._size:
                 free -= WORD
-            if length != self._last_length:
-                self._last_length, self._last_header = length, CHUNK_HEADER.pack(length, CHUNK_COMMITTED)
-            parts.append(self._last_header)
+            parts.append(_pack_chunk_header(length, CHUNK_COMMITTED))
             parts.append(message)
-            chunk = CHUNK_HEADER.size + length
+            chunk = CHUNK_HEADER_SIZE + length
             if length % WORD:
                 parts.append(_PADDING[length % WORD])
                 chunk += -length % WORD
@@ -292,33 +285,10 @@ class RingWriter:
             self._data.write(at, data[:room])
             self._data.write(0, data[room:])
 
-    def place(self, least: int) -> tuple[int, int, int] | None:
-        """Return the ring buffer's (size, write offset, free bytes), so that the caller can write to it directly.
-
-        Returns None if fewer than `least` bytes are free. Also returns None if the buffer holds messages of which the
-        client has not been notified yet. Raises BadRing if the buffer is corrupt.
-        """
-        if self.unannounced:
-            return None
-        if self._free() < READ_AHEAD:
-            self._refresh_read_position()
-        free = self._free()
-        if free == self._size:
-            free -= WORD
-        return None if free < least else (self._size, self._at, free)
-
     def has_unread(self) -> bool:
         """Return whether the client has unread messages. May raise BadRing."""
         self._refresh_read_position()
         return self._read_at != self._at
-
-    def went_on(self, at: int, unannounced: int) -> None:
-        """Record that the caller has bypassed this writer, and has written messages itself up to offset `at`.
-
-        `unannounced` is the number of those messages for which the semaphore has not been posted yet.
-        """
-        self._at = self._parts_at = at
-        self.unannounced = unannounced
 
     def announce(self) -> None:
         """Make newly added messages visible to the client. Raise BadRing if the ring buffer is corrupt."""

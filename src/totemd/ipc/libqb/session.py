@@ -57,7 +57,7 @@ class Channel(Protocol):
     def put_event(self, message: bytes) -> bool:
         """Write an event. Return False if there is no room."""
 
-    def put_events(self, messages: Sequence[bytes]) -> int:
+    def put_events(self, messages: list[bytes]) -> int:
         """Write as many of the events as fit into the client's buffer, in order, and return their number."""
 
     def set_flow(self, word: int) -> None:
@@ -321,7 +321,7 @@ class QbSession:
         counters.retries += 1
         return self._queue(self._events, message)
 
-    def send_events(self, messages: Sequence[bytes]) -> None:
+    def send_events(self, messages: list[bytes]) -> None:
         written = 0
         if self.closing is None and not self._events:
             try:
@@ -334,12 +334,6 @@ class QbSession:
             for message in messages[written:]:
                 self.send_event(message)
         return None
-
-    def events_written(self, count: int) -> None:
-        """Add `count` sent events to the client's statistics. Call this after writing events directly to its buffer."""
-        # Such writes bypass this session's event queue, so they happen only while that queue is empty.
-        self.counters.dispatched += count
-        self.counters.sent += count
 
     # -- internals ---------------------------------------------------------------------------------------------------
 

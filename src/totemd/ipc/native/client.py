@@ -82,7 +82,7 @@ class Client:
     def close(self, reason: str) -> None:
         """Close the connection from the daemon's side, and tell the client why."""
         if self.closing is None:
-            self._put(encode_frame({"event": "closing", "of": 0, "data": {"reason": reason}}))
+            self._send({"event": "closing", "of": 0, "data": {"reason": reason}})
             self.closing = reason
 
     # -- the handlers' and subscriptions' side -----------------------------------------------------------------------
@@ -93,10 +93,10 @@ class Client:
         """
         self._send({"event": name, "of": ident, "data": data})
 
-    def send_chunks(self, *chunks: bytes) -> None:
+    def send_chunks(self, chunks: list[bytes]) -> None:
         """Queue already encoded protocol frames for the client, unless its connection is closing."""
         if self.closing is None:
-            self._put(*chunks)
+            self._put(chunks)
 
     def answer(self, ident: int, value: object) -> None:
         """Send `value` as the successful reply to the request with the id `ident`, or a too_big error if it does not
@@ -162,8 +162,8 @@ class Client:
 
     def _send(self, frame: Frame) -> None:
         if self.closing is None:
-            self._put(encode_frame(frame))
+            self._put([encode_frame(frame)])
 
-    def _put(self, *chunks: bytes) -> None:
-        self._outbox.put(*chunks)
+    def _put(self, chunks: list[bytes]) -> None:
+        self._outbox.put(chunks)
         self._with_output[self] = None

@@ -21,12 +21,12 @@ class Outbox:
         self._account = account
         """The counter of this client's output bytes that have not been written to its socket yet."""
 
-    def put(self, *chunks: bytes) -> None:
+    def put(self, chunks: list[bytes]) -> None:
         """Queue one whole protocol frame for the client, given as one or more byte strings."""
         # Counting the bytes may disconnect the client, which queues a final notice. All chunks are queued first, so
         # that the notice never lands in the middle of a frame.
         self._chunks += chunks
-        self._account.add(sum(map(len, chunks)))
+        self._account.add(sum(len(chunk) for chunk in chunks))
 
     def take(self) -> list[bytes]:
         """Remove and return all queued chunks."""

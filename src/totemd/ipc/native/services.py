@@ -45,7 +45,9 @@ class NoSharedBuffers:
 
 
 def _reject_unencrypted() -> None:
-    raise ServiceError(Code.NOT_SUPPORTED, "this ring is unencrypted: there is no encryption session to renew")
+    raise ServiceError(
+        Code.NOT_SUPPORTED, "this ring is unencrypted or uses knet: there is no encryption session to renew"
+    )
 
 
 class Services:

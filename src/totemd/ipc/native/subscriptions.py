@@ -14,6 +14,7 @@ from totemd.ipc.native.events import cmap_map, deliver_head, event_prefix, fragm
 from totemd.ipc.native.frames import frame_head
 from totemd.ipc.native.services import Services
 from totemd.limits import FRAME_SIZE_MAX
+from totemd.packed import bytes_head
 from totemd.services.cmap import Cmap, CmapChanged, Statistics
 from totemd.services.cpg import (
     CpgDelivered,
@@ -21,13 +22,14 @@ from totemd.services.cpg import (
     CpgPartialDelivered,
     CpgRun,
     CpgWhispered,
-    McastHead,
 )
-from totemd.wire.cpg import MCAST_OVERHEAD
 
 # Up to this size, the extra copy is cheaper than writing two buffers.
 JOINED_BYTES_MAX: Final = 16384
 """Events up to this size are sent as one buffer. Larger ones keep their header and data in separate buffers."""
+
+SENDERS_MAX: Final = 128
+"""Maximum number of sending processes for which a subscription caches the encoded start of a delivery event."""
 
 SHARED_BYTES_MIN: Final = 256
 """A CPG membership event larger than this is not copied for each local client. They all share one buffer."""
@@ -43,6 +45,7 @@ class GroupSubscription:
         self.group = group
         self._own_process = (services.node.nodeid, pid)
         self._deliver_prefix = event_prefix("deliver", ident)
+        self._sender_prefixes: dict[tuple[NodeId, int], bytes] = {}
         self._members_prefix = event_prefix("members", ident)
 
     def push(self, event: object) -> None:
@@ -62,23 +65,30 @@ class GroupSubscription:
 
     def push_run(self, run: CpgRun) -> None:
         """Queue one delivery event for the client for each process group message in the batch `run`."""
-        if run.heads[0].size > JOINED_BYTES_MAX:
-            for head, data in zip(run.heads, run.data(), strict=True):
-                self._put(self._deliver_prefix + _encoded_head(head, run.nodeid), data, joined_max=0)
-            return
-        parts = []
-        last, begin = None, b""
-        for head, body in zip(run.heads, run.bodies, strict=True):
-            if head is not last:
-                last, begin = head, self._frame_start(head, run.nodeid)
-            parts.append(begin)
-            parts.append(body[MCAST_OVERHEAD:])
-        self._client.send_chunks(b"".join(parts))
+        parts: list[bytes] = []
+        for index, data in enumerate(run.data()):
+            prefix, length = self._sender_prefix(run.nodeid, run.heads[index].pid), bytes_head(len(data))
+            size_bytes = len(prefix) + len(length) + len(data)
+            if not self._fits(size_bytes):
+                return
+            parts += [frame_head(size_bytes), prefix, length, data]
+        self._client.send_chunks(parts if run.heads[0].size > JOINED_BYTES_MAX else [b"".join(parts)])
 
-    def _frame_start(self, head: McastHead, nodeid: NodeId) -> bytes:
-        """Encode the start of a message delivery frame: its length prefix and all fields that precede the payload."""
-        prefix = self._deliver_prefix + _encoded_head(head, nodeid)
-        return frame_head(len(prefix) + head.size) + prefix
+    def _sender_prefix(self, nodeid: NodeId, pid: int) -> bytes:
+        """Return the encoded fields of a delivery event that precede its payload."""
+        prefix = self._sender_prefixes.get((nodeid, pid))
+        if prefix is None:
+            if len(self._sender_prefixes) >= SENDERS_MAX:
+                self._sender_prefixes.clear()
+            prefix = self._deliver_prefix + deliver_head(self.group, nodeid, pid, 0).removesuffix(bytes_head(0))
+            self._sender_prefixes[nodeid, pid] = prefix
+        return prefix
+
+    def _fits(self, size_bytes: int) -> bool:
+        """Return whether an event of this size fits into a frame. Disconnect the client if it does not."""
+        if size_bytes > FRAME_SIZE_MAX:
+            self._client.close(f"an event of {size_bytes} bytes does not fit into a frame")
+        return size_bytes <= FRAME_SIZE_MAX
 
     def disconnect(self) -> None:
         """Remove the client from its process group, because its connection has closed."""
@@ -91,20 +101,13 @@ class GroupSubscription:
         """Queue an encoded process group event for the client."""
         # Data longer than `joined_max` bytes is queued without copying, so that all clients share one buffer.
         size_bytes = len(prefix) + len(encoded)
-        if size_bytes > FRAME_SIZE_MAX:
-            self._client.close(f"an event of {size_bytes} bytes does not fit into a frame")
+        if not self._fits(size_bytes):
             return
         head = frame_head(size_bytes) + prefix
         if size_bytes <= joined_max:
-            self._client.send_chunks(head + encoded)
+            self._client.send_chunks([head + encoded])
         else:
-            self._client.send_chunks(head, encoded)
-
-
-def _encoded_head(head: McastHead, nodeid: NodeId) -> bytes:
-    if not head.mapped:
-        head.mapped = deliver_head(head.group, nodeid, head.pid, head.size)
-    return head.mapped
+            self._client.send_chunks([head, encoded])
 
 
 class CmapSubscription:

@@ -23,7 +23,7 @@ _SEQ_END: Final = 17
 
 _MCAST: Final = int(PacketType.MCAST)
 
-_RANKS: dict[int, int] = {
+_RANKS: Final[dict[int, int]] = {
     PacketType.ORF_TOKEN: 1,
     PacketType.TOKEN_LOAN: 1,
     PacketType.TOKEN_ASK: 2,
@@ -37,6 +37,8 @@ def arrange(datagrams: list[Datagram]) -> list[Datagram]:
 
     The order is: messages, ORF tokens, requests for the token, joins, commit tokens. The sort is stable.
     """
+    if len(datagrams) == 1:
+        return datagrams
     for datagram in datagrams:
         data = datagram[0]
         if len(data) > _TYPE_OFFSET and data[_TYPE_OFFSET] != _MCAST:

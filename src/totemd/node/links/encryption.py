@@ -101,8 +101,6 @@ class EncryptedEnvelope(Envelope):
             judge=self.admission.judge,
             log=lambda level, text: context.log(level, "SEAL", text),
         )
-        self.wrap = self.seal.seal
-        """Encrypts a packet for the wire."""
         self.wrap_will = self.seal.seal_will
         self.keys = EncryptionKeys(self.seal)
         self.networks = Networks(context, link_changed, self.seal)
@@ -165,6 +163,10 @@ class EncryptedEnvelope(Envelope):
             self.dropped[UNLISTED] += 1
         self._not_for_ring(data, source, now)
         return None
+
+    def wrap(self, data: bytes, nodeid: NodeId | None = None) -> bytes:
+        """Encrypt a packet for node `nodeid`, or for all nodes."""
+        return self.seal.seal(data, nodeid)
 
     def next_deadline(self) -> float:
         """Return when the encryption layer's next timer is due."""

@@ -20,13 +20,6 @@ from totemd.wire.packets import Beat, CommitToken, Join, Mcast, MergeDetect, Pac
 
 UNLISTED_SOURCE = "source address is not in the nodelist"
 
-_ORIGINATED = (Mcast, MergeDetect, Join)
-"""Packet types that name their original sender in the field `system_from`. Other types name only the node that last
-forwarded them.
-"""
-
-_WITH_NODELIST = (Join, MergeDetect)
-"""The packet types to which a sender may append its nodelist: join and merge detect."""
 
 # Duplicated here so that an unencrypted ring need not import the encryption package.
 SEALED = b"tSD\x01"
@@ -37,10 +30,6 @@ KEPT_OUT = "node is kept out while the nodelists differ"
 """The drop reason for a packet whose sender is in some node's nodelist, but is excluded from the ring while the
 nodelists differ.
 """
-
-
-def _no_node(sender: Sender) -> NodeId | None:
-    return None
 
 
 class Gate:
@@ -110,8 +99,12 @@ class Gate:
     def _accept_from(self, senders: dict[Sender, NodeId]) -> None:
         self._accepted = senders
         # With no known senders, no packet can bypass `admit`.
-        self.node_of = _no_node if self._shut else senders.get
+        self.senders = {} if self._shut else senders
         self._listed = frozenset(senders.values())
+
+    def node_of(self, sender: Sender) -> NodeId | None:
+        """Return the node that a source address or authenticated id belongs to; None if its packets are rejected."""
+        return self.senders.get(sender)
 
     def admit(self, data: bytes, sender: Sender) -> Packet | None:
         """Decode and validate a datagram. Raise BadPacket if it is rejected.
@@ -136,12 +129,13 @@ class Gate:
                     "settings on all nodes",
                 ) from None
             raise
-        claimed = packet.system_from if isinstance(packet, _ORIGINATED) else packet.sender
+        # These types name their original sender. The others name only the node that last forwarded them.
+        claimed = packet.system_from if isinstance(packet, (Mcast, MergeDetect, Join)) else packet.sender
         if claimed == self._me and node in (self._me, None):
             return None
         if isinstance(packet, Join) and known == claimed and claimed not in self._may_join:
             self.on_unlisted_join(packet)
-        if isinstance(packet, _WITH_NODELIST) and packet.nodelist and known in (claimed, None):
+        if isinstance(packet, (Join, MergeDetect)) and packet.nodelist and known in (claimed, None):
             self.on_nodelist(claimed, packet.nodelist)
             node = self.node_of(sender)
         if node is None and known is not None:

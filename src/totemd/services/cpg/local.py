@@ -28,8 +28,6 @@ class LocalProcess:
     __slots__ = (
         "endpoint",
         "group",
-        "head",
-        "head_size",
         "initial_configuration",
         "interrupted",
         "joined",
@@ -55,9 +53,6 @@ class LocalProcess:
         """Whether a membership change has interrupted the fragmented message that this process is sending."""
         self.unsent_leave: CpgReason | None = None
         """The cpg reason code of a leave message that still has to be multicast for this process, or None."""
-        self.head = b""
-        """The cached header of this process's last cpg multicast, reused for messages of the same size."""
-        self.head_size = -1
 
     @property
     def key(self) -> tuple[bytes, int]:

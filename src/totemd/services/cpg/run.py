@@ -1,19 +1,16 @@
 """Batch delivery of cpg messages, the fast path for small messages.
 
 A batch (called a run) consists of the messages in one packet that go from one node to one group. Local clients get the
-whole batch at once. Decoded headers are cached, because equally sized messages from one process have the same header.
+whole batch at once.
 """
 
 from collections.abc import Callable
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.services.cpg.events import CpgDelivered
 from totemd.wire.cpg import MCAST_OVERHEAD, is_mcast, read_mcast_head
-
-HEADS_MAX: Final = 1024
-"""Maximum number of cached cpg message headers. Each combination of sending process and message size needs one."""
 
 
 class McastHead:
@@ -26,53 +23,19 @@ class McastHead:
         self.pid = pid
         self.size = size
         """The payload size in bytes."""
-        self.encoded = b""
-        """The cached encoding of this cpg message header for libcpg clients."""
-        self.mapped = b""
-        """The cached encoding of this header for clients of totemd's native socket. `encoded` is the one for libcpg."""
+        self.encoded = self.mapped = b""
+        """Unused; kept for compatibility with earlier releases."""
 
 
-class McastHeads:
-    """A cache of decoded cpg message headers, keyed by the sending node and the header's bytes."""
-
-    def __init__(self) -> None:
-        self._heads: dict[tuple[NodeId, bytes], McastHead] = {}
-        self._last: McastHead | None = None
-        self._last_sender: NodeId = 0
-        self._last_bytes = b""
-
-    def read(self, sender: NodeId, bodies: list[bytes]) -> list[McastHead] | None:
-        """Decode the headers of a batch of cpg messages.
-
-        Return None if any message is not a valid, unfragmented client multicast.
-        """
-        head, head_bytes = self._last, self._last_bytes
-        if sender != self._last_sender:
-            head = None
-        heads = []
-        for body in bodies:
-            if head is None or not body.startswith(head_bytes):
-                head_bytes = body[:MCAST_OVERHEAD]
-                head = self._heads.get((sender, head_bytes)) or self._learn(sender, head_bytes)
-                if head is None:
-                    return None
-                self._last, self._last_sender, self._last_bytes = head, sender, head_bytes
-            if len(body) - MCAST_OVERHEAD != head.size:
-                return None
-            heads.append(head)
-        return heads
-
-    def _learn(self, sender: NodeId, head_bytes: bytes) -> McastHead | None:
-        if not is_mcast(head_bytes):
-            return None
-        try:
-            head = McastHead(*read_mcast_head(head_bytes))
-        except BadPacket:
-            return None
-        if len(self._heads) >= HEADS_MAX:
-            self._heads.clear()
-        self._heads[sender, head_bytes] = head
-        return head
+def read_head(message: bytes) -> McastHead | None:
+    """Decode the header of a cpg message. Return None unless it is a valid, unfragmented client multicast."""
+    if not is_mcast(message):
+        return None
+    try:
+        group, pid, size = read_mcast_head(message)
+    except BadPacket:
+        return None
+    return McastHead(group, pid, size) if len(message) == MCAST_OVERHEAD + size else None
 
 
 class CpgRun:

@@ -41,7 +41,7 @@ from totemd.services.cpg.events import (
 from totemd.services.cpg.local import EndpointState, LocalProcess, LocalProcesses
 from totemd.services.cpg.processes import ProcessTable
 from totemd.services.cpg.round import Round
-from totemd.services.cpg.run import CpgRun, McastHead, McastHeads
+from totemd.services.cpg.run import CpgRun, McastHead, read_head
 from totemd.totem.api import RingMembership
 from totemd.wire import cpg as wire
 from totemd.wire.cpg import CpgFragment, CpgFunction, CpgReason
@@ -86,7 +86,6 @@ class Cpg:
         self._ring = NO_RING
         self._members: tuple[NodeId, ...] = ()
         self._round: Round | None = None
-        self._heads = McastHeads()
         self._on_all_left: Callable[[], None] | None = None
         """The callback that continues the daemon's shutdown once all local clients have left their groups.
 
@@ -201,13 +200,8 @@ class Cpg:
         process = self._local.by_endpoint.get(id(endpoint))
         if process is None or process.state not in _SENDING_STATES:
             return 0
-        heads = []
-        for piece in data:
-            size = len(piece)
-            if size != process.head_size:
-                process.head = wire.encode_mcast_head(process.group, process.pid, self._host.nodeid, size)
-                process.head_size = size
-            heads.append(process.head)
+        nodeid = self._host.nodeid
+        heads = [wire.encode_mcast_head(process.group, process.pid, nodeid, len(piece)) for piece in data]
         return self._host.multicast_all(heads, data, fill=fill)
 
     def partial_multicast(
@@ -304,7 +298,12 @@ class Cpg:
 
         Otherwise return False without delivering any; the caller must then pass each to `receive`.
         """
-        heads = self._heads.read(sender, messages)
+        heads: list[McastHead] = []
+        for message in messages:
+            head = read_head(message)
+            if head is None:
+                return False
+            heads.append(head)
         if not heads:
             return False
         group = heads[0].group
@@ -318,10 +317,11 @@ class Cpg:
         self._deliver_run(sender, group, heads, messages)
         return True
 
+    # The daemon does not use the next three methods. They are part of the released API.
+
     def head_of(self, sender: NodeId, message: bytes) -> McastHead | None:
         """Return the decoded header of an unfragmented client multicast; None for any other cpg message."""
-        heads = self._heads.read(sender, [message])
-        return heads[0] if heads else None
+        return read_head(message)
 
     def receive_known(self, sender: NodeId, head: McastHead, message: bytes) -> None:
         """Deliver a cpg multicast to the group's local members. `head` is its header, as decoded by `head_of`."""

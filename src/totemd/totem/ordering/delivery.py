@@ -15,7 +15,7 @@ def deliver(core: Core) -> None:
     A SAFE message, and everything after it, waits until two successive token visits show that every member has it.
     """
     ordering = core.ordering
-    items, packet_delivered = ordering.window.items, core.upper.packet_delivered
+    items = ordering.window.items
     while True:
         message = items.get(ordering.high_delivered + 1)
         if message is None:
@@ -23,7 +23,7 @@ def deliver(core: Core) -> None:
         if message.guarantee == GUARANTEE_SAFE and ordering.high_delivered >= ordering.safe_up_to:
             return
         ordering.high_delivered += 1
-        packet_delivered(message.sender, message.raw[MCAST_HEADER_SIZE:])
+        core.upper.packet_delivered(message.sender, message.raw[MCAST_HEADER_SIZE:])
         if core.membership.state is _LEFT:
             # The message was a shutdown request.
             return

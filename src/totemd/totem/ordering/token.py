@@ -22,10 +22,10 @@ from totemd.totem.ordering.sequence import MASK, precedes, precedes_or_equals
 from totemd.totem.ordering.window import Window
 from totemd.wire.packets import OrfToken, encode_orf_token
 
-RING_SEQ_END = 0x70000000
+RING_SEQ_END: Final = 0x70000000
 """The message sequence number at which a new ring is formed, so that numbering restarts long before it could wrap."""
 
-CALM_VISITS = 3
+CALM_VISITS: Final = 3
 """If the token's `fcc` still exceeds the window size after this many idle token visits, it is treated as corrupt."""
 
 # Fewer visits could just mean repeated packet loss, which is common for large, fragmented messages.
@@ -43,10 +43,11 @@ def handle_token(core: Core, token: OrfToken) -> None:
     """Handle the token: serve and add retransmit requests, send, update flow control, forward it, and deliver."""
     membership, ordering = core.membership, core.ordering
     core.stats.orf_token_rx += 1
+    operational = membership.state is State.OPERATIONAL
     if (
         ordering.discard_tokens
         or token.ring != membership.ring
-        or membership.state not in (State.OPERATIONAL, State.RECOVERY)
+        or not (operational or membership.state is State.RECOVERY)
     ):
         return
     if precedes_or_equals(token.token_seq, ordering.my_token_seq):
@@ -54,7 +55,6 @@ def handle_token(core: Core, token: OrfToken) -> None:
         if token.token_seq == ordering.my_token_seq:
             handle_copy(core)
         return
-    operational = membership.state is State.OPERATIONAL
     window = ordering.window if operational else ordering.recovery_window
     if not ordering.passed_seq <= token.seq <= window.released + 2 * SEQUENCE_WINDOW:
         # Senders keep seq within one window of the messages that all members have, and never decrease it.
@@ -70,24 +70,31 @@ def handle_token(core: Core, token: OrfToken) -> None:
     core.upper.token_received()
     previous_last_aru = ordering.last_aru
     ordering.last_aru = token.aru
-    allowed = _allowance(core, token, operational)
-    rtr_list, served = _serve_retransmits(core, window, token, allowed)
-    if _is_lost_everywhere(core, window, rtr_list):
-        enter_gather(core, Cause(CauseKind.MESSAGES_MISSING))
-        return
-    gaps.ask(core, token.sender, token.seq)
-    _request_retransmits(core, window, rtr_list, token.seq)
-    if core.parameters.cancel_token_hold_on_retransmit and (rtr_list or served):
-        core.lending.note_idleness(held=False)
-    allowed -= served
-    reserve = allowed + window_packets(core.parameters, wide=core.lending.in_ring)
-    if precedes(window.released + SEQUENCE_WINDOW - reserve, token.seq):
+    ordering.cbl = len(ordering.current_queue()) if operational else len(membership.recovery.queue)
+    ordering.calm_visits = ordering.calm_visits + 1 if ordering.seq_unchanged and not token.rtr_list else 0
+    fcc = _mcasts_of_last_rotation(core, token)
+    allowed = share(core, token.backlog, fcc) if ordering.cbl or token.rtr_list else 0
+    rtr_list: list[tuple[RingId, int]] = []
+    seq, served, sent = token.seq, 0, 0
+    if token.rtr_list or ordering.unserved or ordering.aru < seq:
+        rtr_list, served = _serve_retransmits(core, window, token, allowed)
+        if _is_lost_everywhere(core, window, rtr_list):
+            enter_gather(core, Cause(CauseKind.MESSAGES_MISSING))
+            return
+        gaps.ask(core, token.sender, token.seq)
+        _request_retransmits(core, window, rtr_list, token.seq)
+        if core.parameters.cancel_token_hold_on_retransmit and (rtr_list or served):
+            core.lending.note_idleness(held=False)
+        allowed -= served
+    ordering.high = max(ordering.high, seq)
+    if allowed:
+        reserve = allowed + window_packets(core.parameters, wide=core.lending.in_ring)
         # corosync fails an assertion if a token is more than one window ahead of the messages that it has.
-        allowed = 0
-    seq, sent = send_queued(core, window, token.seq, allowed, operational=operational)
+        if not precedes(window.released + SEQUENCE_WINDOW - reserve, token.seq):
+            seq, sent = send_queued(core, window, token.seq, allowed, operational=operational)
     ordering.aru = window.contiguous_from(ordering.aru)
 
-    fcc = (_mcasts_of_last_rotation(core, token) + served + sent - ordering.trc) & MASK
+    fcc = (fcc + served + sent - ordering.trc) & MASK
     backlog = (token.backlog + ordering.cbl - ordering.pbl) & MASK
     ordering.trc = served + sent
     ordering.pbl = ordering.cbl
@@ -160,13 +167,6 @@ def note_idleness(core: Core, seq: int) -> None:
         lending.note_idleness(held=ordering.seq_unchanged > limit and membership.state is State.OPERATIONAL)
     else:
         lending.note_idleness(held=ordering.seq_unchanged >= limit)
-
-
-def _allowance(core: Core, token: OrfToken, operational: bool) -> int:
-    ordering = core.ordering
-    ordering.cbl = len(ordering.current_queue()) if operational else len(core.membership.recovery.queue)
-    ordering.calm_visits = ordering.calm_visits + 1 if ordering.seq_unchanged and not token.rtr_list else 0
-    return share(core, token.backlog, _mcasts_of_last_rotation(core, token))
 
 
 def share(core: Core, token_backlog: int, fcc: int) -> int:
