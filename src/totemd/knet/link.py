@@ -240,6 +240,10 @@ class Link:
         begins = not self.works_both_ways and self._pinged_at < self._created_at + QUICK_FOR_S
         if self.doubted or begins or (not self.up and self._pinged_at < self.heard_at + QUICK_FOR_S):
             every_s = min(QUICK_S, every_s)
+        elif self.up and self._pinged_at <= self._ponged_at:
+            # Follow this node's own clock. Nodes that had a common reason to ping would otherwise stay in step, and
+            # all their pings would arrive in one burst.
+            return ((self._pinged_at + 1e-3) // every_s + 1) * every_s
         return self._pinged_at + every_s
 
     def _reschedule(self) -> None:

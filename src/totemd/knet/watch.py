@@ -1,7 +1,7 @@
 """Monitors all links of a node, for knet and for encrypted rings with redundant networks.
 
-A retransmitted token indicates packet loss. The monitor then pings every link, and packets are briefly sent over all
-links at once.
+A retransmitted token indicates packet loss. The monitor then pings the links to the token's receiver, and packets are
+briefly sent over all links at once. If a ping goes unanswered, it tests the other links too.
 """
 
 from collections.abc import Callable, Iterable
@@ -44,6 +44,7 @@ class LinkMonitor:
         self._wire = wire
         self._choose = choose
         self._links: list[Link] = []
+        self._tested: set[Link] = set()
         self._all_until = -inf
         self._last_token = b""
         self._retransmits = 0
@@ -62,22 +63,31 @@ class LinkMonitor:
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
         """Inspect an outgoing packet for signs of packet loss, such as a retransmitted token.
 
-        If loss is suspected, all links are pinged. Call this before sending each packet.
+        If loss is suspected, the links to its receivers are pinged. Call this before sending each packet.
         """
         kind = packet[_TYPE]
         if nodeid is None:
             if kind == PacketType.HEARTBEAT and packet[_FLAGS] & STALLED:
-                self._doubt(now)
+                self._doubt(now, None)
         elif kind in _TOKENS:
             self._retransmits = self._retransmits + 1 if packet is self._last_token else 0
             self._last_token = packet
             if self._retransmits > (LOAN_POLLS if kind == PacketType.TOKEN_LOAN else 0):
-                self._doubt(now)
+                self._doubt(now, nodeid)
 
-    def _doubt(self, now: float) -> None:
-        if now >= self._all_until:
-            for link in self._links:
+    def _test_links(self, now: float, nodeid: NodeId | None) -> None:
+        """Ping the links to one node, or to all, unless that has been done since packet loss was first suspected."""
+        # A token that is only slow is retransmitted by every member. If each then pinged all others, the pings would
+        # slow the token further.
+        for link in self._links:
+            if nodeid in (None, link.nodeid) and link not in self._tested:
+                self._tested.add(link)
                 link.doubt(now, self._wire)
+
+    def _doubt(self, now: float, nodeid: NodeId | None) -> None:
+        if now >= self._all_until:
+            self._tested.clear()
+        self._test_links(now, nodeid)
         before, self._all_until = self._all_until, now + DOUBT_S
         if before == -inf:
             self._choose()
@@ -92,7 +102,10 @@ class LinkMonitor:
             self._choose()
         for link in self._links:
             if link.next_at <= now + 1e-6:
+                was_doubted = link.doubted
                 link.handle_timer(now, self._wire)
+                if link.doubted and not was_doubted and self.misses_something:
+                    self._test_links(now, None)
         self.plan()
 
     def plan(self) -> None:
