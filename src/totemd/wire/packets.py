@@ -9,7 +9,7 @@ on receipt and sent as zero, except that a token forwards it unchanged.
 from collections.abc import Callable
 from enum import IntEnum
 from itertools import pairwise
-from struct import Struct
+from struct import Struct, pack, unpack_from
 from typing import Final, TypeAlias
 
 from totemd.errors import BadPacket
@@ -65,6 +65,7 @@ _COMMIT_ENTRY: Final = Struct("<IQIII")
 _FEATURES: Final = Struct("<IHH")
 _ASK: Final = Struct("<HbbbIIIQIIB")
 _LOAN: Final = Struct("<HbbbIIIQIIIIB")
+_LOAN_SIZE: Final = _LOAN.size
 _TAKEN: Final = Struct("<HbbbIIIQI")
 _GAP: Final = Struct("<HbbbIIIQIB")
 _ALIVE: Final = Struct("<HbbbIIIQHBH")
@@ -283,6 +284,12 @@ class Lap(IntEnum):
     """Keep the token rotating around the ring, because several nodes want to send."""
 
 
+_LAPS: Final = tuple(Lap)
+
+LOAN_WAITING_MAX: Final = 32
+"""Maximum length of the list of waiting members in a `TokenLoan`."""
+
+
 @record
 class TokenLoan:
     """A packet that hands over the token out of ring order.
@@ -300,6 +307,8 @@ class TokenLoan:
     base: int
     age_us: int
     lap: Lap
+    waiting: tuple[NodeId, ...] = ()
+    """The members that have asked for the token and are to get it after the receiver, in order."""
 
 
 @record
@@ -650,7 +659,7 @@ def encode_token_ask(ask: TokenAsk) -> bytes:
 
 
 def _decode_loan(data: bytes) -> TokenLoan:
-    if len(data) < _LOAN.size:
+    if len(data) < _LOAN_SIZE:
         raise BadPacket(
             "loan truncated",
             text=f"a packet that lends the token has {len(data)} bytes, expected at least {_LOAN.size}",
@@ -661,16 +670,19 @@ def _decode_loan(data: bytes) -> TokenLoan:
             "loan with an unknown wish",
             text=f"a packet that lends the token has the invalid rotation mode {lap}, expected 0 to 2",
         )
-    return TokenLoan(sender, RingId(rep, ring_seq), token_seq, seq, base, age_us, Lap(lap))
+    count = min((len(data) - _LOAN_SIZE) // 4, LOAN_WAITING_MAX)
+    waiting = unpack_from(f"<{count}I", data, _LOAN_SIZE) if count else ()
+    return TokenLoan(sender, RingId(rep, ring_seq), token_seq, seq, base, age_us, _LAPS[lap], waiting)
 
 
 def encode_token_loan(loan: TokenLoan) -> bytes:
     """Encode the packet that passes the token of an idle ring directly to another member, out of ring order."""
     ring = loan.ring
-    return _LOAN.pack(
+    head = _LOAN.pack(
         MAGIC, VERSION, PacketType.TOKEN_LOAN, 0, loan.sender, 0, ring.rep, ring.seq, loan.token_seq, loan.seq,
         loan.base, loan.age_us, loan.lap,
     )  # fmt: skip
+    return head + pack(f"<{len(loan.waiting)}I", *loan.waiting) if loan.waiting else head
 
 
 def _decode_taken(data: bytes) -> TokenTaken:

@@ -4,7 +4,7 @@ After one rotation without new messages, the representative keeps the token. A n
 node asks, gets the token by unicast, and multicasts at once. Its messages count as part of the representative's turn.
 All members must support this (protocol/, "The direct token").
 
-The token rotates again to confirm receipt, to retransmit, to deliver SAFE messages, or if several nodes want to send.
+The token rotates again to confirm receipt, to retransmit, to deliver SAFE messages, or if many nodes want to send.
 """
 
 from math import inf
@@ -13,13 +13,14 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.limits import SEQUENCE_WINDOW
 from totemd.totem.core import Core, State
-from totemd.totem.lending.resting import US_PER_S, has_rested, in_force, release, set_rest_timer
+from totemd.totem.lending.resting import US_PER_S, asks_max, in_force, release, set_rest_timer
 from totemd.totem.ordering import gaps
 from totemd.totem.ordering.circulation import send_token, start_token_timers
 from totemd.totem.ordering.delivery import advance_aru, deliver
 from totemd.totem.ordering.flow import visit_packets, window_packets
 from totemd.totem.ordering.sending import send_queued
 from totemd.totem.ordering.sequence import MASK, precedes, precedes_or_equals
+from totemd.totem.ordering.state import LAP_ANSWER_S
 from totemd.wire.packets import (
     HoldCancel,
     Lap,
@@ -41,7 +42,7 @@ BYTES_MAX: Final = 1 << 20
 ASKS_MAX: Final = 3
 """How many times a node asks for the held token to be sent to it, before it falls back to a hold cancel."""
 
-HOPS_MAX: Final = 2
+HOPS_MAX: Final = 4
 """How many times a request for the token may be forwarded in search of the node that holds it."""
 
 
@@ -109,7 +110,6 @@ def _use(core: Core) -> None:
     if awaited:
         upper.token_received()
     queue = core.ordering.current_queue()
-    is_rare = has_rested(core)
     sent = _send(core) if queue else 0
     # Packets that were queued just now have either been sent or are covered by `left`.
     lending.wanted = False
@@ -123,10 +123,11 @@ def _use(core: Core) -> None:
     if lending.parked and not in_force(core):
         release(core)
         return
-    if len(lending.asks) + left > 1:
+    if lending.asks and (left or len(lending.asks) > asks_max(core)):
         lending.lap_due = Lap.BUSY
     elif lending.lap_due is Lap.NONE and (
         (left and not sent)
+        or core.now >= lending.rest_end
         or lending.seq >= lending.base + packets_max(core)
         or lending.safe_high > lending.base
         or not core.parameters.direct_token
@@ -142,7 +143,7 @@ def _use(core: Core) -> None:
     elif sent or lending.hold_deadline == inf:
         # The delivered messages may have triggered replies.
         lending.wanted = lending.wanted or left
-        set_rest_timer(core, is_rare=is_rare)
+        set_rest_timer(core)
 
 
 def _send(core: Core) -> int:
@@ -227,14 +228,18 @@ def _give(core: Core, nodeid: NodeId) -> None:
     token_seq = (core.ordering.my_token_seq + 1) & MASK
     rested_s = core.now + core.rest_s - lending.rest_end
     age_us = min(max(0, int(rested_s * US_PER_S)), MASK)
-    loan = TokenLoan(core.me, core.membership.ring, token_seq, lending.seq, lending.base, age_us, lending.lap_due)
+    # A rotation serves all members, so it needs no waiting list.
+    waiting = [asker for asker in lending.asks if asker != nodeid and lending.lap_due is Lap.NONE]
+    loan = TokenLoan(
+        core.me, core.membership.ring, token_seq, lending.seq, lending.base, age_us, lending.lap_due, tuple(waiting)
+    )
     if core.membership.ring.rep == core.me:
         lending.lent = True
         lending.held = True
     lending.parked = lending.holding = False
     lending.hold_deadline = inf
     lending.asks.clear()
-    lending.holder = nodeid
+    lending.holder, lending.last_waiting = nodeid, waiting[-1] if waiting else 0
     lending.loan_out = True
     lending.given_to, lending.given_seq, lending.given_token_seq = nodeid, lending.seq, token_seq
     core.stats.token_loan_tx += 1
@@ -268,7 +273,10 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
     ordering.retransmit_at(inf)
     lending.ask_deadline = lending.hold_deadline = inf
     lending.loan_out = False
-    lending.holder = core.me
+    lending.holder, lending.last_waiting = core.me, 0
+    if loan.waiting:
+        earlier = {asker: loan.token_seq for asker in loan.waiting if asker != core.me and asker in membership.memb}
+        lending.asks = earlier | lending.asks | earlier
     lending.lap_due = loan.lap
     if is_rep:
         core.stats.token_return_rx += 1
@@ -280,7 +288,9 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
     else:
         lending.holding = True
         lending.base = loan.base
-        lending.rest_end = core.now + core.rest_s - loan.age_us / US_PER_S
+        # The loan's age omits its time in transit, which adds up if it is handed from member to member.
+        began_at = min(core.now - loan.age_us / US_PER_S, lending.visited_at + LAP_ANSWER_S)
+        lending.rest_end = began_at + core.rest_s
     lending.seq = loan.seq
     gaps.ask(core, loan.sender, loan.seq)
     if lending.lap_due is Lap.NONE and (lending.cancelled or ordering.aru < loan.seq):
@@ -305,7 +315,7 @@ def note_message(core: Core, sender: NodeId, seq: int) -> None:
     lending = core.lending
     if sender not in core.membership.memb:
         return
-    lending.holder = sender
+    lending.note_holder(sender)
     if lending.loan_out and seq > lending.given_seq:
         _has_arrived(core)
     if lending.holding and seq > lending.seq:
@@ -333,7 +343,7 @@ def _ask(core: Core) -> None:
         return
     if lending.ask_deadline == inf:
         lending.asks_sent = 0
-        _send_ask(core, lending.holder)
+        _send_ask(core, lending.ask_target)
 
 
 def _send_ask(core: Core, nodeid: NodeId) -> None:
@@ -378,7 +388,9 @@ def handle_ask(core: Core, ask: TokenAsk) -> None:
         if not (is_rep and precedes(ask.token_seq, lending.lap_token_seq)):
             lending.asks[ask.asker] = ask.token_seq
             lending.wanted = True
-    elif (is_rep and not lending.lent) or (ask.sender == membership.ring.rep and lending.ask_deadline != inf):
+    elif (is_rep and not lending.lent) or (
+        lending.ask_deadline != inf and (ask.sender == membership.ring.rep or asks_max(core) > 1)
+    ):
         # The token is rotating, or is on its way here.
         lending.asks[ask.asker] = ask.token_seq
     else:
@@ -392,7 +404,7 @@ def _forward(core: Core, ask: TokenAsk) -> None:
     """
     membership = core.membership
     rep = membership.ring.rep
-    target = core.lending.holder
+    target = core.lending.ask_target
     elsewhere = (core.me, ask.asker, ask.sender)
     if target in elsewhere or target not in membership.memb:
         target = rep

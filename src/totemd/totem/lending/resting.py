@@ -20,20 +20,26 @@ from totemd.totem.ordering.circulation import (
 )
 from totemd.totem.ordering.sequence import MASK, precedes
 from totemd.totem.ordering.state import LAP_ANSWER_S
-from totemd.wire.packets import DIRECT_LAP, PLAIN_TOKEN_SIZE, Lap, pack_plain_token, token_target, unpack_plain_token
+from totemd.wire.packets import (
+    DIRECT_LAP,
+    LOAN_WAITING_MAX,
+    PLAIN_TOKEN_SIZE,
+    Lap,
+    pack_plain_token,
+    token_target,
+    unpack_plain_token,
+)
 
 US_PER_S: Final = 1_000_000
 
-# Afterwards the token rotates, to confirm that all members have received the messages.
-QUIET_S: Final = 0.005
-"""Seconds without a new message after which a sender that is holding the token lets it rotate again."""
+# Only a later message or a rotation reveals that a message was lost. But a rotation wakes every member, so it follows
+# each message closely only on a network that is known to lose packets.
+QUIET_S: Final = 0.05
+"""Seconds after the last message at which a held token rotates, to confirm that all members have that message."""
 
-# Kept short: more messages are unlikely to follow, and a lost message is only recovered once the token rotates.
-RARE_QUIET_S: Final = 0.001
-"""Seconds that a sender holds the token after an isolated message on an idle ring.
-
-It replaces QUIET_S if the ring was idle for at least QUIET_S - RARE_QUIET_S.
-"""
+LOSSY_QUIET_S: Final = 0.002
+"""Seconds after the last message at which a held token rotates, if a message was lost within LOSS_MEMORY_S."""
+LOSS_MEMORY_S: Final = 30.0
 
 QUIET_MEMBERS: Final = 16
 """In rings with more members than this, a sender holds the token longer while it waits for more to send."""
@@ -54,7 +60,7 @@ HURRIED_LAPS: Final = 2
 The slow rotation has used up part of the quorum leases, and renewing them takes two rotations.
 """
 
-VISITS_PER_LOAN: Final = 4
+VISITS_PER_LOAN: Final = 2
 """Handing the token directly to a sender (a loan) costs about as much as this many hops around the ring.
 
 When several nodes send, this estimate decides whether ordinary rotation is cheaper.
@@ -80,6 +86,20 @@ def is_busy(core: Core) -> bool:
     return not core.lending.called and in_force(core)
 
 
+def loans_per_rotation(core: Core) -> int:
+    """Return how many times the token can be handed directly to a sender for the cost of one rotation."""
+    return max(2, len(core.membership.memb) // VISITS_PER_LOAN)
+
+
+def asks_max(core: Core) -> int:
+    """Return how many members may be waiting to be handed the token. If more are, the token rotates instead."""
+    membership = core.membership
+    # The waiting list came in the same version as the quorum lease. Older members would drop it.
+    if membership.without_lease and not membership.without_lease.isdisjoint(membership.memb):
+        return 1
+    return min(loans_per_rotation(core), LOAN_WAITING_MAX)
+
+
 def note_visit(core: Core, target: int) -> int:
     """Record that the token has arrived by ordinary rotation. Return the `target` field to forward it with.
 
@@ -90,13 +110,11 @@ def note_visit(core: Core, target: int) -> int:
     if membership.state is not State.OPERATIONAL:
         return target
     lending.ask_deadline = inf
+    lending.visited_at, lending.last_waiting = core.now, 0
     lending.loan_out = lending.holding = lending.lent = False
     lending.wanted = bool(core.ordering.current_queue())
     if membership.ring.rep == core.me:
-        was_busy = (
-            len(lending.senders) > 1
-            and core.ordering.passed_seq - lending.lap_base > len(membership.memb) // VISITS_PER_LOAN
-        )
+        was_busy = len(lending.senders) > 1 and core.ordering.passed_seq - lending.lap_base > loans_per_rotation(core)
         lending.busy_laps = BUSY_LAPS if was_busy else max(0, lending.busy_laps - 1)
         if in_force(core) and not lending.busy_laps:
             return DIRECT_LAP
@@ -113,6 +131,8 @@ def note_visit(core: Core, target: int) -> int:
 def pass_on(core: Core, data: bytes, seq: int, aru: int, *, asks_nothing: bool = True) -> None:
     """Send the token to the next member; the representative of an idle ring keeps it instead."""
     start_token_timers(core)
+    if aru != seq and in_force(core):
+        core.lending.note_loss(core.now)
     if core.membership.ring.rep == core.me:
         end_lap(core)
         stays = _stays(core, seq, aru)
@@ -145,7 +165,7 @@ def _stays(core: Core, seq: int, aru: int) -> bool:
 
     - Every member has all messages that were sent before the rotation that just ended.
     - No member is waiting to deliver a SAFE message.
-    - At most one node wants to send.
+    - Only a few nodes want to send.
     """
     ordering, lending = core.ordering, core.lending
     lending.safe_laps = lending.safe_laps + 1 if ordering.window.released >= lending.safe_high else 0
@@ -162,7 +182,7 @@ def _stays(core: Core, seq: int, aru: int) -> bool:
     for asker in [asker for asker, seen in lending.asks.items() if precedes(seen, lending.lap_token_seq)]:
         del lending.asks[asker]
     wanting = len(lending.asks) + bool(ordering.current_queue())
-    return aru == seq if not wanting else wanting == 1
+    return aru == seq if not wanting else wanting <= asks_max(core)
 
 
 def _keep(core: Core, data: bytes, seq: int, aru: int) -> None:
@@ -249,20 +269,10 @@ def _rebuild_token(core: Core) -> bytes:
     )  # fmt: skip
 
 
-def has_rested(core: Core) -> bool:
-    """Return whether the token has been held for at least a few milliseconds without any message being sent."""
+def set_rest_timer(core: Core) -> None:
+    """Set the time at which this node stops holding the token and lets it rotate."""
     lending = core.lending
-    return lending.seq == lending.base and core.now + core.rest_s - lending.rest_end >= QUIET_S - RARE_QUIET_S
-
-
-def set_rest_timer(core: Core, *, is_rare: bool = False) -> None:
-    """Set the time at which this node stops holding the token and lets it rotate.
-
-    `is_rare` shortens the wait, for an isolated message that is unlikely to be followed by more.
-    """
-    lending = core.lending
-    quiet_s = max(
-        RARE_QUIET_S if is_rare else QUIET_S, QUIET_PER_MEMBER_S * (len(core.membership.memb) - QUIET_MEMBERS)
-    )
+    quiet_s = LOSSY_QUIET_S if core.now < lending.loss_seen_at + LOSS_MEMORY_S else QUIET_S
+    quiet_s = max(quiet_s, QUIET_PER_MEMBER_S * (len(core.membership.memb) - QUIET_MEMBERS))
     quiet_end = inf if lending.seq == lending.base else core.now + quiet_s
     lending.hold_deadline = min(lending.rest_end, quiet_end)

@@ -18,6 +18,8 @@ class Lending:
         self.unreached: set[NodeId] = set()
         """The nodes that seem unreachable from this one. An idle ring's token is not sent straight to them."""
         self.hurried_laps = 0
+        self.loss_seen_at = -inf
+        """When this node last noticed that a member was missing a message."""
         self.held = False
         """Whether the token has stopped rotating because the ring is idle, as far as this node knows."""
         self.parked = False
@@ -60,6 +62,8 @@ class Lending:
         """The sequence number up to which all members are known to have received every message."""
         self.kept_at = inf
         """When the representative began to hold the token because the ring was idle."""
+        self.visited_at = inf
+        """When the rotating token last arrived at this node."""
         self.rest_end = inf
         """The time by which the token, held while the ring is idle, must start rotating again."""
         self.lap_due = Lap.NONE
@@ -77,6 +81,8 @@ class Lending:
         """The nodes that have asked for the idle ring's token, each mapped to the last `token_seq` that it saw."""
         self.holder = 0
         """The node believed to hold the token while the token is not rotating."""
+        self.last_waiting = 0
+        """The last member in the waiting list that this node passed on with the token; 0 once that member has sent."""
         self.ask_deadline = inf
         self.asks_sent = 0
         # The most recent loan sent by this node
@@ -127,6 +133,17 @@ class Lending:
     def note_holder(self, nodeid: NodeId) -> None:
         """Assume that node `nodeid` now has the token, because it sent the newest message."""
         self.holder = nodeid
+        if nodeid == self.last_waiting:
+            self.last_waiting = 0
+
+    def note_loss(self, now: float) -> None:
+        """Record that a member is missing a message. For a while, the token then confirms each message sooner."""
+        self.loss_seen_at = now
+
+    @property
+    def ask_target(self) -> NodeId:
+        """The node to ask for the token: the last one known to be waiting for it, or else its presumed holder."""
+        return self.last_waiting or self.holder
 
     def reconsider(self) -> None:
         """After a configuration reload, make this node decide again whether to keep holding an idle ring's token."""

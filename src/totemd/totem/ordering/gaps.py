@@ -52,6 +52,7 @@ def handle_gap(core: Core, gap: Gap) -> None:
     membership = core.membership
     if gap.ring != membership.ring or membership.state is not State.OPERATIONAL or gap.sender not in membership.memb:
         return
+    core.lending.note_loss(core.now)
     for _, message in core.ordering.window.held(gap.first - 1, gap.first - 1 + min(gap.count, PACKETS_MAX)):
         core.stats.mcast_retx += 1
         core.unicast(gap.sender, message.raw)
