@@ -1,8 +1,17 @@
 """Turns the nodes of a namespace lab into a managed cluster, with `totemctl cluster create` and `join`."""
 
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from totemd.daemon.managed.node_files import SECRET, store_identity
+from totemd.managed.editing.nodelist import ListedNode, add_node, new_cluster
+from totemd.managed.identity import new_identity
+from totemd.seal.keys import KeyRing, new_key
 from totemd_lab import native
-from totemd_lab.nodes import TotemdNode
-from totemd_lab.places import SLOWNESS, LabError
+from totemd_lab.configuration import RingSettings
+from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.places import SLOWNESS, LabError, Namespace
 from totemd_lab.ring import Lab, wait_until
 
 KEYFILE = "/run/authkey"
@@ -14,9 +23,7 @@ def start_managed(lab: Lab) -> None:
     first, *others = [node for node in lab.nodes if isinstance(node, TotemdNode)]
     token = [] if lab.settings.token_ms is None else ["--token-ms", str(lab.settings.token_ms)]
     _enrol(first, "create", "lab", *token)
-    totem = "".join(f"    {key}: {value}\n" for key, value in lab.settings.totem.items())
-    text = first.conf.read_text().replace("totem {\n", f"totem {{\n{totem}", 1)
-    first.conf.write_text(text + "system {\n    sched_rr: no\n}\n")
+    first.conf.write_text(_with_settings(first.conf.read_text(), lab.settings.totem, {"sched_rr": "no"}))
     _start(lab, first)
     for node in others:
         invitation = native.ask(first.socket, "cluster_invite", 10.0 * SLOWNESS)
@@ -24,6 +31,44 @@ def start_managed(lab: Lab) -> None:
             raise LabError(f"node 1 gives no ticket:\n{lab.describe()}")
         _enrol(node, "join", invitation["ticket"], "--no-start")
         _start(lab, node)
+
+
+def write_managed(nodes: Sequence[Node], settings: RingSettings) -> None:
+    """Write the configuration, key and identities of a complete managed cluster. Nothing is started.
+
+    This uses the functions behind `create` and `join`, but saves the seconds that each join takes. The configuration
+    history therefore starts with all nodes. Of the settings, the token timeout, `totem` and `system` are used.
+    """
+    keys = KeyRing(new_key(os.urandom)).to_bytes()
+    listed = []
+    for node in nodes:
+        assert isinstance(node.place, Namespace)
+        identity, member = new_identity(os.urandom), node.member
+        store_identity(node.state, identity)
+        key = Path(f"/proc/{node.place.pid}/root{KEYFILE}")
+        key.touch(SECRET)
+        key.write_bytes(keys)
+        links = tuple(enumerate(member.further, 1))
+        listed.append(
+            ListedNode(node.nodeid, member.name, member.address, identity.uuid, identity.public_key, 1, links=links)
+        )
+    text = new_cluster(
+        name="lab", cluster_id=os.urandom(16), node=listed[0], token_ms=settings.token_ms, keyfile=KEYFILE
+    )
+    for other in listed[1:]:
+        text = add_node(text, other)
+    totem = dict(settings.totem)
+    if settings.token_coefficient_ms is not None:
+        totem["token_coefficient"] = str(settings.token_coefficient_ms)
+    for node in nodes:
+        node.conf.write_text(_with_settings(text, totem, {"sched_rr": "no"} | settings.system))
+
+
+def _with_settings(text: str, totem: dict[str, str], system: dict[str, str]) -> str:
+    def lines(values: dict[str, str]) -> str:
+        return "".join(f"    {key}: {value}\n" for key, value in values.items())
+
+    return text.replace("totem {\n", f"totem {{\n{lines(totem)}", 1) + f"system {{\n{lines(system)}}}\n"
 
 
 def _enrol(node: TotemdNode, *words: str) -> None:
