@@ -22,7 +22,7 @@ help:
 	@echo "make lint    run ruff, mypy and import-linter"
 	@echo "make fuzz    fuzz all parsers of external input, guided by coverage; SECONDS=60 is the total for all targets"
 	@echo "make chaos   inject faults into five real daemons (root) for SECONDS=60; MIXED=1 includes corosync, SEED= repeats a run"
-	@echo "make bench   benchmark totemd against corosync (root); BENCH_ARGS=--quick takes 5 minutes, BENCH_ARGS=--help lists options"
+	@echo "make bench   benchmark compiled totemd against corosync on encrypted rings (root, 15 minutes); BENCH_ARGS=--help lists options"
 	@echo "make compiled install a build with compiled hot modules into .venv-compiled (needs a C compiler)"
 	@echo "make install install the daemon, its user and its units on this host, without starting them (root; docs/service.md)"
 	@echo "             install, deb and image compile the hot modules if possible (a minute or two); COMPILE=0 skips that"
@@ -96,8 +96,8 @@ SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol ex
 compiled: .venv-compiled/installed
 	.venv-compiled/bin/totemctl --version | tee /dev/stderr | grep -q "(compiled)"
 
-bench: $(VENV)/bench-installed
-	PYTHONPATH=tests/lab:bench $(BIN)/python -m totemd_bench $(BENCH_ARGS)
+bench: $(VENV)/bench-installed $(if $(BENCH_ARGS),,compiled)
+	PYTHONPATH=tests/lab:bench $(BIN)/python -m totemd_bench $(or $(BENCH_ARGS),--table main --python .venv-compiled/bin/python)
 
 man: $(VENV)/installed
 	$(BIN)/python packaging/manuals.py build

@@ -6,33 +6,46 @@
  * Members whose INDEX (from 0) is below SENDERS send SIZE-byte messages for SECONDS, at a total of RATE per second (0:
  * as fast as the daemon accepts them), followed by an end marker. A member exits once it has every sender's end marker.
  * It fails after LIMIT seconds, if a message is missing, repeated or out of order, or if the group loses a member. PID
- * is the daemon's: its CPU time is read when the group is complete and at the end.
+ * is the daemon's: its counters are read before the first message and after the last.
+ *
+ * GROUP may be two names with a comma: every member joins both, and each message goes to one of them at random. Order is
+ * checked within each group, because libcpg needs a connection per group.
+ *
+ * SIZE may be MIN-MAX, which selects mixed traffic: sizes are uniform in that range, and with a RATE arrivals are
+ * Poisson. A message then carries the time at which it was due, so a delayed sender adds to the latency (no coordinated
+ * omission). The seed is fixed: every daemon gets the same traffic.
  *
  * Prints one line of key=value: sent, again (sends to be retried), delivered, first_sent and last_delivered
- * (CLOCK_MONOTONIC, ns), cpu (of the daemon, ns), order (a hash of the senders and numbers in their order).
- * With a RATE, OUT gets three int64 for each message in the order of delivery: sender, sent, delivered. They are kept in
- * memory until the end, and the memory is prefaulted.
+ * (CLOCK_MONOTONIC, ns), cpu (of the daemon, ns), order (a hash of the senders and numbers in their order), wakeups
+ * (voluntary context switches of the daemon), datagrams (UDP sends in this network namespace).
+ * With a RATE, OUT gets three int64 for each message, group by group in the order of delivery: sender, sent, delivered.
+ * They are kept in memory until the end, and the memory is prefaulted.
  */
 #include "process.h"
 
+#include <math.h>
 #include <poll.h>
 #include <sched.h>
 #include <signal.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <unistd.h>
 
 #define ARGUMENTS 10
 #define SIZE_MAX_BYTES (1 << 20)
 #define SENDERS_MAX 128
+#define GROUPS_MAX 2
 #define BURST 50
 #define BURST_BYTES 65536
 #define PAUSE_NS 200000000LL /* between the group's completion and the first message */
+#define QUIET_NS 50000000LL  /* separates mixed traffic from the reading of counters and from the end markers */
 #define RETRY_NS 200000LL    /* after a refusal, if nothing is delivered earlier */
 
 enum kind { DATA = 1, LAST = 2 };
 
 struct head {
-	uint32_t kind, sender;
+	uint32_t kind; /* enum kind, plus 256 times the index of the group */
+	uint32_t sender;
 	int64_t number, sent;
 };
 
@@ -40,21 +53,33 @@ struct record {
 	int64_t sender, sent, delivered;
 };
 
-static const char *group_name;
-static size_t members, senders, size;
-static long rate;
-static struct record *records;
-static long capacity, sent, refused, delivered;
-static int64_t expected[SENDERS_MAX], first_sent, last_delivered, cpu_before;
-static uint64_t order = 14695981039346656037ULL;
-static size_t ended;
-static int ready;
+struct group {
+	const char *name;
+	int complete;
+	size_t ended;
+	long sent, delivered;
+	int64_t expected[SENDERS_MAX];
+	uint64_t order;
+	struct record *records;
+};
+
+struct counters {
+	int64_t cpu, wakeups, datagrams;
+};
+
+static struct group groups[GROUPS_MAX];
+static size_t group_count, own_index, members, senders, size_min, size;
+static long rate, capacity, sent, refused, delivered, own_delivered;
+static int64_t first_sent, last_delivered;
+static struct counters before, after;
+static size_t complete, ended;
+static int ready, poisson;
 
 /* Each client implements these functions. */
-static int join_group(int *descriptor);			  /* 0, or -1 on a fatal error */
-static int multicast(const void *message, size_t length); /* 1: taken; 0: refused for now; -1: failed */
-static int flush(void);					  /* 1: more to write when writable; 0: all is written; -1 */
-static int dispatch(void);				  /* 0 or -1 */
+static int join_groups(struct pollfd *connections); /* sets each fd; the number of connections, or -1 */
+static int multicast(size_t group, const void *message, size_t length); /* 1: taken; 0: refused for now; -1: failed */
+static int flush(void);		/* 1: more to write when the first connection is writable; 0: all is written; -1 */
+static int dispatch(int index); /* reads from that connection; 0 or -1 */
 
 static void fail(const char *reason)
 {
@@ -69,14 +94,32 @@ static void on_alarm(int number)
 	fail(ready ? "not all was delivered in time" : "the group was not complete in time");
 }
 
-static void on_members(size_t count)
+/* Only the first call for each struct has an effect. */
+static void read_once(struct counters *counters)
 {
-	if (ready && count < members && ended < senders)
+	if (counters->cpu)
+		return;
+	counters->cpu = process_cpu_ns();
+	counters->wakeups = sum_of_threads("status", "voluntary_ctxt_switches: %lld");
+	counters->datagrams = number_in("/proc/net/snmp", "Udp: %*u %*u %*u %lld");
+}
+
+static void on_members(size_t index, size_t count)
+{
+	struct group *group = &groups[index];
+	if (group->complete && count < members && group->ended < senders)
 		fail("the group lost a member");
-	if (!ready && count >= members) {
-		ready = 1;
-		cpu_before = process_cpu_ns();
+	if (!group->complete && count >= members) {
+		group->complete = 1;
+		ready = ++complete == group_count;
 	}
+}
+
+/* Sizes are a hash of the message's identity, so that receivers can check them. */
+static size_t size_of(const struct head *head)
+{
+	uint64_t hash = ((uint64_t)head->number << 20 ^ head->sender << 12 ^ head->kind) * 0x9e3779b97f4a7c15ULL;
+	return size_min + (hash >> 32) % (size - size_min + 1);
 }
 
 static void on_message(const void *data, size_t length)
@@ -86,87 +129,136 @@ static void on_message(const void *data, size_t length)
 	if (length < sizeof(head))
 		fail("a message is too short");
 	memcpy(&head, data, sizeof(head));
-	if (head.sender >= senders || expected[head.sender]++ != head.number)
+	if (head.kind >> 8 >= group_count)
+		fail("a message is for an unknown group");
+	struct group *group = &groups[head.kind >> 8];
+	if (head.sender >= senders || group->expected[head.sender]++ != head.number)
 		fail("a message is missing, repeated or out of order");
-	if (head.kind == LAST) {
-		ended++;
+	own_delivered += head.sender == own_index;
+	read_once(&before);
+	if ((head.kind & 255) == LAST) {
+		if (poisson && delivered == capacity)
+			read_once(&after);
+		group->ended++, ended++;
 		return;
 	}
-	if (length != size)
+	if (length != size_of(&head))
 		fail("a message has another length");
-	order = (order ^ (uint64_t)head.sender << 48 ^ head.number) * 1099511628211ULL;
+	group->order = (group->order ^ (uint64_t)head.sender << 48 ^ head.number) * 1099511628211ULL;
 	if (!delivered || head.sent < first_sent)
 		first_sent = head.sent;
 	last_delivered = now;
 	if (delivered < capacity)
-		records[delivered] = (struct record){head.sender, head.sent, now};
+		group->records[group->delivered++] = (struct record){head.sender, head.sent, now};
 	delivered++;
 }
 
 static int write_records(const char *path)
 {
-	long count = delivered < capacity ? delivered : capacity;
 	FILE *out = fopen(path, "w");
-	if (!out || fwrite(records, sizeof(*records), count, out) != (size_t)count)
-		return 1;
+	for (struct group *group = groups; group < groups + group_count; group++)
+		if (!out || fwrite(group->records, sizeof(struct record), group->delivered, out) != (size_t)group->delivered)
+			return 1;
 	return fclose(out) ? 1 : 0;
+}
+
+/* Fills `due` with this sender's times from the start: one per message, then the end marker's. Returns the messages. */
+static long make_schedule(int64_t *due)
+{
+	long count = 0;
+	if (!poisson) {
+		/* The senders take turns at even intervals. */
+		for (; count <= capacity / (long)senders; count++)
+			due[count] = 1000000000LL * (count * senders + own_index) / rate;
+		return count - 1;
+	}
+	/* All members draw the same arrivals, and each keeps its share. */
+	unsigned short seed[3] = {0x330e, 0xabcd, 0x1234};
+	double at = 0;
+	for (long drawn = 0; drawn < capacity; drawn++) {
+		at -= log(1 - erand48(seed)) * 1e9 / rate;
+		if ((size_t)(erand48(seed) * senders) == own_index)
+			due[count++] = at;
+	}
+	due[count] = at + QUIET_NS;
+	return count;
 }
 
 /* See the top of this file for argv. Returns the exit status. */
 static int measure(char **argv)
 {
-	group_name = argv[0];
-	size_t index = strtoul(argv[1], NULL, 10);
+	for (char *name = strtok(argv[0], ","); name && group_count < GROUPS_MAX; name = strtok(NULL, ","))
+		groups[group_count++] = (struct group){.name = name, .order = 14695981039346656037ULL};
+	own_index = strtoul(argv[1], NULL, 10);
 	members = strtoul(argv[2], NULL, 10);
 	senders = strtoul(argv[3], NULL, 10);
-	size = strtoul(argv[4], NULL, 10);
+	char *dash;
+	size_min = strtoul(argv[4], &dash, 10);
+	size = *dash == '-' ? strtoul(dash + 1, NULL, 10) : size_min;
 	rate = strtol(argv[5], NULL, 10);
 	double seconds = strtod(argv[6], NULL);
 	watched_pid = atoi(argv[8]);
-	struct pollfd wait = {0};
-	if (size < sizeof(struct head) || size > SIZE_MAX_BYTES || senders < 1 || senders > SENDERS_MAX)
+	poisson = rate && *dash == '-';
+	if (size_min < sizeof(struct head) || size_min > size || size > SIZE_MAX_BYTES)
+		return 1;
+	if (!group_count || senders < 1 || senders > SENDERS_MAX)
 		return 1;
 
-	/* Divide the rate among the senders and stagger them evenly. */
-	int64_t interval_ns = rate ? 1000000000LL * senders / rate : 0;
-	long count = rate ? (long)(rate * seconds / senders) : 0;
-	if (rate && count < 1)
-		count = 1;
-	capacity = count * senders;
-	if (capacity && !(records = malloc(capacity * sizeof(*records))))
-		return 1;
-	if (records)
-		memset(records, 1, capacity * sizeof(*records));
+	if (rate)
+		capacity = poisson ? lround(rate * seconds) : (long)fmax(1, rate * seconds / senders) * (long)senders;
+	for (struct group *group = groups; rate && group < groups + group_count; group++) {
+		if (!(group->records = malloc(capacity * sizeof(struct record))))
+			return 1;
+		memset(group->records, 1, capacity * sizeof(struct record));
+	}
+	int64_t *due = calloc(capacity + 1, sizeof(*due));
 	char *message = calloc(1, size);
+	if (!due || !message)
+		return 1;
+	long count = rate ? make_schedule(due) : 0;
+	srand48(own_index);
+	prctl(PR_SET_TIMERSLACK, 1);
 	signal(SIGALRM, on_alarm);
 	alarm(atoi(argv[7]));
-	if (!message || join_group(&wait.fd) < 0)
+	struct pollfd wait[GROUPS_MAX] = {0};
+	int connections = join_groups(wait);
+	if (connections < 0)
 		fail("cannot join");
 
-	int sending = index < senders, blocked = 0, unwritten = 0;
+	int sending = own_index < senders, blocked = 0, unwritten = 0;
 	int most = size * BURST <= BURST_BYTES ? BURST : size < BURST_BYTES ? BURST_BYTES / size : 1;
-	int64_t next = 0, until = 0;
-	while (ended < senders) {
+	int64_t start = 0, next = 0;
+	size_t markers = 0, chosen = 0;
+	while (ended < senders * group_count) {
 		int64_t now = now_ns(), rest = 1000000000LL;
-		if (sending && ready) {
-			if (!next) {
-				next = now + PAUSE_NS + interval_ns * (int64_t)index / (int64_t)senders;
-				until = next + (int64_t)(seconds * 1e9);
-			}
+		if (ready && !start) {
+			start = now + PAUSE_NS;
+			next = start + due[0];
+		}
+		if (ready && now >= start - QUIET_NS)
+			read_once(&before);
+		if (ready && now < start - QUIET_NS) {
+			rest = start - QUIET_NS - now;
+		} else if (sending && ready) {
 			blocked = 0;
+			now = now_ns();
 			for (int burst = 0; now >= next && sending && !blocked && burst < most; burst++) {
-				int last = rate ? sent == count : now >= until;
-				struct head head = {last ? LAST : DATA, index, sent, now};
+				int last = rate ? sent == count : now - start >= seconds * 1e9;
+				size_t to = last ? markers : chosen;
+				struct head head = {(last ? LAST : DATA) | to << 8, own_index, groups[to].sent, poisson ? next : now};
 				memcpy(message, &head, sizeof(head));
-				int taken = multicast(message, last ? sizeof(head) : size);
+				int taken = multicast(to, message, last ? sizeof(head) : size_of(&head));
 				if (taken < 0)
 					fail("a message was refused for good");
 				blocked = !taken;
 				refused += blocked;
-				if (taken && last)
-					sending = 0;
-				else if (taken)
-					sent++, next += interval_ns;
+				if (taken && last) {
+					sending = ++markers < group_count;
+				} else if (taken) {
+					sent++, groups[to].sent++;
+					next = start + due[rate ? sent : 0];
+					chosen = drand48() * group_count;
+				}
 				now = now_ns();
 			}
 			if ((unwritten = flush()) < 0)
@@ -179,19 +271,24 @@ static int measure(char **argv)
 			if (!rate)
 				sched_yield();
 		}
-		wait.events = POLLIN | (unwritten ? POLLOUT : 0);
+		for (int index = 0; index < connections; index++)
+			wait[index].events = POLLIN | (unwritten && !index ? POLLOUT : 0);
 		struct timespec pause = {rest / 1000000000, rest % 1000000000};
-		if (ppoll(&wait, 1, &pause, NULL) <= 0)
+		if (ppoll(wait, connections, &pause, NULL) <= 0)
 			continue;
-		if (unwritten && wait.revents & POLLOUT && (unwritten = flush()) < 0)
+		if (unwritten && wait[0].revents & POLLOUT && (unwritten = flush()) < 0)
 			fail("cannot write");
-		if (wait.revents & ~POLLOUT && dispatch() < 0)
-			fail("cannot read");
+		for (int index = 0; index < connections; index++)
+			if (wait[index].revents & ~POLLOUT && dispatch(index) < 0)
+				fail("cannot read");
 	}
-	int64_t cpu = process_cpu_ns() - cpu_before;
-	if (records && write_records(argv[9]))
+	read_once(&after);
+	if (rate && write_records(argv[9]))
 		fail("cannot write the records");
-	printf("sent=%ld again=%ld delivered=%ld first_sent=%lld last_delivered=%lld cpu=%lld order=%llu\n", sent, refused,
-	       delivered, (long long)first_sent, (long long)last_delivered, (long long)cpu, (unsigned long long)order);
+	printf("sent=%ld again=%ld delivered=%ld first_sent=%lld last_delivered=%lld ", sent, refused, delivered,
+	       (long long)first_sent, (long long)last_delivered);
+	printf("cpu=%lld order=%llu wakeups=%lld datagrams=%lld\n", (long long)(after.cpu - before.cpu),
+	       (unsigned long long)(groups[0].order + 3 * groups[1].order), (long long)(after.wakeups - before.wakeups),
+	       (long long)(after.datagrams - before.datagrams));
 	return 0;
 }

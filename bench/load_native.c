@@ -14,6 +14,7 @@
 #define MULTICAST "\x83\xa2id\x02\xa2" "do\xad" "cpg_multicast\xa4with\x82\xa5group"
 #define DATA_KEY "\xa4" "data"
 #define EVENT "\x83\xa5" "event\xa7"
+#define ID_OFFSET 8  /* of the request id in a frame */
 #define HEAD_MAX 256 /* of a delivered frame, in front of its message */
 #define ROOM_MAX (4 << 20)
 
@@ -27,7 +28,6 @@ static int connection;
 static char *input, *output;
 static size_t held, unsent;
 static long taken_count;
-static size_t own_index;
 
 /* Appends to the output. */
 static void put(const void *data, size_t length)
@@ -38,7 +38,7 @@ static void put(const void *data, size_t length)
 
 #define PUT(text) put(text, sizeof(text) - 1)
 
-static void put_group(void)
+static void put_group(const char *group_name)
 {
 	unsigned char head[2] = {0xc4, strlen(group_name)};
 	put(head, 2);
@@ -101,13 +101,15 @@ static int take_frame(const char *body, size_t length)
 	if (length > 24 && !memcmp(body, EVENT "members", 15) &&
 	    (found = memmem(body + 15, length - 18, "\xa7members", 8))) {
 		const unsigned char *list = (const unsigned char *)found + 8;
-		on_members(*list == 0xdc ? number_of(list + 1, 2) : *list & 15u);
+		size_t group = group_count > 1 && memmem(body, length, groups[1].name, strlen(groups[1].name));
+		on_members(group, *list == 0xdc ? number_of(list + 1, 2) : *list & 15u);
 	}
 	return memmem(body, length < 24 ? length : 24, "\xa5" "error", 6) ? -1 : 0;
 }
 
-static int dispatch(void)
+static int dispatch(int index)
 {
+	(void)index;
 	ssize_t more = recv(connection, input + held, ROOM_MAX - held, MSG_DONTWAIT);
 	if (more < 0 && errno == EAGAIN)
 		return 0;
@@ -129,37 +131,42 @@ static int dispatch(void)
 	return 0;
 }
 
-static int join_group(int *descriptor)
+static int join_groups(struct pollfd *connections)
 {
 	struct sockaddr_un address = {.sun_family = AF_UNIX};
 	input = malloc(ROOM_MAX);
 	output = malloc(ROOM_MAX);
-	if (!input || !output || strlen(group_name) > 100 || strlen(path) >= sizeof(address.sun_path))
+	if (!input || !output || strlen(path) >= sizeof(address.sun_path))
 		return -1;
 	strcpy(address.sun_path, path);
-	*descriptor = connection = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
+	connections->fd = connection = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
 	if (connection < 0 || connect(connection, (struct sockaddr *)&address, sizeof(address)) < 0)
 		return -1;
 	PUT("\0\0\0\0" HELLO);
 	end_frame(0);
-	size_t start = unsent;
-	PUT("\0\0\0\0" JOIN);
-	put_group();
-	end_frame(start);
-	return flush();
+	for (size_t index = 0; index < group_count; index++) {
+		size_t start = unsent;
+		if (strlen(groups[index].name) > 100)
+			return -1;
+		PUT("\0\0\0\0" JOIN);
+		output[start + ID_OFFSET] = 3 + index; /* each subscription needs its own request id */
+		put_group(groups[index].name);
+		end_frame(start);
+	}
+	return flush() ? -1 : 1;
 }
 
-static int multicast(const void *message, size_t length)
+static int multicast(size_t group, const void *message, size_t length)
 {
 	if (unsent + length + HEAD_MAX > ROOM_MAX)
 		return -1;
-	long under_way = taken_count - expected[own_index];
+	long under_way = taken_count - own_delivered;
 	if (under_way >= WINDOW_MESSAGES || (under_way && (under_way + 1) * size > WINDOW_BYTES) || unsent >= WINDOW_BYTES)
 		return 0;
 	taken_count++;
 	size_t start = unsent;
 	PUT("\0\0\0\0" MULTICAST);
-	put_group();
+	put_group(groups[group].name);
 	PUT(DATA_KEY);
 	unsigned char head[5] = {0xc6, length >> 24, length >> 16, length >> 8, length};
 	put(head, sizeof(head));
@@ -173,6 +180,5 @@ int main(int argc, char **argv)
 	if (argc != ARGUMENTS + 2)
 		return 1;
 	path = argv[1];
-	own_index = strtoul(argv[3], NULL, 10);
 	return measure(argv + 2);
 }

@@ -1,5 +1,7 @@
 """Benchmark totemd against corosync, alternating the same workloads on one host.
 
+Start with --table main, which `make bench` runs: encrypted clusters under mixed traffic.
+
 Nodes run in network namespaces on one bridge, with the same corosync.conf (--transport) and the same libcpg client;
 totemd's native socket is also measured. One ring runs at a time. Needs root, corosync, libcpg-dev, libquorum-dev, gcc
 and nftables. Plots need matplotlib; --work files needs etcd-server and grpcio.
@@ -22,7 +24,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from totemd_bench import plots, record, report
+from totemd_bench import plots, record, report, tables
 from totemd_bench.plan import (
     BASELINE,
     BIG,
@@ -52,7 +54,16 @@ EPILOG = f"""\
 workloads (each is a group of test cases, called cells, which can also be selected by name):
 {chr(10).join(f"  {work:12}{', '.join(cell.name for cell in CELLS.values() if cell.work == work)}" for work in WORKS)}
 
+tables (a client sleeps on every node; Poisson arrivals, 32 B to 1 kB, two groups):
+  --table main    a managed cluster and totemd on encrypted knet, against corosync on knet (aes256, sha256), with a
+                  minimal Python relay as the lower bound; about 15 minutes. At 100/s only libcpg gets the 2000
+                  messages that a p99 needs; --samples 2000 gives them to all clients and adds 5 minutes
+  --table udp     totemd against corosync, both on unencrypted udp; about 4 minutes
+
 examples:
+  ... --table main --subjects managed --nodes 32 --work all-1000 --clients libcpg
+                                                         one cell; --engine, given twice, compares two builds
+  ... --table main --subjects managed --nodes 64 --work form,all-100,fail-kill,fail-off
   make bench BENCH_ARGS=--quick
   ... --nodes 3 --work latency,rate-64 --rounds 5        a few cells, with more rounds
   ... --nodes 3 --work 512@2000,all:512@0                cells given as BYTES@MESSAGES_PER_SECOND (0: unlimited)
@@ -99,9 +110,15 @@ def _parser() -> argparse.ArgumentParser:
     )
     plain = Options()
     what = parser.add_argument_group("what is measured")
+    what.add_argument("--table", choices=tables.SUBJECTS, help="run a table (see below); other options narrow it")
+    what.add_argument(
+        "--subjects",
+        metavar="S,S",
+        help="columns of the table; " + "; ".join(f"{k}: {','.join(v)}" for k, v in tables.SUBJECTS.items()),
+    )
     what.add_argument("--nodes", type=_numbers, metavar="N,N", help=f"default {','.join(map(str, plain.nodes))}")
     what.add_argument(
-        "--work", type=_cells, dest="cells", metavar="WORK,CELL", help="default: all but detect and files"
+        "--work", type=_cells, dest="cells", metavar="WORK,CELL", help="default: all but mixed, detect and files"
     )
     what.add_argument("--clients", type=_clients, metavar="C,C", help="libcpg,native,python (default: the first two)")
     what.add_argument("--quick", action="store_true", help="a short run on 1, 3 and 8 nodes, at most 5 minutes")
@@ -183,7 +200,8 @@ def _parser() -> argparse.ArgumentParser:
         "--markdown",
         type=Path,
         metavar="FILE",
-        help=f'write the tables, between "{report.BEGIN}" and the end marker if the file has them',
+        help=f'write the tables, between "{report.BEGIN}" and the end marker if the file has them; '
+        'the markers of --table are named "benchmark main" and "benchmark udp"',
     )
     out.add_argument("--report", type=Path, metavar="FILE", help="show this earlier run instead of measuring")
     return parser
@@ -235,13 +253,23 @@ def engines(arguments: argparse.Namespace) -> list[Engine]:
         found.append(ETCD)
     if len({engine.label for engine in found}) != len(found):
         raise ValueError("every engine needs a label of its own")
+    if arguments.table:
+        subjects = arguments.subjects.split(",") if arguments.subjects else tables.SUBJECTS[arguments.table]
+        subjects = [name for name in subjects if name != BASELINE or not arguments.without_corosync]
+        return tables.engines(arguments.table, subjects, [engine for engine in found if engine.python])
+    if arguments.subjects:
+        raise ValueError("--subjects needs --table")
     return found
 
 
 def options_of(arguments: argparse.Namespace) -> Options:
     """Build the options from the command line. Raises ValueError."""
     values: dict[str, Any] = dict(QUICK) if arguments.quick else {}
-    if arguments.cells and all(cell in choose([DETECT]) for cell in arguments.cells):
+    if arguments.table:
+        if arguments.transport or arguments.plots:
+            raise ValueError("--table cannot be combined with --transport or --plots")
+        values = tables.defaults(arguments.table, quick=arguments.quick, samples_given=arguments.samples is not None)
+    elif arguments.cells and all(cell in choose([DETECT]) for cell in arguments.cells):
         values = dict(DETECTING_QUICK if arguments.quick else DETECTING)
     elif arguments.cells and all(cell.work == FILES for cell in arguments.cells):
         values = dict(WRITING)
@@ -252,7 +280,10 @@ def options_of(arguments: argparse.Namespace) -> Options:
     values.setdefault("client_priority", 1 if arguments.scheduling == "rr" else 0)
     options = Options(**values)
     counts = options.rounds, options.failures, options.tries, options.baseline_tries
-    if options.links > 1 and options.transport != "knet" and any(not engine.cipher for engine in options.engines):
+    if "python" in options.clients and any(cell.mixed for cell in options.cells):
+        raise ValueError("the python client cannot send mixed traffic: use libcpg or native")
+    unencrypted = options.table != "main" and any(not engine.cipher for engine in options.engines)
+    if options.links > 1 and options.transport != "knet" and unencrypted:
         raise ValueError("only knet, and totemd's sealed rings, have several networks (--without-corosync)")
     if min(counts) < 1 or min(options.seconds, options.idle_s, options.cut_s, options.disturbed_s) <= 0:
         raise ValueError("rounds, failures, tries and seconds are positive")
@@ -278,6 +309,12 @@ def show(results: Results, run: dict[str, Any], arguments: argparse.Namespace) -
     about = record.about(run)
     if arguments.json:
         arguments.json.write_text(json.dumps(run, indent=1) + "\n")
+    if table := run["options"].get("table"):
+        content = tables.markdown(results, run)
+        print(content)
+        if arguments.markdown:
+            tables.write_markdown(arguments.markdown, table, content)
+        return
     if arguments.markdown:
         report.write_markdown(arguments.markdown, report.markdown(results, about))
     print(report.text(results, about))

@@ -30,6 +30,11 @@ KINDS: Final[Mapping[str, Kind]] = {
     "far_p99": Kind("p99 at the farthest", "us"),
     "far_p999": Kind("p99.9 at the farthest", "us"),
     "far_max": Kind("longest at the farthest", "us"),
+    "worst_p50": Kind("p50 at the worst node", "us"),
+    "worst_p99": Kind("p99 at the worst node", "us"),
+    "samples": Kind("messages measured", "", lower_is_better=False),
+    "datagrams": Kind("datagrams sent per message, all nodes", ""),
+    "wakeups": Kind("daemon wake-ups per message, all nodes", ""),
     "rate": Kind("messages", "1/s", lower_is_better=False),
     "throughput": Kind("throughput", "MB/s", lower_is_better=False),
     "cpu_per_message": Kind("processor time per delivered message", "us"),
@@ -63,6 +68,8 @@ KINDS: Final[Mapping[str, Kind]] = {
 SHARES: Final = {"p50": 0.5, "p99": 0.99, "p999": 0.999}
 SAMPLES_BEYOND: Final = 1
 """A percentile is reported only if at least this many samples lie above it."""
+P99_SAMPLES: Final = 2000
+"""Minimum messages for a p99 of mixed traffic."""
 
 
 def percentile(ascending: Sequence[Number], share: float) -> Number | None:
@@ -95,6 +102,21 @@ def latency_figures(records: Sequence["array[int]"], nodes_of_senders: Sequence[
     return found
 
 
+def worst_node_figures(records: Sequence["array[int]"]) -> Figures:
+    """Compute each node's p50 and p99 and return the highest. Raises ValueError like `latency_figures`."""
+    samples = len(records[0]) // 3
+    found = latency_figures(records, range(len(records))) | {"samples": float(samples)}
+    nodes = [sorted(end - due for due, end in zip(one[1::3], one[2::3], strict=True)) for one in records]
+    for name in ("p50", "p99"):
+        if values := [value for node in nodes if (value := percentile(node, SHARES[name])) is not None]:
+            found[f"worst_{name}"] = max(values) / 1000
+    return {
+        name: value
+        for name, value in found.items()
+        if not name.endswith("p999") and (samples >= P99_SAMPLES or not name.endswith("p99"))
+    }
+
+
 @dataclass(frozen=True)
 class ClientReport:
     """A load generator's final report; see load.h."""
@@ -104,12 +126,16 @@ class ClientReport:
     last_delivered: int
     cpu: int
     order: int
+    wakeups: int = 0
+    datagrams: int = 0
 
 
 def parse_client(text: str) -> ClientReport:
     """Read a client's last line. Raises ValueError if it is something else."""
     lines = text.strip().splitlines()
     pairs = dict(word.split("=", 1) for word in (lines[-1] if lines else "").split())
+    # load_python.py does not count these.
+    pairs = {"wakeups": "0", "datagrams": "0"} | pairs
     try:
         return ClientReport(*(int(pairs[name]) for name in ClientReport.__dataclass_fields__))
     except KeyError:
@@ -133,6 +159,15 @@ def load_figures(reports: Sequence[ClientReport], size_bytes: int) -> Figures:
         "rate": rate,
         "throughput": rate * size_bytes / 1e6,
         "cpu_per_message": cpu_ns / first.delivered / 1000,
+    }
+
+
+def cost_figures(reports: Sequence[ClientReport]) -> Figures:
+    """Compute the datagrams and daemon wake-ups that one message causes in the whole cluster."""
+    messages = reports[0].delivered
+    return {
+        "datagrams": sum(report.datagrams for report in reports) / messages,
+        "wakeups": sum(report.wakeups for report in reports) / messages,
     }
 
 

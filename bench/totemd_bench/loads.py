@@ -5,9 +5,9 @@ import time
 from array import array
 from pathlib import Path
 
-from totemd_bench.figures import Figures, latency_figures, load_figures, parse_client
-from totemd_bench.plan import LIBCPG, Step
-from totemd_bench.stage import SOURCES, Ring, RingError
+from totemd_bench.figures import Figures, cost_figures, latency_figures, load_figures, parse_client, worst_node_figures
+from totemd_bench.plan import LIBCPG, RELAY, Step
+from totemd_bench.stage import SOURCES, RelayNode, Ring, RingError
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import Process
 
@@ -78,7 +78,10 @@ class LoadRun:
     def _argv(self, index: int, node: Node) -> list[str]:
         cell, count = self._cell, len(self._ring.nodes)
         program = [str(self._ring.programs.libcpg)]
-        if self._client != LIBCPG:
+        if self._client == RELAY:
+            assert isinstance(node, RelayNode)
+            program = [str(self._ring.programs.relay), str(node.socket)]
+        elif self._client != LIBCPG:
             assert isinstance(node, TotemdNode)
             native = [str(self._ring.programs.native)]
             program = (
@@ -86,11 +89,13 @@ class LoadRun:
             )
             program.append(str(node.socket))
         senders = count if cell.everyone else 1
-        numbers = (index, count, senders, cell.size_bytes, cell.rate_per_s, self._seconds, self._limit_s, node.pid)
+        size = f"{cell.smallest_bytes}-{cell.size_bytes}" if cell.mixed else cell.size_bytes
+        groups = f"bench-{self._tag},second-{self._tag}" if cell.mixed and cell.rate_per_s else f"bench-{self._tag}"
+        numbers = (index, count, senders, size, cell.rate_per_s, self._seconds, self._limit_s, node.pid)
         return [
             *self._ring.programs.prefix,
             *program,
-            f"bench-{self._tag}",
+            groups,
             *map(str, numbers),
             str(self._file(node, "records")),
         ]
@@ -99,12 +104,14 @@ class LoadRun:
         return node.directory / f"{self._tag}.{name}"
 
     def _figures(self, outputs: list[str]) -> Figures:
-        found = load_figures([parse_client(text) for text in outputs], self._cell.size_bytes)
-        if self._cell.rate_per_s:
+        cell, reports = self._cell, [parse_client(text) for text in outputs]
+        found = load_figures(reports, (cell.smallest_bytes + cell.size_bytes) // 2 if cell.mixed else cell.size_bytes)
+        if cell.rate_per_s:
             records = [read_records(self._file(node, "records")) for node in self._ring.nodes]
             # A sender's number is its node's index. The rate is fixed, so it is not reported.
-            return latency_figures(records, range(len(records))) | {"cpu_per_message": found["cpu_per_message"]}
-        return found
+            latencies = worst_node_figures(records) if cell.mixed else latency_figures(records, range(len(records)))
+            found = latencies | {"cpu_per_message": found["cpu_per_message"]}
+        return found | cost_figures(reports) if cell.mixed else found
 
 
 def read_records(file: Path) -> "array[int]":

@@ -13,6 +13,10 @@ SAMPLES_MIN: Final = 150
 
 LIBCPG: Final = "libcpg"
 
+MANAGED: Final = "managed"
+RELAY: Final = "relay"
+"""The lower bound (relay.py): the name of both the engine and its client."""
+
 
 @dataclass(frozen=True)
 class Engine:
@@ -25,6 +29,8 @@ class Engine:
     """The ring's cipher; empty: unencrypted, like corosync's ring."""
     commit: str = ""
     """A commit of this repository to run instead of the totemd installed for the interpreter."""
+    setup: str = ""
+    """MANAGED, RELAY, "knet" (aes256, sha256) or "udp" (unencrypted); empty: `cipher` and the options decide."""
 
 
 CIPHERS: Final = ("aes128", "aes192", "aes256", "chacha20")
@@ -71,6 +77,13 @@ class Cell:
     """Whether the writers use the mount."""
     beside: str = ""
     """The cell of the other engine that it is compared with; empty: the same."""
+    smallest_bytes: int = 0
+    """If set, sizes are uniform from this to `size_bytes`."""
+
+    @property
+    def mixed(self) -> bool:
+        """Whether sizes vary. At a fixed rate, such traffic also has Poisson arrivals and two groups."""
+        return self.smallest_bytes > 0
 
     def seconds(self, wanted: float, samples: int = SAMPLES_MIN) -> float:
         """How long messages are sent: longer than wanted where too few would come for a 99th percentile."""
@@ -92,6 +105,9 @@ DETECT: Final = "detect"
 FILES: Final = "files"
 """The shared files workload, which corosync cannot run."""
 
+MIXED: Final = "mixed"
+"""The workload of --table."""
+
 ETCD: Final = Engine("etcd")
 """The baseline for the shared files workload."""
 
@@ -101,7 +117,13 @@ BIG: Final = 1_000_000
 CELLS: Final = {
     cell.name: cell
     for cell in (
+        Cell("form", MIXED, "start of the ring"),
         Cell("idle", "idle", "idle"),
+        Cell("one-100", MIXED, "one sends 100/s", 1024, 100, smallest_bytes=32),
+        Cell("all-100", MIXED, "all send 100/s", 1024, 100, everyone=True, smallest_bytes=32),
+        Cell("one-1000", MIXED, "one sends 1000/s", 1024, 1000, smallest_bytes=32),
+        Cell("all-1000", MIXED, "all send 1000/s", 1024, 1000, everyone=True, smallest_bytes=32),
+        Cell("bulk", MIXED, "12 to 16 kB", 16384, smallest_bytes=12288),
         Cell("latency-100", "latency", "64 B at 100/s", 64, 100),
         Cell("latency-1000", "latency", "64 B at 1000/s", 64, 1000),
         Cell("rate-64", "rate", "64 B, one sends", 64),
@@ -139,7 +161,7 @@ CELLS: Final = {
 }
 """All cells in execution order; `start` uses separate rings."""
 
-USUAL: Final = tuple(cell for cell in CELLS.values() if cell.work not in (DETECT, FILES))
+USUAL: Final = tuple(cell for cell in CELLS.values() if cell.work not in (DETECT, FILES, MIXED))
 """The default cells. Failure detection takes much longer than all of these, and the file cells need etcd."""
 
 WORKS: Final = tuple(dict.fromkeys(cell.work for cell in CELLS.values()))
@@ -154,7 +176,7 @@ NATIVE_CELLS: Final = ("latency-100", "latency-1000", "rate-64", "rate-16k", "ra
 
 def has_native(cell: Cell) -> bool:
     """Whether it is measured with totemd's own clients, too."""
-    return cell.name in NATIVE_CELLS or cell.work == "own"
+    return cell.name in NATIVE_CELLS or cell.work in ("own", MIXED)
 
 
 NEEDS_TWO: Final = ("all", "loss", "membership")
@@ -207,6 +229,8 @@ class Options:
     """Sending time per cell."""
     samples: int = SAMPLES_MIN
     """Minimum messages in a fixed-rate cell."""
+    other_samples: int | None = None
+    """Replaces `samples` for clients other than libcpg."""
     idle_s: float = 30.0
     failures: int = 5
     """Failures of each kind per round."""
@@ -237,6 +261,13 @@ class Options:
     """Networks of each ring."""
     budget_s: float | None = None
     """Time limit for the run; steps that would exceed it are skipped."""
+    table: str = ""
+    """The name given to --table."""
+
+    def sending_s(self, step: "Step") -> float:
+        """Return how long the step's clients send."""
+        samples = self.samples if step.client == LIBCPG else self.other_samples or self.samples
+        return step.cell.seconds(self.seconds, samples)
 
 
 QUICK: Final = {
@@ -321,6 +352,9 @@ def skipped(options: Options) -> list[str]:
 
 def takes_part(engine: Engine, cell: Cell) -> bool:
     """Whether the engine supports the cell."""
+    if engine.setup == RELAY:
+        # Without flow control, the relay cannot run at an unlimited rate.
+        return cell.mixed and cell.rate_per_s > 0
     if engine == ETCD:
         return cell.work == FILES and not cell.loads and not cell.mounted
     return cell.work != FILES or bool(engine.python)
@@ -335,7 +369,9 @@ def steps_of(options: Options, nodes: int, engine: Engine, number: int = 0) -> l
         if number and (cell.name in options.once or cell.work in options.once):
             continue
         clients = [LIBCPG]
-        if cell.loads:
+        if engine.setup == RELAY:
+            clients = [RELAY]
+        elif cell.loads and (engine.python or not options.table):
             clients = [c for c in options.clients if c == LIBCPG or (engine.python and has_native(cell))]
         times = options.failures if cell.work == DETECT and not (cell.cuts or cell.disturbs) else 1
         steps += [Step(cell, client) for client in clients] * times
@@ -398,7 +434,7 @@ def expected_step_s(options: Options, nodes: int, step: Step) -> float:
     if cell.disturbs:
         return options.disturbed_s + token_s(options, nodes)
     if cell.loads:
-        return cell.seconds(options.seconds, options.samples) + 0.35 + 0.03 * nodes
+        return options.sending_s(step) + 0.35 + 0.03 * nodes
     if cell.cuts:
         return options.cut_s + token_s(options, nodes) + 3.0
     if cell.work == DETECT:

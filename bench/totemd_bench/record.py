@@ -13,7 +13,7 @@ from typing import Any
 
 from totemd_bench.figures import medians
 from totemd_bench.plan import ETCD, Engine, Options
-from totemd_bench.report import rows
+from totemd_bench.report import ratios, rows
 from totemd_bench.stage import describe_python
 from totemd_bench.suite import Key, Outcome, Results
 
@@ -66,6 +66,8 @@ def options_record(options: Options) -> dict[str, Any]:
 
 def to_json(results: Results, where: dict[str, Any], asked: dict[str, Any]) -> dict[str, Any]:
     """Serialize a whole run."""
+    # A table has other targets than the report's rows. Its ratios are beside the medians.
+    judged = [] if asked.get("table") else rows(results)
     return {
         "format": FORMAT,
         "date": time.strftime("%Y-%m-%d %H:%M:%S %z", time.localtime(results.began)),
@@ -79,10 +81,11 @@ def to_json(results: Results, where: dict[str, Any], asked: dict[str, Any]) -> d
                 **asdict(key),
                 "rounds": [{"failed": one} if isinstance(one, str) else one for one in outcomes],
                 "medians": medians(results.figures(key)),
+                "ratios": ratios(results, key),
             }
             for key, outcomes in results.rounds.items()
         ],
-        "rows": [{**asdict(row), "target": str(row.target or ""), "verdict": row.verdict} for row in rows(results)],
+        "rows": [{**asdict(row), "target": str(row.target or ""), "verdict": row.verdict} for row in judged],
         "notes": results.notes,
     }
 
@@ -116,6 +119,8 @@ def about(record: dict[str, Any]) -> list[str]:
     when = f"{record['date']}, {record['took_s'] / 60:.0f} minutes{interrupted}"
     scheduling = f"scheduling: daemons {asked['scheduling']}, clients {asked['client_scheduling']}"
     rounds = f"{asked['rounds']} rounds in turns, {asked['seconds']:g} s of sending each; clients: {clients}"
+    if asked.get("table"):
+        rounds = f"Rounds: {asked['rounds']}; at least {asked['seconds']:g} s of sending per cell"
     return [
         f"{when}. {machine}; all nodes of a ring share them.",
         f"{where['corosync']}; {etcd}{engines}.",

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd_bench.figures import KINDS, OVER_ALL, kind_of, medians, ratio
-from totemd_bench.plan import BASELINE, DETECT, ETCD, FILES, LIBCPG, LOSSY, cell_named, choose
+from totemd_bench.plan import BASELINE, DETECT, ETCD, FILES, LIBCPG, LOSSY, MIXED, cell_named, choose
 from totemd_bench.suite import Key, Results
 
 FORMED: Final = "formed"
@@ -16,6 +16,7 @@ FORMED: Final = "formed"
 LATENCIES: Final = ("own_p50", "own_p99", "own_p999", "far_p50", "far_p99", "far_p999", "cpu_per_message")
 
 SHOWN: Final = {
+    MIXED: ("from_start",),
     "idle": ("idle_cpu", "rss", "pss", "packets"),
     "latency": LATENCIES,
     "rate": ("rate", "cpu_per_message"),
@@ -181,6 +182,16 @@ def baseline_of(results: Results, cell: str = "") -> str:
     return BASELINE if BASELINE in engines or not engines else engines[0]
 
 
+def ratios(results: Results, key: Key) -> dict[str, float]:
+    """Divide a measurement's medians by the baseline's. Empty for the baseline itself."""
+    baseline = baseline_of(results, key.cell)
+    if key.engine == baseline:
+        return {}
+    theirs = results.figures(Key(key.cell, key.nodes, baseline, key.client))
+    base = medians(theirs or results.figures(Key(key.cell, key.nodes, baseline, LIBCPG)))
+    return {name: value / base[name] for name, value in medians(results.figures(key)).items() if base.get(name)}
+
+
 def contestants(results: Results) -> list[tuple[str, str]]:
     """Pairs of engine and client as they appear, without the one that the others are compared with."""
     pairs = list(dict.fromkeys((key.engine, key.client) for key in results.rounds if key.engine != ETCD.label))
@@ -292,8 +303,13 @@ def table(chosen: Sequence[Row]) -> str:
         if targets:
             fields += [str(row.target) if row.target else "", row.verdict]
         lines.append(fields)
+    return aligned(lines)
+
+
+def aligned(lines: list[list[str]]) -> str:
+    """Format a header and rows as a Markdown table with aligned columns."""
     widths = [max(len(line[column]) for line in lines) for column in range(len(lines[0]))]
-    lines.insert(1, ["-" * width for width in widths])
+    lines = [lines[0], ["-" * width for width in widths], *lines[1:]]
     return "".join(f"| {' | '.join(f.ljust(w) for f, w in zip(line, widths, strict=True))} |\n" for line in lines)
 
 
@@ -348,12 +364,12 @@ BEGIN: Final = "<!-- benchmark: begin -->"
 END: Final = "<!-- benchmark: end -->"
 
 
-def put_between_marks(document: str, content: str) -> str:
+def put_between_marks(document: str, content: str, begin: str = BEGIN, end: str = END) -> str:
     """The document with the content between its marks; the content alone if it has none."""
-    if BEGIN not in document or END not in document:
+    if begin not in document or end not in document:
         return content
-    before, rest = document.split(BEGIN, 1)
-    return f"{before}{BEGIN}\n{content}{END}{rest.split(END, 1)[1]}"
+    before, rest = document.split(begin, 1)
+    return f"{before}{begin}\n{content}{end}{rest.split(end, 1)[1]}"
 
 
 def write_markdown(file: Path, content: str) -> None:

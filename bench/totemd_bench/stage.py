@@ -5,14 +5,16 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Container
 from dataclasses import replace
 from pathlib import Path
 
-from totemd_bench.plan import Engine, Options
+from totemd_bench.plan import MANAGED, RELAY, Engine, Options
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.loads import compile_client
+from totemd_lab.managed import write_managed
 from totemd_lab.network.faults import drop_multicasts, heal
 from totemd_lab.nodes import CorosyncNode, Node, TotemdNode
 from totemd_lab.places import PRIVATE_MOUNTS, Bridge, Namespace
@@ -21,6 +23,8 @@ from totemd_lab.released import NoHistoryError, install_released
 SOURCES = Path(__file__).parent.parent
 STAGGER_S = 0.3
 """Delay between corosync starts: started simultaneously, they abort or take long to form a ring."""
+
+KNET_CRYPTO = {"crypto_cipher": "aes256", "crypto_hash": "sha256"}
 
 
 class RingError(Exception):
@@ -33,8 +37,9 @@ class Programs:
     def __init__(self, directory: Path, *, client_priority: int) -> None:
         self.prefix = ["chrt", "--rr", str(client_priority)] if client_priority else []
         directory.mkdir(parents=True, exist_ok=True)
-        self.libcpg = compile_client(SOURCES / "load_cpg.c", directory)
-        self.native = compile_client(SOURCES / "load_native.c", directory)
+        self.libcpg = compile_client(SOURCES / "load_cpg.c", directory, "-lm")
+        self.native = compile_client(SOURCES / "load_native.c", directory, "-lm")
+        self.relay = compile_client(SOURCES / "load_relay.c", directory, "-lm")
         self.watch = compile_client(SOURCES / "watch_quorum.c", directory, "-lquorum")
         self.pulse = compile_client(SOURCES / "pulse.c", directory)
         self.first_packets = compile_client(SOURCES / "first_packets.c", directory)
@@ -49,6 +54,24 @@ class BenchTotemd(TotemdNode):
 
     def _argv(self) -> list[str]:
         return [self._python, *super()._argv()[1:]]
+
+
+class RelayNode(Node):
+    """relay.py in place of a daemon."""
+
+    kind = "R"
+
+    def __init__(self, member: Member, place: Namespace, directory: Path, sequencer: Member) -> None:
+        super().__init__(member, place, directory)
+        self.socket = directory / "relay.sock"
+        self._sequencer = sequencer
+
+    def _argv(self) -> list[str]:
+        addresses = self.member.address, self._sequencer.address
+        return [sys.executable, str(SOURCES.absolute() / "relay.py"), *addresses, str(self.socket)]
+
+    def view(self) -> None:
+        """The relay has no membership."""
 
 
 class Stage:
@@ -122,10 +145,14 @@ class Ring:
         self.directory = directory
         self.programs = programs
         self.nodes: list[Node] = []
+        self.formed_s = 0.0
+        """Time from the start of the first daemon to full membership."""
         for member, place in zip(stage.members, stage.places, strict=False):
             home = directory / member.name
             home.mkdir(parents=True)
-            if engine.python and member.nodeid not in real:
+            if engine.setup == RELAY:
+                self.nodes.append(RelayNode(member, place, home, stage.members[0]))
+            elif engine.python and member.nodeid not in real:
                 self.nodes.append(BenchTotemd(member, place, home, engine.python))
             else:
                 self.nodes.append(CorosyncNode(member, place, home))
@@ -134,10 +161,14 @@ class Ring:
             managed = "cluster_id" in self._settings().totem
             where = ("/nowhere", "/nowhere") if managed else (str(node.state), str(home / "corosync.log"))
             node.conf.write_text(corosync_conf(stage.members, self._settings(), *where))
+        if engine.setup == MANAGED:
+            write_managed(self.nodes, stage.settings)
 
     def _settings(self) -> RingSettings:
         """Return the stage's settings plus the engine's encryption settings."""
         settings = self.stage.settings
+        if self.engine.setup == "knet":
+            settings = replace(settings, transport="knet", totem=settings.totem | KNET_CRYPTO)
         if not self.engine.cipher and "crypto_hash" not in settings.totem:
             return settings
         key = self.directory / "key"
@@ -163,6 +194,8 @@ class Ring:
     def start_node(self, node: Node) -> None:
         """Start one daemon."""
         node.start()
+        if isinstance(node, RelayNode) and self.stage.settings.system.get("sched_rr") == "yes":
+            os.sched_setscheduler(node.pid, os.SCHED_RR, os.sched_param(os.sched_get_priority_max(os.SCHED_RR)))
         pid_file(node).write_text(f"{node.pid}\n")
 
     def ended(self) -> str | None:
@@ -204,7 +237,7 @@ def settings_for(nodes: int, options: Options) -> RingSettings:
     """Return the ring configuration for both engines. corosync ignores totem.silence."""
     totem = {} if options.silence_ms is None else {"silence": str(options.silence_ms)}
     if options.transport == "knet" and any(engine.cipher for engine in options.engines):
-        totem |= {"crypto_cipher": "aes256", "crypto_hash": "sha256"}
+        totem |= KNET_CRYPTO
     settings = RingSettings(
         options.transport,
         system={"sched_rr": "yes" if options.real_time else "no"},

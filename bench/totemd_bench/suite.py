@@ -121,7 +121,7 @@ class Suite:
     def keep(self, task: Task, step: Step, outcome: Outcome) -> None:
         """Record an outcome and print progress."""
         self.results.add(Key(step.cell.name, task.nodes, task.engine.label, step.client), outcome)
-        text = outcome if isinstance(outcome, str) else "  ".join(f"{k} {v:.4g}" for k, v in outcome.items())
+        text = outcome if isinstance(outcome, str) else _progress(outcome)
         if step == task.steps[0]:
             self._expected_done += expected_begin_s(task.nodes)
         self._expected_done += expected_step_s(self._options, task.nodes, step)
@@ -141,6 +141,8 @@ class Suite:
     def measure(self, ring: Ring, step: Step) -> Figures:
         """One step on a formed ring. Raises RingError or OSError."""
         cell, options = step.cell, self._options
+        if cell.name == "form":
+            return {"from_start": ring.formed_s}
         if cell.name == "idle":
             return changes.idle(ring, options.idle_s)
         if cell.name == "memory":
@@ -166,7 +168,7 @@ class Suite:
             return files.written(ring, cell, options.seconds)
 
         def load() -> Figures:
-            return LoadRun(ring, step, cell.seconds(options.seconds, options.samples), str(self.serial())).run()
+            return LoadRun(ring, step, options.sending_s(step), str(self.serial())).run()
 
         if cell.work == FILES:
             return files.delivered_meanwhile(ring, cell, load)
@@ -272,6 +274,17 @@ class _Life:
         if self._ring is not None:
             self._ring.stop()
             self._ring = None
+
+
+def _progress(found: Figures) -> str:
+    if "samples" not in found:
+        return "  ".join(f"{name} {value:.4g}" for name, value in found.items())
+    names = {"worst_p50": "p50", "worst_p99": "p99", "far_max": "max"}
+    latencies = "  ".join(f"{short} {found[name] / 1000:.2f}" for name, short in names.items() if name in found)
+    return (
+        f"{latencies} ms  CPU {found['cpu_per_message']:.0f} us  datagrams {found['datagrams']:.1f}  "
+        f"wake-ups {found['wakeups']:.1f}  samples {found['samples']:.0f}"
+    )
 
 
 def _minutes(seconds: float) -> str:
