@@ -120,8 +120,9 @@ class FileChecker:
         """The most recently started file store of each node."""
         self.disks: dict[int, Disk] = {}
         self._applied: dict[int, tuple[bytes, int]] = {}
-        """The order in which replicas applied operations, as {sequence number: (submitting store's id, request
-        number)}.
+        """The operations on the shared files that any replica has applied, kept to check that all use the same order.
+
+        Maps each position in that order to (id of the file store process that submitted it, its request number).
         """
         self._answered: dict[tuple[bytes, int], int] = {}
         self._refused: set[tuple[bytes, int]] = set()
@@ -142,9 +143,10 @@ class FileChecker:
         return self.disks.setdefault(host.nodeid, Disk(host.nodeid.to_bytes(16, "big")))
 
     def applied(self, version: int, life: bytes, number: int) -> None:
-        """Check that all replicas apply operations in the same order.
+        """Record that a replica applied a file operation as number `version`, and check that the other replicas agree.
 
-        A replica has just applied request `number` of store `life` at position `version` in that order.
+        The operation is identified by `life`, the id of the process that submitted it, and by that process's request
+        `number`.
         """
         if self._applied.setdefault(version, (life, number)) != (life, number):
             self._sim.violated(
@@ -550,8 +552,9 @@ class SimulatedStore:
         self._set_timer()
 
     def ended(self, *, survives: bool) -> None:
-        """Finish the disk write that was in progress when the process ended, if `survives` is set and the store had
-        not already been killed.
+        """Simulate what happens to an unfinished disk write when this file store process dies.
+
+        The write reaches the disk if `survives` is true. It does not if the process had already been killed earlier.
         """
         if survives and not self._is_killed:
             self._disk.write(self._writing)
@@ -656,15 +659,15 @@ class SimulatedStore:
     # Queries for the simulator
 
     def companions(self) -> list["SimulatedStore"]:
-        """Return the stores that this one waits for: each must apply a write before the client is told that it
-        succeeded.
-        """
+        """Return the file store processes that must apply a write before this one reports success to its client."""
         # These are all stores with an up-to-date replica, except those that have been marked as too slow to wait for.
         return [store for store in self._witness.current_stores() if self.replica.awaits(store._me)]
 
     @property
     def settled(self) -> bool:
-        """Whether the store has nothing left to do: no pending requests, messages, disk writes or lock expiries."""
+        """Whether this simulated file store is idle: it has no pending requests, messages, disk writes or lock
+        expiries.
+        """
         replica = self.replica
         idle = not (self._pending or self._outbox or self._writing or self._unwritten or self._inbox)
         if not idle or not self._is_connected or replica.behind or replica.reason in ("comparing", "apart"):

@@ -256,7 +256,10 @@ class World(Cluster):
             self.lives[host.nodeid].dies_in = phase, int(float(effects))
 
     def _note_lasting_cuts(self, seconds: float) -> None:
-        """Record for the checkers which pairs of nodes cannot communicate, and that this will last for `seconds`."""
+        """Record a simulation event that lists the blocked network paths and says that they stay blocked for `seconds`.
+
+        The event lets the simulator check that the membership adapts in time.
+        """
         nodes = tuple(life.nodeid for life in self.living if not life.leaving)
         cuts = tuple(sorted(pair for pair in self.network.blocked if set(pair) <= set(nodes)))
         within_s = NOTICED_TOKENS * self.living[0].node.configuration.totem.token_timeout_s if nodes else 0.0

@@ -100,7 +100,11 @@ class SyncEngine:
     ) -> None:
         self.stats = SyncStats()
         self.collecting = False
-        """True during a service's sync callback, so that its multicasts can be told apart from ordinary traffic."""
+        """True while the engine is calling a service to synchronize it after a membership change.
+
+        Messages that the service multicasts meanwhile belong to the synchronization. Ordinary messages must wait until
+        it is over.
+        """
         self._services = {service.service_id: service for service in services}
         self._nodeid = nodeid
         self._send = send
@@ -236,7 +240,10 @@ class SyncEngine:
 
     @property
     def _sends_state_early(self) -> bool:
-        """Whether to start multicasting service state now, before every member's SERVICE_BUILD has arrived."""
+        """Whether to multicast this node's service state without waiting to learn which services the other members run.
+
+        Each member lists its services in a SERVICE_BUILD message at the start of synchronization.
+        """
         return self._phase is _BUILD and self.at_once and not self._barrier_sent and bool(self._turns)
 
     def _in_turns(self, ordered: list[int]) -> tuple[tuple[int, ...], ...]:

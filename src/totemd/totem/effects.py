@@ -27,9 +27,10 @@ class Unicast:
 
 @record
 class PersistRingSeq:
-    """A request to write ring sequence number `seq` to disk.
+    """A request from the ring protocol to its caller to write ring sequence number `seq` to disk.
 
-    Later IO requests must wait for the write, unless `ahead` marks it as made in advance of need.
+    Later requests, such as to send packets, must wait for the write. They need not if `ahead` is true, which means that
+    the write only reserves numbers for future rings.
 
     To write asynchronously, return True from `emit`, the callback that receives this request. Then call
     `Ring.effects_performed` once the write and the requests queued behind it are done.

@@ -21,9 +21,11 @@ sent, message packets received, and retransmissions requested.
 
 
 class Recorder:
-    """The flight recorder: a circular buffer of per-second token statistics.
+    """A flight recorder that keeps token statistics for each recent second, in a circular buffer.
 
-    At each token visit, the caller first calls `turn` if `ends_at` has passed, then updates `visits` and `longest_s`.
+    The caller updates it at each token visit. If the current second is over (the time `ends_at` has passed), the caller
+    first calls `turn` to start the next. It then increments `visits`, and updates `longest_s`, the longest time between
+    visits.
     """
 
     __slots__ = ("_counted", "_stats", "ends_at", "longest_s", "seconds", "visits")

@@ -24,8 +24,10 @@ class ConnectionQuota:
         self._files_max = files_max
         self._connections_max = connections_max
         self._first_scan: dict[int, int] = {}
-        """The number of the scan that discovered each connection, by socket inode. A lower number means an older
-        one.
+        """When each browser connection was first seen, by socket inode, so that the oldest can be dropped first.
+
+        Connections are found by repeatedly scanning the process's file descriptors. The value is the number of the scan
+        that first found the connection, so lower means older.
         """
         self._scans = 0
 

@@ -31,9 +31,9 @@ FLAG_CONFIRMED: Final = 1
 FLAG_REVERTED: Final = 2
 FLAG_FIRM: Final = 4
 FLAG_UNDERSTANDS_UNABLE: Final = 8
-"""Set by a node that supports the UNABLE message, which reports a failure to store a configuration change.
+"""The flag by which a node says that it understands the reply "cannot store this configuration change" (UNABLE).
 
-UNABLE is sent only if all members set this flag.
+Nodes set it in their `State` message during synchronization. UNABLE is sent only if all members have set it.
 """
 
 
@@ -56,13 +56,16 @@ class ChangesFunction(IntEnum):
 
 @record
 class State:
-    """Tells the other members, during synchronization, which changes to corosync.conf the sender has stored.
+    """The message in which a node tells a new ring's members which changes to corosync.conf it has stored.
 
-    - `version`, `ident`: the config_version and id of its last committed change.
+    It is sent during service synchronization. A change is first proposed, then accepted (stored) by the members, and
+    finally committed.
+
+    - `version`, `ident`: the config_version and id of the sender's last committed change.
     - `digest`: a hash of the settings after that change.
-    - `highest`: the highest config_version that it has ever accepted.
-    - `accepted_*`: the proposal that it has stored but not committed, and the ring in which that was proposed.
-      `accepted_seq` is 0 if there is no such proposal. `accepted_ident` is all zeros if it changes nothing.
+    - `highest`: the highest config_version that the sender has ever accepted.
+    - `accepted_*`: the change that the sender has accepted but not committed, and the ring in which it was proposed.
+      `accepted_seq` is 0 if there is none. `accepted_ident` is all zeros for a proposal that changes nothing.
     """
 
     ring: RingId
@@ -114,9 +117,10 @@ class Rejected:
 
 @record
 class Unable:
-    """A reply to a proposed configuration change: it is valid, but the sender cannot write it to disk.
+    """A node's reply that a proposed change to corosync.conf is valid, but that the node cannot write it to disk.
 
-    `number` identifies the proposal. `remembers` is true if the sender's disk may still hold an older proposal.
+    `number` identifies the proposal. Members store each proposal before it is committed; `remembers` warns that an
+    earlier one may still be on the sender's disk.
     """
 
     ring: RingId

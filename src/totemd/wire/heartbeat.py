@@ -17,18 +17,25 @@ from totemd.record import record
 ASKS: Final = 1
 """Heartbeat flag: the sender asks the receivers to send heartbeats too."""
 URGENT: Final = 2
-"""Heartbeat flag: reply at once. The sender will soon lose quorum unless the other members confirm their votes."""
+"""Heartbeat flag that asks for an immediate reply, because the sender is about to lose quorum.
+
+The sender may count each member's vote only for a limited time, which that member's reply extends.
+"""
 OPERATIONAL: Final = 4
 """Heartbeat flag: the sender is in an installed ring, and is not forming a new one."""
 STALLED: Final = 8
 """Heartbeat flag: the sender's ring has stopped making progress."""
 SHORTENS: Final = 16
-"""Heartbeat flag: a planned pause, for which the quorum leases were extended, has ended early.
+"""Heartbeat flag: a member's planned pause (`totemctl pause`) has ended early.
 
-The sender relies on the extended leases that it holds for at most one more normal lease duration.
+A node may count a peer's vote only for a limited time (a lease), which was extended to cover the pause. The sender
+promises to stop using its extended leases within one normal lease duration.
 """
 RENOUNCES: Final = 32
-"""Heartbeat flag: the sender gives up counting the receivers' quorum votes, because it has left the nodelist."""
+"""Heartbeat flag: the sender was removed from the nodelist, and no longer counts the receivers' votes towards quorum.
+
+The receivers can therefore use their votes in a ring without the sender at once.
+"""
 
 # Flags of a report about a peer
 PROBING: Final = 1
@@ -82,9 +89,10 @@ class PeerReport(NamedTuple):
     held_ms: int
     """Milliseconds between receiving the peer's newest heartbeat and sending this report."""
     grant_ms: int
-    """For how many milliseconds the peer may count the sender's quorum vote, or 0 if this report grants no time.
+    """For how many milliseconds the sender of this report lets the peer count its vote towards quorum; 0 grants
+    nothing.
 
-    The time runs from when the peer sent the heartbeat numbered `echo`.
+    The time runs from when the peer sent the heartbeat that this report acknowledges (field `echo`).
     """
     probes: int
     """The number of the last `Probe` sent to the peer. It lets the peer notice that probes were lost."""

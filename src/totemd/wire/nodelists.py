@@ -51,9 +51,10 @@ def stated_node(nodeid: NodeId, votes: int, address: str) -> StatedNode:
 
 @record
 class Nodelist:
-    """A nodelist as sent to other nodes. The sender has it from its own corosync.conf or from another node.
+    """A list of the cluster's nodes, which one node sends to its peers so that they can compare it with their own.
 
-    In both cases, `digest` is the hash of the nodelist and quorum options in the sender's own corosync.conf.
+    The sender has read the list from its corosync.conf or adopted it from another node. `digest` always describes the
+    sender's own corosync.conf: it is the hash of the nodelist and quorum options in that file.
     """
 
     transport: int
@@ -66,12 +67,15 @@ class Nodelist:
     quorate: bool = False
     """Whether the sender's ring has quorum and runs with this nodelist."""
     ring: int = 0
-    """Identifies the ring that runs with this nodelist, by the low 16 bits of its sequence number; 0 for none."""
+    """The low 16 bits of the sequence number of the Totem ring that is using this nodelist; 0 if no ring is named."""
     unconfirmed: bool = False
     """True until the sender knows that every configured node has the same nodelist and quorum options as it has."""
 
     def stated(self, *, unconfirmed: bool) -> "Nodelist":
-        """Return the copy to send to other nodes, which differs only in the flag `unconfirmed`."""
+        """Return a copy of this nodelist for sending to peers, with its `unconfirmed` flag set as given.
+
+        The flag means that the sender does not know yet whether all nodes have the same nodelist and quorum options.
+        """
         return Nodelist(self.transport, self.version, self.digest, self.nodes, self.quorate, self.ring, unconfirmed)
 
     def lists(self, nodeid: NodeId) -> bool:

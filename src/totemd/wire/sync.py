@@ -35,9 +35,10 @@ class ServiceBuild:
     ring: RingId
     services: tuple[int, ...]
     at_once: bool = False
-    """Whether the sender synchronizes all services in one step, instead of one after another.
+    """Whether the sender synchronizes its services together, instead of one after another as corosync does.
 
-    If so, it sends the state of every service and one barrier right after this message.
+    If so, it does not wait for the other members' service lists. Right after this message it starts to send its
+    services' state, followed by a BARRIER message that marks the end of that state.
     """
 
 

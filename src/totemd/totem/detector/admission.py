@@ -25,26 +25,29 @@ _NOTHING_ARRIVES: Final = (Reason.SILENT, Reason.CUT)
 
 
 def is_strict(core: Core) -> bool:
-    """Return whether the strict rules for rejoining apply. They do if this ring is quorate and has a majority of all
-    votes.
+    """Return whether this ring has quorum and a majority of all votes, and so can afford to keep faulty nodes out.
+
+    If so, a node that was removed for network faults must wait out any delay and pass a full network test to rejoin.
     """
     # A ring that needs the quarantined nodes' votes lets them rejoin without a waiting period.
     return core.detector.is_majority(core.membership.memb) and core.detector.voting.claims_quorum()
 
 
 def is_waiting(core: Core, case: Case) -> bool:
-    """Return whether a node that was removed for network faults is still in its waiting period before it may rejoin.
+    """Return whether a node that was removed for network faults must still wait before it may try to rejoin.
 
-    The wait is waived unless the ring has quorum and a majority without that node.
+    `case` is the record of its removal, which says when the wait ends. The wait applies only while the ring has quorum
+    and a majority of all votes without that node.
     """
     return core.now < case.not_before and is_strict(core)
 
 
 def is_on_probation(core: Core, nodeid: NodeId, case: Case) -> bool:
-    """Return whether a node that was removed from the ring is due for the network test that lets it rejoin.
+    """Return whether to test the network to node `nodeid` now, to see if it can rejoin after removal for network
+    faults.
 
-    It must have been heard recently. Both nodes may impose a waiting period on each other, and both periods must be
-    over.
+    The node must have been heard recently. After a removal, each side may make the other wait before rejoining; the
+    test starts only when neither does. `case` is the record of the removal.
     """
     if not case.is_present(core.now) or is_waiting(core, case):
         return False
@@ -68,8 +71,9 @@ def _has_reported(core: Core, sender: NodeId, about: NodeId, now: float, flag: i
 
 
 def bars(core: Core, nodeid: NodeId) -> bool:
-    """Return whether to veto the return of a node that was removed for network faults, even if other members accept
-    it.
+    """Return whether this node vetoes the return of node `nodeid`, which was removed from the ring for network faults.
+
+    The veto holds even if the other members accept the node.
     """
     # The veto lasts while the node's waiting period runs, or while its link to this node is faulty.
     case = core.detector.quarantine.cases.get(nodeid)
@@ -145,10 +149,10 @@ def note_present(core: Core, nodeid: NodeId) -> None:
 
 
 def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
-    """Evaluate the network tests of the nodes that are waiting to rejoin the ring, and record which have passed.
+    """Record which of the nodes that were removed for network faults now have a good enough network to rejoin.
 
-    A node passes when heartbeats have got through in both directions for long enough. A node in `probed` must also have
-    answered this node's test packets. The remaining nodes are probed by other members.
+    Heartbeats must have got through in both directions for long enough. The members also share the work of exchanging
+    test packets with these nodes. `probed` is this node's share, for which those packets must get through too.
     """
     detector, now, timing = core.detector, core.now, core.detector.timing
     strict = is_strict(core)
@@ -200,8 +204,9 @@ def _update_evidence(core: Core, tested: list[NodeId]) -> None:
 
 
 def take_evidence(core: Core, case: Case, reason: Reason, faults: dict[Cut, Measurement]) -> None:
-    """Record in `case` why a node is kept out of the ring. Log each newly found pair where one node cannot hear the
-    other.
+    """Store the diagnosis (`reason` and the measured `faults`) in `case`, the record of a node kept out of the ring.
+
+    Log a warning for each newly found pair of nodes in which one receives nothing from the other.
     """
     known = case.cuts
     case.reason, case.evidence = reason, faults

@@ -65,7 +65,9 @@ def is_silent_to_all(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) 
 
 
 def gets_long_timeout(core: Core, nodeid: NodeId) -> bool:
-    """Return whether to wait longer before declaring an unresponsive node failed, because its host is still up."""
+    """Return whether an unresponsive node gets extra time before it is declared failed, as its host still answers
+    pings.
+    """
     # The node then gets corosync's token and consensus timeouts. Its daemon must also seem merely stalled, unless the
     # node is fenced by a watchdog.
     detector = core.detector
@@ -74,10 +76,10 @@ def gets_long_timeout(core: Core, nodeid: NodeId) -> bool:
 
 
 def paths(core: Core, nodes: Collection[NodeId], ends: Collection[NodeId] = ()) -> dict[Cut, Measurement]:
-    """Return the measured network quality between each pair of `nodes` and this node, keyed by (sender, receiver).
+    """Return the measured quality of the network paths among `nodes` and this node, keyed by (sender, receiver).
 
-    `ends`, if given, narrows the result: the report of one of the `nodes` on a path is then used only if the path
-    starts or ends at a node in `ends`. This node's own measurements are always included.
+    The result combines all of this node's own measurements with those that `nodes` report in their heartbeats. If
+    `ends` is given, reported measurements are included only for paths to or from a node in `ends`.
     """
     detector, now = core.detector, core.now
     found: dict[Cut, Measurement] = {}

@@ -13,17 +13,21 @@ from totemd.totem.core import Core, State
 from totemd.totem.detector.timing import Timing
 
 PAUSE_EXCHANGE_S: Final = 1.0
-"""How long members exchange heartbeats before a `totemctl pause`, so that their votes stay valid throughout it."""
+"""Seconds for which the members exchange heartbeats after one announces a planned pause (`totemctl pause`).
+
+A member's vote counts towards quorum only for a limited time. The heartbeats extend that time to cover the pause.
+"""
 # The quorum leases were extended for the pause. These heartbeats tell peers to restore the normal duration.
 SHORTEN_HEARTBEATS: Final = 3
 """Number of heartbeats in which a node tells its peers that it has resumed early from `totemctl pause`."""
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
-    """After a restart, assume that every other node may still be counting this node's vote under an old quorum lease.
+    """At startup, assume that all other nodes may still be counting this node's vote from before the restart.
 
-    The expiry of those leases is computed from `bound_s`: the longest failure timeout in use before the restart, plus
-    the length of any `totemctl pause`.
+    A node permits that for a limited time (a quorum lease), and a restart loses the record of those leases. Their
+    expiry is computed from `bound_s`: the longest failure timeout in use before the restart, plus the length of any
+    `totemctl pause`.
     """
     listed = core.detector.voting.votes()
     until = core.now + Timing(bound_s, len(listed)).lease_s
@@ -31,8 +35,11 @@ def assume_previous_grants(core: Core, bound_s: float) -> None:
 
 
 def report(core: Core) -> None:
-    """Tell the quorum service which members' votes are covered by a valid lease, and schedule a check for the next
-    expiry."""
+    """Tell the quorum service which members' votes it may count now.
+
+    Each member lets this node count its vote for a limited time (a quorum lease). Also schedule a check for when the
+    next lease expires.
+    """
     detector, lease, membership, now = core.detector, core.detector.lease, core.membership, core.now
     counted: frozenset[NodeId] | None = None
     detector.lease_deadline = inf
@@ -62,13 +69,19 @@ def report(core: Core) -> None:
 
 
 def may_grant(core: Core, holder: NodeId) -> bool:
-    """Return whether this node may renew member `holder`'s quorum lease. Members considered failed get no renewal."""
+    """Return whether this node may extend the time for which member `holder` can count this node's vote.
+
+    Members that this node considers failed get no extension.
+    """
     membership = core.membership
     return holder in membership.proc and holder not in membership.failed
 
 
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
-    """Return the duration, in seconds, of the next quorum lease that this node grants to member `holder`."""
+    """Return for how many seconds to let member `holder` count this node's vote, in answer to its heartbeat.
+
+    This time-limited permission is a quorum lease.
+    """
     # The lease is extended to cover a planned pause (`totemctl pause`) of `holder`. It also covers a pause of this node
     # if quorum needs this node's vote. It never exceeds the maximum recorded on disk, because a restarted daemon waits
     # only that long for its old leases to expire.
@@ -97,7 +110,8 @@ def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) ->
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
     """Return the time until which this node delays forming a ring of `candidates`, or -inf for no delay.
 
-    It may have promised its vote to nodes outside that ring, and the delay lets those promises expire.
+    Nodes left out of that ring may still have a time-limited permission to count this node's vote towards their own
+    quorum. The delay lets it expire.
     """
     # A quorate node first waits until the quorum leases that it granted to the nodes left out have expired. The wait is
     # not needed for safety. It avoids a brief loss of quorum in the new ring, and lets the other side notice the
@@ -111,9 +125,11 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether this node may grant quorum leases for a failure timeout plus planned pause of `bound_s` seconds.
+    """Return whether this node can promise its vote to peers for about `bound_s` seconds and honour that after a crash.
 
-    That requires a configured or stored limit of at least `bound_s`. If there is none, start writing `bound_s` to disk.
+    `bound_s` is the failure timeout plus any planned pause (`totemctl pause`). A restarted daemon knows only its
+    configured failure timeout and a limit saved on disk, so one of them must be at least `bound_s`. If neither is,
+    start writing `bound_s` to disk.
     """
     # A restarted daemon relies on this limit to know how long its earlier leases may remain valid.
     if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
@@ -122,9 +138,10 @@ def is_covered(core: Core, bound_s: float) -> bool:
 
 
 def needed_bound_s(core: Core) -> float:
-    """Return the lowest safe value for the stored limit on how long this node promises its vote (its quorum leases).
+    """Return the smallest duration that this node can safely save on disk as the limit for its quorum leases.
 
-    After a restart, the node uses that limit to wait until its old promises have expired.
+    A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon has forgotten its leases,
+    and uses the saved duration to wait until they must have expired.
     """
     # The value is a failure timeout plus any planned pause, in seconds. It must cover both existing leases and new
     # ones.
@@ -137,7 +154,10 @@ def needed_bound_s(core: Core) -> float:
 
 
 def bound_stored(core: Core, seconds: float) -> None:
-    """Record that the limit for granting quorum leases is now on disk: `seconds` of failure timeout plus pause."""
+    """Handle the completion of a disk write that saved how long peers may be allowed to count this node's vote.
+
+    `seconds` is the saved value: the failure timeout plus any planned pause (`totemctl pause`).
+    """
     core.detector.stored_bound_s = seconds
     if core.detector.pauses:
         _exchange_longer_grants(core)
@@ -163,10 +183,11 @@ def _exchange_longer_grants(core: Core) -> None:
 
 
 def pause_is_granted(core: Core) -> bool:
-    """Return whether this node can begin its `totemctl pause` without causing a loss of quorum.
+    """Return whether this node can begin its planned pause (`totemctl pause`) without causing a loss of quorum.
 
-    It must hold a quorum lease from each other member that lasts until the pause ends. Each member must also have
-    acknowledged the lease that this node granted for the pause.
+    Members let each other count their votes only for a limited time (a quorum lease). This node needs a lease from
+    every other member that lasts until the pause ends. Each must also have acknowledged the lease that this node
+    granted for the pause.
     """
     detector = core.detector
     until = detector.pauses.get(core.me, -inf)

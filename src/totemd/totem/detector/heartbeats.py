@@ -55,9 +55,10 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
 
 
 def renounce_all(core: Core) -> None:
-    """Stop counting the other members' votes until the next ring.
+    """Stop counting the other members' votes towards quorum until the next ring, and tell them so in a heartbeat.
 
-    A heartbeat tells them so, which frees them to use their votes in a ring without this node.
+    To prevent split brain, they cannot use their votes in a ring without this node while it may still count them. The
+    heartbeat spares them that wait.
     """
     if core.detector.guards:
         for nodeid in core.detector.lease.members:

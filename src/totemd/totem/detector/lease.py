@@ -41,23 +41,29 @@ class Lease:
         """The members of the current ring. Empty if the ring computes quorum without leases, as corosync does."""
         # A member's vote starts to count when it grants this node a quorum lease in the current ring.
         self.withheld: set[NodeId] = set()
-        """The members whose votes cannot count towards quorum yet, because they are still promised to nodes outside
-        the ring.
+        """The members whose votes this ring must not count yet, because a node outside it may still be counting
+        them.
         """
         self.forfeited = False
-        """Whether this node has given up quorum until the next ring forms. Renewed leases do not restore it."""
+        """Whether this node counts no votes at all, because it was without quorum while a new ring was forming.
+
+        This lasts until a ring is installed, even if members renew their permission to count their votes.
+        """
         self._ring_seq = 0
         self._held: dict[NodeId, float] = {}
         # Quorum leases that the member granted before that ring are ignored, because it may have cancelled them while
         # the two nodes were apart.
         self._together_since: dict[NodeId, int] = {}
-        """For each member whose vote may count, the sequence number of the ring in which it last came together with
-        this node.
+        """Member -> sequence number of the ring since which it has continuously shared a ring with this node.
+
+        Only members whose votes may count are listed. Permission to count a vote is ignored if it was given in an
+        earlier ring.
         """
         self._truncated_at = self._truncated_to = -inf
         self._given: dict[NodeId, tuple[float, int]] = {}
-        """The nodes that were allowed to count this node's vote, as {node id: (expiry time, ring sequence number at
-        the latest renewal)}.
+        """The leases that this node has granted, each of which lets a peer count this node's vote for a limited time.
+
+        Maps the peer's id to (expiry time, sequence number of the ring in which the lease was last renewed).
         """
         # The ring whose token circulates: the installed one, or one in recovery.
         self._token_members: tuple[NodeId, ...] = ()
@@ -78,19 +84,20 @@ class Lease:
     # The token
 
     def token_begins(self, members: tuple[NodeId, ...], ring_seq: int, length_s: float) -> None:
-        """Start tracking a new ring's token. Each rotation lets `members` count each other's votes for `length_s`
-        seconds.
+        """Start using a new ring's token to renew leases, the members' time-limited rights to count each other's votes.
 
-        Pass no members if the ring does not use quorum leases.
+        Each rotation renews the leases among `members` for `length_s` seconds. Pass no members if the ring computes
+        quorum without leases.
         """
         self._record_token()
         self._token_members, self._token_ring_seq, self._token_length_s = members, ring_seq, length_s
         self._passed_at = self.lap_begun_at = -inf
 
     def token_arrived(self, now: float, rested_s: float) -> None:
-        """Record that the token is back. That shows that every member has handled it, and so renews the leases.
+        """Record that the token has been round all members, which extends the time for which their votes count.
 
-        Before this rotation, the representative held the idle token for at least `rested_s` seconds.
+        `rested_s` is a lower bound on how long the representative held the token before this rotation because the ring
+        was idle.
         """
         self.lap_begun_at = self._passed_at
         self._passed_at = self._visited_at = now
@@ -103,7 +110,11 @@ class Lease:
         self._passed_at = now
 
     def _record_token(self) -> None:
-        """Bring the expiry times of granted and received leases up to date with the latest token rotation."""
+        """Extend the times until which this node and its peers may count each other's votes, using the last token
+        visit.
+
+        Each token rotation renews these permissions (leases) in both directions.
+        """
         # This is done on demand rather than at each visit, to keep token handling fast.
         self._record_promises()
         if self._token_ring_seq == self._ring_seq:
@@ -121,10 +132,10 @@ class Lease:
     # The grantor
 
     def restarted(self, nodes: Collection[NodeId], until: float, ring_seq: int) -> None:
-        """Treat this node's vote as promised to all `nodes` up to time `until`, because a restart has lost the record
-        of the actual promises.
+        """After a restart, assume that all `nodes` may count this node's vote towards their quorum up to time `until`.
 
-        `ring_seq` must exceed every ring sequence number used before the restart.
+        The restart has lost the record of which nodes really had that permission. `ring_seq` must exceed every ring
+        sequence number used before the restart.
         """
         for nodeid in nodes:
             self._promise(nodeid, until, ring_seq)
@@ -150,7 +161,7 @@ class Lease:
             self._given[holder] = max(until, known_until), max(ring_seq, known_seq)
 
     def promised_until(self, holder: NodeId) -> float:
-        """Return when node `holder` must stop counting this node's vote towards quorum; -inf if it has no lease."""
+        """Return the time until which this node has allowed node `holder` to count its vote; -inf if it has not."""
         self._record_promises()
         return self._given[holder][0] if holder in self._given else -inf
 
@@ -162,9 +173,10 @@ class Lease:
         return max([until for holder, (until, _) in self._given.items() if holder not in ring], default=-inf)
 
     def release(self, holder: NodeId, ring_seq: int) -> bool:
-        """Record that node `holder` has stopped counting this node's vote, as of the ring numbered `ring_seq`.
+        """Cancel node `holder`'s permission to count this node's vote, because `holder` has given it up.
 
-        Return False, and keep its lease, if a newer ring has renewed the lease since.
+        `ring_seq` is the number of the ring in which it did so. If the permission was renewed in a newer ring, keep it
+        and return False.
         """
         self._record_promises()
         if holder in self._given and ring_seq < self._given[holder][1]:
@@ -175,18 +187,20 @@ class Lease:
         return True
 
     def shorten(self, holder: NodeId, ring_seq: int, until: float) -> None:
-        """Record that node `holder` will stop counting this node's vote by time `until`.
+        """Make node `holder`'s permission to count this node's vote expire by time `until`, at `holder`'s request.
 
-        It said so in the ring numbered `ring_seq`. That is ignored if a newer ring has renewed its lease since.
+        `ring_seq` is the number of the ring in which it made the request. Do nothing if the permission was renewed in a
+        newer ring.
         """
         self._record_token()
         if holder in self._given and ring_seq >= self._given[holder][1]:
             self._given[holder] = min(until, self._given[holder][0]), ring_seq
 
     def release_outsiders(self) -> None:
-        """Free this node's vote for the current ring, without waiting for non-members' leases on it to expire.
+        """Cancel all non-members' permissions to count this node's vote, so that the current ring can count it at once.
 
-        Call this only if no node outside the ring can still have quorum.
+        Normally the ring must wait for those permissions to expire. Call this only if no node outside the ring can
+        still have quorum.
         """
         # That is certain once other members with a majority of the votes have granted this node leases.
         self._record_token()
@@ -197,10 +211,11 @@ class Lease:
     def install(
         self, members: tuple[NodeId, ...], ring_seq: int, stayed: Collection[NodeId], withheld: Collection[NodeId]
     ) -> None:
-        """Switch to a new ring.
+        """Update whose votes this node may count, now that a new ring of `members` is installed.
 
-        This node keeps counting only the votes of `stayed`, the transitional members. The others must grant a new lease
-        first. `withheld` lists the members whose votes are still promised outside the ring.
+        The permissions to count a vote (leases) are kept for `stayed`, the members of the transitional configuration.
+        Other members must grant a new lease first. `withheld` lists the members whose votes cannot count yet, because a
+        node outside the ring may still be counting them.
         """
         self._record_token()
         self.members, self._ring_seq, self.withheld = members, ring_seq, set(withheld)
@@ -227,9 +242,9 @@ class Lease:
         self._held[grantor] = max(until, self._held.get(grantor, -inf))
 
     def truncate(self, now: float, length_s: float) -> None:
-        """Make this node's leases on other members' votes expire within `length_s` seconds.
+        """Make this node's current permissions to count other members' votes expire within `length_s` seconds.
 
-        This also applies to leases that were requested before `now` but arrive later.
+        The limit also applies to permissions that this node requested before `now` but receives later.
         """
         self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
@@ -243,9 +258,9 @@ class Lease:
         self._held.pop(grantor, None)
 
     def held_until(self) -> dict[NodeId, float]:
-        """Return, for each other member, when the lease that it granted to this node expires; -inf if there is none.
+        """Return, for each other member, until when it allows this node to count its vote; -inf if it does not.
 
-        Members whose votes do not count yet (`withheld`) are included.
+        This includes members whose votes cannot be used yet because a node outside the ring may still count them.
         """
         self._record_token()
         return {nodeid: self._held.get(nodeid, -inf) for nodeid in self.members if nodeid != self._me}

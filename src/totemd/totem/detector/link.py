@@ -96,7 +96,9 @@ class Link:
         """Whether the peer has been alone ever since it started, according to its latest join message."""
         # Another ring may use a longer heartbeat interval.
         self.slack_s = 0.0
-        """Extra time allowed for the peer's heartbeats while it is kept out of this ring for network faults; else 0."""
+        """Seconds added to this peer's heartbeat timeout. It is 0 unless the peer is being kept out of this node's
+        ring because of network faults.
+        """
         self.round_trip_s = 0.0
         self.heartbeats = Arrivals(HEARTBEAT_NUMBERS)
         self.probes = Arrivals(PROBE_NUMBERS)

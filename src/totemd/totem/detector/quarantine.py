@@ -62,11 +62,15 @@ class Case:
         self.heard_at = -inf
         """The latest time at which any member of this ring received a packet from the quarantined node."""
         self.clean_since = inf
-        """When the current fault-free stretch of the node's network test began; inf if the test is failing or not
-        running.
+        """The time since which the network to the quarantined node has tested healthy without interruption.
+
+        It is inf while the network is faulty or is not being tested.
         """
         self.passed_until = -inf
-        """When the node's last successful network test expires. After that, it must pass again to rejoin the ring."""
+        """The time until which the quarantined node counts as fit to rejoin the ring, having passed a network test.
+
+        If it has not been readmitted by then, it must pass again.
+        """
         self.admitted = False
         """Whether the node has been cleared to rejoin, and only waits for the next ring to form."""
 

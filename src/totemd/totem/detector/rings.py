@@ -40,9 +40,10 @@ def join_received(core: Core, join: Join) -> None:
 
 
 def recovery_begins(core: Core) -> None:
-    """On entering RECOVERY, let the new ring's token renew the quorum lease, if all members support leases.
+    """On entering RECOVERY, start treating each rotation of the new ring's token as a renewal of the members' votes.
 
-    The lease is a node's time-limited permission to report itself quorate.
+    A node may count a member's vote towards quorum only for a limited time after a renewal (the quorum lease). This
+    applies only if all members support such leases.
     """
     membership = core.membership
     members = membership.new_memb if membership.recovery.timeouts else ()
@@ -51,10 +52,10 @@ def recovery_begins(core: Core) -> None:
 
 
 def exclude_failed(core: Core) -> dict[NodeId, Departure]:
-    """Quarantine failed nodes, which bars them from rejoining the ring for a while.
+    """At a membership change, temporarily bar failed nodes from rejoining (quarantine), and return why nodes left.
 
-    This applies to nodes that stalled the old ring, and to nodes that another member has quarantined. Return, by node
-    id, the reason for leaving to show in the membership change report.
+    A failed node is barred if it stalled the old ring, or if another member already bars it. The result maps node ids
+    to the kind of departure to show in the membership change report.
     """
     membership, detector, now = core.membership, core.detector, core.now
     quarantine = detector.quarantine

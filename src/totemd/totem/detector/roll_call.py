@@ -16,7 +16,10 @@ INTERVAL_PER_MEMBER_S: Final = 10.0
 
 # Three reports plus a margin: random packet loss is unlikely to hit that many in a row.
 UNHEARD_AFTER: Final = 3.5
-"""A member counts as unreachable after being silent for this many times the interval between its own reports."""
+"""The number of reporting periods without a packet from a member after which it counts as unreachable.
+
+Once per period, each member multicasts a report of which other members it can hear.
+"""
 
 
 class RollCall:

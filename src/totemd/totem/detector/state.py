@@ -34,10 +34,10 @@ class Voting(Protocol):
         """
 
     def store_bound(self, seconds: float) -> None:
-        """Start saving to disk that this node may grant quorum leases for a failure timeout plus pause of `seconds`.
+        """Start saving to disk how long this node may allow peers to count its vote without hearing from it.
 
-        A restarted daemon needs the value to honour those leases. The implementation must call `Ring.bound_stored` once
-        the write is durable.
+        `seconds` is the failure timeout plus any planned pause (`totemctl pause`). A restarted daemon needs it to know
+        when those permissions have expired. The implementation must call `Ring.bound_stored` once the write is durable.
         """
 
 
@@ -86,22 +86,29 @@ class Detector:
         self.enabled = timeout_s > 0
         """Whether the failure detector may declare nodes failed."""
         self.guards = False
-        """Whether the failure detector is enabled and has at least one other ring member to monitor."""
+        """Whether the installed ring uses totemd's failure detector and has other members for this node to monitor."""
         self.pauses: dict[NodeId, float] = {}
         """For each member that has announced a pause (`totemctl pause`), the time at which the pause ends."""
         self.pause_granted_at = inf
-        """When this node began to promise its vote for long enough to outlast the members' `totemctl pause`."""
+        """When this node became ready to cover all pauses announced with `totemctl pause`; inf until then.
+
+        Peers may count this node's vote only for a limited time. Covering a pause means extending that time to outlast
+        it.
+        """
         # The quorum leases were extended for the pause. The announcement makes peers restore the normal duration.
         self.shorten_until = -inf
         """When to stop announcing in heartbeats that a `totemctl pause` has ended early."""
         self.renounced = False
-        """Whether this node has told the other members that it no longer counts their votes. This lasts until the
-        next ring.
+        """Whether this node has stopped counting the other members' votes towards quorum, and says so in its
+        heartbeats.
+
+        It is reset when the next ring is installed.
         """
         self.gone: set[NodeId] = set()
-        """The members known to have shut down or crashed.
+        """The members known to have shut down or crashed, as opposed to merely being unreachable.
 
-        They no longer count this node's vote, so a new ring can use that vote without waiting.
+        An unreachable member might still count this node's vote for a while. These cannot, so a new ring can use the
+        vote without waiting.
         """
         # The lease
         self.counted: frozenset[NodeId] | None = None
@@ -111,7 +118,10 @@ class Detector:
         # The failure timeout plus any planned pause. A restarted daemon uses it to wait for its earlier leases to
         # expire.
         self.stored_bound_s = 0.0
-        """The limit, as saved on disk, on how many seconds this node may promise its vote to other members."""
+        """The limit saved on disk, in seconds, for how long peers may count this node's vote without hearing from it.
+
+        The value is a failure timeout plus any planned pause (`totemctl pause`).
+        """
         # Progress
         # Visits do not count while rotations are persistently slow; see `note_progress`.
         self.progress_at = 0.0
@@ -140,13 +150,16 @@ class Detector:
         """Whether the failure detector is currently sending heartbeats, as it does when the token is overdue."""
         self.answer_until = -inf
         self.measure_until = -inf
-        """The time until which heartbeats continue even if the ring works.
+        """The time until which this node keeps sending heartbeats even if the token is rotating normally.
 
-        After a stall, they help to locate network faults. Before a `totemctl pause`, they extend the quorum leases.
+        After a ring stall, heartbeats help to locate network faults. Before a planned pause (`totemctl pause`), they
+        extend the time for which the members may count each other's votes.
         """
         # Peers need time to reply after this node starts sending heartbeats, or resumes from a stall of its own.
         self.judge_after = -inf
-        """The end of a grace period in which this node declares no other node failed."""
+        """The earliest time at which this node may declare a peer failed, so that peers can answer its heartbeats
+        first.
+        """
         self.send_at = -inf
         self.sent_at = -inf
         self.number = 0

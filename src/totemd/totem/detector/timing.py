@@ -15,7 +15,10 @@ NODES_PER_INTERVAL_STEP: Final = 16
 RENEWAL_S: Final = 0.06
 """Time allowed for renewing a quorum lease (the time-limited right to count a peer's vote)."""
 RENEWAL_PER_MEMBER_S: Final = 0.002
-"""Seconds added to RENEWAL_S per ring member, because the token takes longer to go round a larger ring."""
+"""Seconds added, per ring member, to the time for which a peer's vote counts without being renewed.
+
+The token renews the votes, and takes longer to go round a larger ring. RENEWAL_S is the fixed part of this allowance.
+"""
 SAFE_LAPS_MARGIN_S: Final = 0.75
 SLOW_PER_MEMBER_S: Final = 0.005
 """Extra time that a token rotation may take for each ring member before the rotation counts as slow."""
@@ -37,7 +40,10 @@ class Timing:
         self.interval_s = step_s * crowding
         """The interval between heartbeats."""
         self.urgent_s = min(3 * self.interval_s, timeout_s / 2)
-        """If the right to count a member's vote expires within this time, renewal is requested four times as often."""
+        """How long before an impending loss of quorum this node starts to send heartbeats four times as often.
+
+        A member's vote counts only for a limited time, and the heartbeats ask the members to renew their votes.
+        """
         self.late_s = self.rest_s + step_s + RENEWAL_PER_MEMBER_S * members / 2
         """Time without ring progress after which the failure detector starts sending heartbeats."""
         self.silent_s = max(2.5 * self.interval_s, timeout_s / 3)

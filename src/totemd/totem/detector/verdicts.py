@@ -29,17 +29,21 @@ STALLS_BEFORE_EVICTION: Final = 3
 MEASURE_TIMEOUTS: Final = 5
 """After a ring stall, keep measuring the network paths to the members for this many times the failure timeout."""
 POSTPONE_LEASES: Final = 3
-"""Maximum extra time for which Totem's timeouts are held off while the failure detector investigates a ring stall.
+"""Limits how long the failure detector may defer the token and consensus timeouts while it investigates a ring stall.
 
-It is added to the longest wait for a silent node. The unit is the length of a quorum lease (`Timing.lease_s`).
+The limit is totem.token + totem.consensus + this many times `Timing.lease_s`, which is slightly more than the failure
+timeout.
 """
 
 
 def _contacts(core: Core) -> dict[NodeId, float]:
-    """Return {member: the time at which it stops counting as reachable}, leaving out the members declared failed.
+    """Return, for each other member not declared failed, when it will count as unreachable if it stays silent.
 
-    Each answered heartbeat moves that time to about `Timing.lease_s` after the heartbeat was sent, even if the member
-    withholds its vote. A quorum lease from the member extends it too.
+    That is the later of two times:
+
+    - about one failure timeout (`Timing.lease_s`) after this node sent the last heartbeat that the member answered,
+      whether or not the member's vote counts;
+    - the expiry of the member's permission for this node to count its vote.
     """
     detector = core.detector
     length_s = detector.timing.lease_s * (1 - DRIFT)
@@ -51,9 +55,9 @@ def _contacts(core: Core) -> dict[NodeId, float]:
 
 
 def loses_quorum_by(core: Core, time: float) -> bool:
-    """Return whether too few members would still count as reachable at `time` for quorum, if none is heard again.
+    """Return whether this node would lose quorum by `time` if it heard nothing more from the other members.
 
-    Always False in a ring that has too few votes anyway.
+    Always False if the whole ring has too few votes for quorum anyway.
     """
     contacts = _contacts(core)
     left = [nodeid for nodeid, until in contacts.items() if until > time]
@@ -111,7 +115,10 @@ def give_up(core: Core, cause: Cause) -> None:
 
 
 def _down_at(core: Core, nodeid: NodeId, witnesses: Collection[NodeId]) -> float:
-    """Return when the silent node `nodeid` may be declared down; inf until all `witnesses` report it silent too."""
+    """Return the earliest time at which the unresponsive node `nodeid` may be declared failed.
+
+    `witnesses` are the peers that must confirm that they cannot hear it either. Return inf until all of them have.
+    """
     detector, timing = core.detector, core.detector.timing
     reports = [evidence.report_of(core, witness, nodeid) for witness in witnesses if witness != nodeid]
     if any(report is None or report.condition != Condition.SILENT for report in reports):
@@ -157,9 +164,10 @@ def _settle_dispute(core: Core, peers: list[NodeId], answering: list[NodeId]) ->
 
 
 def _prefers(core: Core, accused: NodeId, accuser: NodeId, peers: list[NodeId]) -> bool:
-    """Take sides after `accuser` has listed `accused` as failed. Return True to keep `accused` and drop `accuser`.
+    """Choose which node to keep in the next ring when node `accuser`'s join message lists node `accused` as failed.
 
-    `accused` wins if it is in this node's ring already, or has the better network connectivity.
+    Return True to keep `accused` and drop `accuser`. That is the choice if `accused` is already in this node's ring, or
+    has the better network connectivity.
     """
     if accused in core.membership.memb:
         return True

@@ -79,9 +79,9 @@ def _is_late(core: Core) -> bool:
 
 
 def _lease_is_old(core: Core) -> bool:
-    """Return whether the members' votes will soon expire, so that heartbeats must renew them.
+    """Return whether this node's time-limited right to count some member's vote (a quorum lease) is about to expire.
 
-    This node may count a vote only for a limited time (the quorum lease). Normally the token renews it.
+    Normally the token renews the lease in time. If it has not, heartbeats must do so.
     """
     detector = core.detector
     return detector.guards and detector.lease_deadline < core.now + 2 * detector.timing.late_s

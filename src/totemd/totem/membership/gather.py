@@ -120,10 +120,10 @@ def _flags(core: Core) -> int:
 
 
 def resume(core: Core) -> float:
-    """Resume a GATHER that is waiting for quorum leases to expire, if they now have.
+    """Continue forming a ring, if this node has been delaying it in GATHER and no longer needs to.
 
-    Until they do, nodes outside the new ring may still count this node's vote. Return the time at which to check again,
-    or inf if there is nothing to wait for.
+    The delay lasts while nodes left out of the new ring still have a time-limited right to count this node's vote (a
+    quorum lease). Return the time at which to check again, or inf if there is nothing to wait for.
     """
     membership = core.membership
     if membership.state is not State.GATHER or not membership.waiting:
@@ -151,9 +151,9 @@ def give_up(core: Core, cause: Cause, *, unilateral: bool) -> None:
 
 
 def _overtake_proposal(core: Core) -> None:
-    """Raise the ring sequence number in this node's joins to that of a ring that peers may already be committing.
+    """Raise the ring sequence number in this node's join messages, so that peers in COMMIT do not ignore them as stale.
 
-    Such peers would otherwise ignore the joins as stale.
+    The new number is that of the next ring, which those peers may already be forming.
     """
     # Those peers may have accepted a commit token, with a higher ring number, that never reached this node.
     membership = core.membership
@@ -257,10 +257,9 @@ def handle_join(core: Core, join: Join) -> None:
 
 
 def note_release(core: Core, join: Join) -> None:
-    """End the quorum lease that this node granted to the sender of `join`, if the sender no longer uses it.
+    """Cancel a peer's right to count this node's vote, if its join or leave message shows that it no longer does so.
 
-    The lease lets the sender count this node's vote, and so delays a new ring without the sender. Leases granted to
-    other nodes remain.
+    Until that right (a quorum lease) ends, it delays a new ring without the peer. Other peers' leases are not affected.
     """
     # A leave shows that the sender has stopped, and so does a member's join that lists this node as failed. A
     # non-member's join does not: its sender may still hold a lease from before this node restarted.
@@ -442,9 +441,10 @@ def _merge(core: Core, join: Join) -> None:
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
-    """Return whether the sender of `join` should be declared failed, instead of the nodes in its failed list.
+    """Return whether to declare the sender of `join` failed, instead of believing its list of failed nodes.
 
-    Call this only if the sender declared them failed without a majority's backing (JOIN_UNILATERAL).
+    Call this only for a join with the flag JOIN_UNILATERAL, by which the sender admits that no majority of the nodes
+    has confirmed those failures.
     """
     # The join is overruled if this node still reaches some of the accused nodes, and a majority without the sender.
     others = [nodeid for nodeid in evidence.peers(core) if nodeid != join.system_from]

@@ -14,7 +14,10 @@ from totemd.wire.packets import Join, Mcast
 
 # No cluster reaches this number in practice.
 RING_SEQ_USUAL: Final = 1 << 48
-"""The highest ring sequence number that is accepted from a peer without further plausibility checks."""
+"""The value up to which a peer's ring sequence number is always believed.
+
+Far higher numbers are rejected as corrupt if they are also far ahead of the highest that this node has seen.
+"""
 
 # Applies above RING_SEQ_USUAL. It keeps bad packets from exhausting the numbers: that would take 2**30 jumps.
 RING_SEQ_STRIDE: Final = 1 << 32
@@ -73,7 +76,10 @@ class Recovery:
         self.commit_seq = 0
         """The token_seq with which this node forwarded the commit token the second time. Lower ones are duplicates."""
         self.timeouts: tuple[float, ...] = ()
-        """Each member's totem.silence in seconds. Empty if the new ring puts no time limit (lease) on votes."""
+        """The failure timeout (totem.silence) of each member of the ring being formed, in seconds.
+
+        Empty if that ring will work as in corosync, where a member's vote counts without having to be renewed.
+        """
         self.withheld: tuple[NodeId, ...] = ()
         """Members whose votes the new ring must not count yet, because a node outside it may still be counting them."""
         self.largest_part: tuple[NodeId, ...] = ()
@@ -112,9 +118,14 @@ class Membership:
         rotation.
         """
         self.barred: frozenset[NodeId] = frozenset()
-        """Nodes that are members now, but that this node will not accept in the next ring."""
+        """Current members that this node will leave out of the next ring, because they are no longer in the
+        nodelist.
+        """
         self.over: tuple[RingId, float] = NO_RING, 0.0
-        """(Id of the ring that the current one replaced, expiry time). Its late packets are ignored until then."""
+        """The previous ring's id, and the time until which delayed packets from that ring are ignored.
+
+        Such packets would otherwise look like another ring to merge with.
+        """
         self.newcomers: dict[NodeId, Cause] = {}
         """Nodes waiting to merge with this ring, each with the cause to report for that membership change.
 
@@ -132,15 +143,19 @@ class Membership:
         self.discovery_until = 0.0
         """The time until which a newly started node waits for peers before it forms a ring on its own."""
         self.waiting = False
-        """Whether this node's joins ask to delay the new ring, because a lost node may still believe it has quorum.
+        """Whether this node's join messages ask the other nodes to delay forming the new ring.
 
-        The delay ends when that node's quorum lease expires.
+        A node left out of that ring may count this node's vote for a limited time, and so still believe that it has
+        quorum. The delay ends when that time is up.
         """
         # A peer asks for that until a departed node's quorum lease has expired.
         self.waited_at = -inf
-        """When a join last arrived from another node that wants the new ring delayed (JOIN_WAITS)."""
+        """When a peer last asked to delay forming the new ring, by setting the flag JOIN_WAITS in its join message."""
         self.unilateral = False
-        """Whether this node has declared others failed with no majority behind it. Reset when a ring is installed."""
+        """Whether this node's failed set includes nodes whose failure no majority of the cluster has confirmed.
+
+        Its join messages say so, which lets peers overrule it. It is reset when a ring is installed.
+        """
         self.fresh = True
         """Whether this node has not yet shared a ring with any other node since its daemon started."""
         self.failed_to_receive = False
@@ -149,9 +164,10 @@ class Membership:
         self.features: dict[NodeId, int] = {}
         """For each node, the bit mask of totemd protocol extensions that it announced in its last join message."""
         self.without_lease: set[NodeId] = set()
-        """The nodes whose latest joins lack JOIN_LEASE: they detect failures and count votes as corosync does.
+        """The nodes that detect failures and count votes as corosync does, without totemd's quorum leases.
 
-        A ring that includes any of them puts no time limit (lease) on votes.
+        With leases, a member's vote expires unless it is renewed. A ring that includes any of these nodes does not use
+        them. Such a node is recognized by the missing flag JOIN_LEASE in its latest join message.
         """
         self.join_ring_seqs: dict[NodeId, int] = {}
         """The ring number in each node's last join."""
@@ -185,7 +201,10 @@ class Membership:
         self.storing = False
         """Whether the current ring's number is still waiting to be written to disk."""
         self.withheld_token: bytes | None = None
-        """A token from this node to itself. It is not handled until the ring sequence number is on disk."""
+        """An encoded token that this node, as the only member of a new ring, has sent to itself; or None.
+
+        The token is held here until the ring's sequence number has been written to disk.
+        """
         # Commit and recovery
         self.saved = False
         """Whether the state of the last installed ring has been saved for recovery, which happens on first entering

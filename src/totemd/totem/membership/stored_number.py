@@ -20,7 +20,10 @@ def begin(core: Core) -> None:
 
 
 def look_ahead(core: Core) -> None:
-    """Raise the ring sequence number on disk, in the background, if it is less than half the margin ahead."""
+    """Reserve more ring sequence numbers on disk, in the background, once over half of the reserved ones are used up.
+
+    Numbers are reserved by storing a higher one than is in use, so that forming a ring need not wait for a write.
+    """
     membership, stored = core.membership, core.membership.stored
     if stored.requested - membership.token_ring_seq < stored.margin // 2:
         _store_ahead(core, _ahead(membership.token_ring_seq, stored.margin))
@@ -43,7 +46,10 @@ def claim(core: Core, seq: int) -> None:
 
 
 def renew(core: Core, *, lost_members: bool) -> None:
-    """After installing a ring, put the sequence number on disk a full margin ahead of the one in use again."""
+    """After installing a ring, reserve a full range of sequence numbers for future rings.
+
+    This writes to disk a number well above the one in use, so that those rings need not wait for a write.
+    """
     # The write also checks that the disk is writable. If members were lost, reserve twice as many: a restarted member
     # continues from the end of its own reserve, and so returns with a much higher number.
     _store_ahead(

@@ -9,7 +9,10 @@ BURST_PACKETS: Final = 44
 
 # Members support it if they support token lending. WIDE_WINDOW_BYTES reduces the window if packets are large.
 WIDE_WINDOW_PACKETS: Final = 4 * BURST_PACKETS
-"""Packets per token rotation. totemd raises a smaller totem.window_size to this if all members support that."""
+"""The size of totemd's enlarged flow control window, in packets per token rotation.
+
+It replaces a smaller totem.window_size if all members support the enlarged window.
+"""
 
 WIDE_WINDOW_BYTES: Final = 1 << 19
 """totemd enlarges the flow control window beyond totem.window_size only up to this many bytes per token rotation.
@@ -19,9 +22,10 @@ The value is half the size of a node's receive buffer.
 
 
 def visit_packets(parameters: TotemParameters, *, wide: bool) -> int:
-    """Return how many packets a node may send per token visit.
+    """Return how many packets a node may send per token visit, which is normally totem.max_messages.
 
-    This is totem.max_messages. With `wide`, which all members must support, it is at least BURST_PACKETS ([DIR-22]).
+    `wide` says that all members support totemd's higher flow control limits. The result is then at least BURST_PACKETS,
+    the number that one system call can send (protocol rule [DIR-22]).
     """
     return max(parameters.max_messages_packets, BURST_PACKETS) if wide else parameters.max_messages_packets
 

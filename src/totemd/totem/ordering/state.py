@@ -95,7 +95,10 @@ class Ordering:
         self.lap_s = LAP_ANSWER_S / LAP_TIMEOUT_FACTOR
         """The estimated duration of the next token rotation, in seconds."""
         self.copied_at = -inf
-        """When this node last passed a token retransmission along: it received a duplicate, and resent its own copy."""
+        """When this node last resent the token to its successor in response to receiving a duplicate token.
+
+        It is used to limit the rate of such retransmissions.
+        """
         # A duplicate token soon after this time shows that the original was only slow, not lost.
         self.found_at = -inf
         """When an overdue token last came back, after this node had retransmitted it as the ring's representative."""
@@ -122,8 +125,10 @@ class Ordering:
         return self.transitional_queue if self.waiting_trans_ack else self.queue
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """If a message is only partly sent, queue it to be sent again from its start. `preface` is sent just before
-        it.
+        """Queue a partly sent, fragmented message again from its first fragment, because new members missed its start.
+
+        The packet `preface` goes first, and tells the old members to discard the fragments that they have. Do nothing
+        if no message is partly sent.
         """
         if self.started:
             self.current_queue().extendleft(reversed([(preface, False, False), *self.started]))
@@ -197,8 +202,9 @@ class Ordering:
         self.retransmit_deadline = deadline
 
     def keep_token(self, successor: NodeId, data: bytes) -> None:
-        """Store the encoded token, to be sent to `successor` later. Stop corosync's optional heartbeat timer
-        meanwhile.
+        """Hold the encoded token `data` at this node instead of forwarding it, so that it can go to `successor` later.
+
+        Also stop the optional timer that detects token loss early (corosync's `heartbeat_failures_allowed`).
         """
         self.token_copy = successor, data
         self.heartbeat_deadline = inf
@@ -215,9 +221,11 @@ class Ordering:
         self.my_token_seq = token_seq
 
     def count_sent(self, packets: int, seq: int) -> None:
-        """Account for `packets` that were sent outside the token's normal rotation, and that took its seq to `seq`.
+        """Add `packets` to this node's flow control count, for packets that were multicast while the token was not
+        rotating.
 
-        Flow control counts them as this node's.
+        That happens when the token is held, or is lent directly to a node that wants to send. `seq` is the highest
+        message sequence number afterwards.
         """
         self.trc += packets
         self.passed_seq = seq
