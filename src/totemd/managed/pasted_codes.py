@@ -6,9 +6,10 @@ from itertools import accumulate
 
 
 def candidates(text: str, prefix: str) -> Iterator[str]:
-    """Yield ever longer guesses at the code that follows `prefix` in pasted `text`: one word, two words joined, etc.
+    """Yield the strings in pasted `text` that may be a join ticket or a code for `totemctl cluster adopt`.
 
-    The code is a join ticket or the code for `totemctl cluster adopt`.
+    Such a code follows `prefix`, but line wrapping may have split it into words. So the first guess is the first word
+    after `prefix`, and each further guess appends the next word.
     """
     # The code may be wrapped over several lines and followed by prose, so its end is unknown.
     # The caller tries to parse each candidate.

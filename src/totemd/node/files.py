@@ -38,8 +38,9 @@ class Files:
         self._emit(PersistFile(name, data, self._last_ticket))
 
     def stored(self, name: str, ticket: int, error: str | None) -> None:
-        """Run the callbacks given to `persist`, now that a write has finished. `ticket` is the write's serial
-        number.
+        """Report the result of writing the state file `name` to the callbacks that wait for that write.
+
+        `ticket` is the serial number that `persist` gave to the write. `error` is None on success.
         """
         # Earlier writes of the same file may have been skipped, so their callbacks get this result too.
         awaited = self._awaited.pop(name, [])

@@ -20,7 +20,10 @@ from totemd.totem.ring import Ring
 
 # However long the daemon itself stalls, only one step passes. So its own stall does not use up the timeout.
 TICKS: Final = 4
-"""The keepalive timeout of totemd-files is counted down in this many steps, each with its own timer."""
+"""The number of consecutive timers into which the wait for a keepalive from totemd-files is divided.
+
+totemd-files is the local file system daemon. It is disconnected if all these timers expire without a keepalive.
+"""
 
 
 class Presence:
@@ -36,18 +39,23 @@ class Presence:
         self._votes = votes
         # Left empty if their votes are not a majority, because the remaining nodes might then reach quorum anyway.
         self._granted: tuple[NodeId, ...] = ()
-        """The nodes that currently promise not to form a quorum without this node."""
+        """The members that currently grant this node a quorum lease.
+
+        A lease is a member's time-limited promise not to help form a quorum that excludes this node.
+        """
         self._last_term = 0
         self._terms: dict[int, int] = {}
-        """A number per local totemd-files pid. While it stays the same, no other node has declared that process
-        dead.
+        """The current term of each local file system daemon (totemd-files), by pid.
+
+        A term is a generation number that changes whenever other nodes might declare the process dead. So a process
+        that sees the same term twice knows that it counted as alive in between.
         """
         self._evict: dict[int, Callable[[], None]] = {}
 
     def grants_changed(self, granted: Collection[NodeId] | None) -> None:
-        """Update the quorum lease: the nodes in `granted` promise not to form a quorum without this node.
+        """Record which members now grant this node a quorum lease: those in `granted`, or all if it is None.
 
-        None stands for all members.
+        A lease is a member's time-limited promise not to help form a quorum that excludes this node.
         """
         # Without promises from a majority, the other nodes may declare the local file stores failed. Each store then
         # gets a new term number, from which it learns of that risk.
@@ -95,10 +103,13 @@ class Presence:
         evict()
 
     def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]:
-        """Answer a keepalive from totemd-files: may it renew its clients' locks without a multicast?
+        """Answer a keepalive from the file system daemon (totemd-files): does the cluster still count it as alive?
 
-        (0, ()) means no. Yes is (term, the nodes that promise not to form a quorum without this node). If two answers
-        have the same term, the cluster has not declared the process dead between them.
+        If so, it may renew its clients' locks without a multicast, and the result is (term, nodes). Otherwise the
+        result is (0, ()).
+
+        - term: a generation number. Between two answers with the same term, the process was never declared dead.
+        - nodes: the members that currently promise not to form a quorum without this node.
         """
         # The keepalive also restarts the process's liveness timeout.
         if pid not in self._terms:
@@ -109,8 +120,10 @@ class Presence:
         return self._terms[pid], self._granted
 
     def _all_stores_defer(self, pid: int) -> bool:
-        """Return whether all totemd-files processes, including the local `pid`, support lock renewal without
-        multicast.
+        """Return whether every file system daemon (totemd-files) in the cluster supports local renewal of locks.
+
+        Local renewal means that the holder's node extends a lock without a multicast. The local totemd-files, process
+        `pid`, must be among those daemons.
         """
         # A process with that support lets no lock expire while the holder's own totemd-files is still a member. Older
         # versions ignore that rule.

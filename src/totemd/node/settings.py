@@ -75,8 +75,9 @@ class LiveSettings:
             self._context.timers.set("settings", self._context.now, self._apply_changes)
 
     def forget(self) -> None:
-        """Skip the cmap changes that are waiting to be applied. Used when corosync.conf is reloaded, since the
-        reload applies them itself.
+        """Clear the list of settings that have changed in the cmap but have not been applied to the daemon yet.
+
+        A reload of corosync.conf calls this, because it applies the settings that it writes to the cmap by itself.
         """
         self._changed.clear()
 

@@ -44,7 +44,10 @@ class NodeShutdown:
         self._forming_until = 0.0
         # None until shutdown starts waiting for its cpg leave messages to be delivered.
         self._leave_now: Callable[[], None] | None = None
-        """A callback that leaves the ring without waiting any longer for the cpg leave messages."""
+        """A callback that cuts a clean shutdown short by leaving the ring at once.
+
+        Normally the node first waits for the delivery of the messages by which its clients leave their cpg groups.
+        """
 
     def shut_down(self, reason: str, *, status: int = 0, at_once: bool = False) -> None:
         """Start a clean shutdown, in which this node tells the others that it is leaving the ring.
@@ -69,9 +72,10 @@ class NodeShutdown:
         return self._context.now < self._forming_until
 
     def _announce_leave(self, reason: str, status: int) -> bool:
-        """Disconnect local clients, and multicast the cpg and votequorum leave messages that are needed.
+        """Begin a clean shutdown: disconnect the local clients, and tell the other nodes' services about the departure.
 
-        Return True if the node must wait for their delivery. Its departure from the ring is then already scheduled.
+        This multicasts the clients' cpg leave messages and, with allow_downscale, a votequorum leave message. Return
+        True if the node must stay in the ring to get them delivered. A timer for leaving the ring is then already set.
         """
         context = self._context
 
@@ -99,7 +103,11 @@ class NodeShutdown:
         return votes or processes
 
     def look(self) -> None:
-        """Finish a shutdown in progress early if the ring is no longer OPERATIONAL."""
+        """Leave the ring at once if a membership change has begun while this node is shutting down.
+
+        A clean shutdown normally waits until the ring has delivered the local clients' cpg leave messages. This ends
+        the wait when Totem is no longer in the state OPERATIONAL.
+        """
         # Do not wait for the cpg leave messages. If several nodes are stopped together, they then all leave in the
         # membership change that the first one started, instead of causing a second.
         if self._leave_now is not None and self._ring.state is not State.OPERATIONAL:

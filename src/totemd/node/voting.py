@@ -22,12 +22,20 @@ from totemd.totem.ring import Ring
 # After a restart, the file tells the node how long its old promises (quorum leases) may still be valid. The time is the
 # longest failure timeout plus any announced pause.
 BOUND_FILE: Final = "lease_bound"
-"""Name of the state file that records how long, in ms, other nodes may keep counting this node's vote."""
+"""Name of the state file that tells a restarted node how long to wait before its quorum vote counts again.
+
+A node promises its vote to the other members for a limited time (a quorum lease), and must keep that promise across a
+restart. The file holds the longest duration of such a promise, in ms.
+"""
 _BOUND: Final = Struct("<I")
 _TIMER: Final = "lease bound"
 # The stored duration is raised temporarily, for example for a planned pause.
 LOWER_AFTER_S: Final = 10.0
-"""Seconds between checks of whether the time limit stored in BOUND_FILE can be reduced again."""
+"""Seconds between checks of whether the maximum quorum lease duration that is stored on disk can be reduced.
+
+A quorum lease is this node's time-limited promise of its vote to other members. A restarted node waits for the duration
+stored in BOUND_FILE before its vote counts, so a lower value shortens that wait.
+"""
 
 
 class NodeVoting:
@@ -62,7 +70,10 @@ class NodeVoting:
         data = self._files.load(BOUND_FILE)
         stored_ms = _BOUND.unpack(data)[0] if data is not None and len(data) == _BOUND.size else 0
         self._asked_s: float = min(stored_ms / 1000, FAILURE_TIMEOUT_MAX_S + PAUSE_MAX_S)
-        """The time limit, in seconds, that BOUND_FILE will hold once all pending writes have completed."""
+        """The longest time, in seconds, for which this node may promise its quorum vote to other members.
+
+        This is the value that the state file BOUND_FILE will hold once all pending writes have completed.
+        """
         self._stored_s = self._asked_s
 
     def start(self) -> None:
@@ -137,8 +148,10 @@ class NodeVoting:
             context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._lower)
 
     def _lower(self) -> None:
-        """Reduce the time limit stored in BOUND_FILE, if this node's vote is no longer promised to anyone for that
-        long.
+        """Shorten the time for which this node would have to withhold its quorum vote after a restart, if possible.
+
+        A node promises its vote to the other members for a limited time, and stores the longest such time in the state
+        file BOUND_FILE. That value can be reduced once no promise lasts as long any more.
         """
         # A restarted node waits for the stored duration before its vote counts, so a lower value shortens that wait.
         needed_s = self._ring.needed_bound_s(self._context.now)

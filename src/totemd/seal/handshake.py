@@ -39,7 +39,10 @@ SHUNNED_S: Final = 5.0
 # After this time, this node accepts the packets of the peer that had rejected it. It cannot wait for the peer's success
 # message, which is sent only once and may be lost.
 RULING_S: Final = 0.1
-"""If a peer has not rejected a retried handshake within this time, assume that it has accepted it."""
+"""How long this node waits for a new verdict when a peer that had rejected it authenticates it again.
+
+If no rejection arrives in this time, this node assumes that it is admitted, and stops ignoring the peer's packets.
+"""
 
 
 class Environment(Protocol):
@@ -81,12 +84,15 @@ class Handshake:
         self._logger = HandshakeLog(log)
         self._counters = counters
         self._waiting: dict[NodeId, Peer] = {}
-        """The nodes whose id a second daemon claims. That daemon takes over unless the first proves that it is
-        alive.
+        """The peers whose node id is claimed by two daemons: one already admitted, and a newcomer. Keyed by node id.
+
+        The newcomer replaces the admitted daemon unless that daemon proves in time that it is still alive.
         """
         self._budgets = (Limiter(1000, 500), Limiter(50, 50))
-        """Rate limits on handshake messages to unauthenticated nodes: (those with a current key, with a retired
-        key).
+        """Two rate limiters for the handshake messages that this node sends to unauthenticated nodes.
+
+        The first covers all nodes that use a current cluster key. The second covers those that use an old key, which a
+        key rotation has replaced.
         """
 
     # Sending challenges
@@ -118,11 +124,13 @@ class Handshake:
     def hear(
         self, header: Header, message: Message, session: Session | None, retired: bool, now: float
     ) -> tuple[bytes, Credentials] | None:
-        """Handle a decrypted control message from another node.
+        """Handle a decrypted control message: either a step of the handshake, or part of a corosync.conf transfer.
 
-        A handshake message is consumed, and None is returned. A corosync.conf update is handed back as (data, sender's
-        credentials). `session` is None for an unauthenticated sender. For any other sender, the caller must have ruled
-        out a replay. `retired` means that the message used a key that has been rotated out.
+        Return None for a handshake step. For a transfer, return (data, sender's credentials) for the caller to process.
+
+        `session` is the sender's authentication state, or None if the sender is not authenticated. If it is given, the
+        caller must have checked that the message is not a replay. `retired` means that the message was encrypted with
+        an old key, which a key rotation has replaced.
         """
         if isinstance(message, Response):
             self._handle_response(header, message, session, retired, now)
@@ -261,11 +269,17 @@ class Handshake:
             self._note_last_heard(session)
 
     def _send_verdict(self, session: Session, nonce: bytes) -> None:
-        """Tell a peer daemon whether it is admitted or rejected, in reply to its authentication with `nonce`."""
+        """Finish a handshake by telling the peer daemon whether this node admits or rejects it.
+
+        `session` holds the peer's identity and the decision. `nonce` is the random value that this node challenged the
+        peer with, and identifies the handshake.
+        """
         self._environment.send_message(session.nodeid, Ruling(session.ident, nonce, session.verdict), session.key_ident)
 
     def _settle_duplicate(self, peer: Peer, now: float) -> None:
-        """End a conflict over a node id: the admitted daemon has proved to be alive, so reject the newcomer."""
+        """Reject a second daemon that claims `peer`'s node id, because the daemon admitted first has proved to be
+        alive.
+        """
         other, nonce = peer.candidate, peer.candidate_nonce
         if other is None:
             return
@@ -293,9 +307,10 @@ class Handshake:
     # Local changes
 
     def recheck(self, activated: Collection[NodeId]) -> None:
-        """Check the admitted nodes against a changed corosync.conf, and reject those that no longer qualify.
+        """Decide again which authenticated peers may be in the ring, after this node's corosync.conf has changed.
 
-        `activated` lists the peers that are known to have applied the same change.
+        Peers that the new file does not allow are rejected. `activated` lists the peers that are known to have switched
+        to the new file too, although their handshakes named the old version.
         """
         # The credentials of those peers predate the change, so they are treated as having this node's configuration.
         mine = self._credentials()
@@ -318,8 +333,9 @@ class Handshake:
                 self._demote(peer, peer.dealings[False], session)
 
     def renew(self, session: bytes) -> None:
-        """Start over as if this daemon had restarted: adopt the random id `session`, and authenticate every node
-        again.
+        """Discard all peers' authentication state, as a restart would, so that every handshake must be repeated.
+
+        `session` is the new random id by which the peers will identify this run of the daemon.
         """
         self._session = session
         for peer in list(self.peers):

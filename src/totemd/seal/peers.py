@@ -33,7 +33,10 @@ class Session:
         self.verdict = verdict
         # This node encrypts its replies to the peer with the same key.
         self.key_ident = key_ident
-        """The id of the cluster key that the peer used in its last handshake response."""
+        """The id of the cluster key that encrypted the peer's latest handshake response or configuration transfer.
+
+        A key rotation leaves a node with several keys, so this node must remember which one the peer uses.
+        """
         self.window = Window(counter)
         self.openers: dict[tuple[bytes, bool], Aead] = {}
         """The cached ciphers that decrypt this peer's datagrams, by (key id, whether the datagram is a unicast)."""
@@ -62,9 +65,9 @@ class HandshakeState:
         """The id of the peer's most recently rejected session. A session is one run of the peer's daemon."""
         # Only its control messages are accepted, so that the node with the older configuration can fetch the newer one.
         self.limited: Session | None = None
-        """A session in which the peer is authenticated but may not join the ring, or None.
+        """The encryption session with a peer that has authenticated, but has an older or newer corosync.conf; or None.
 
-        This happens when the peer's corosync.conf is older or newer than this node's.
+        The peer may not join the ring. The session serves only to transfer the newer file.
         """
         # An admission or rejection from the peer is valid only if it quotes one of these nonces.
         self.answered: list[bytes] = []
@@ -84,24 +87,34 @@ class Peer:
     def __init__(self, nodeid: NodeId) -> None:
         self.nodeid = nodeid
         self.full: Session | None = None
-        """The fully accepted session with this peer, or None. Only this session may carry Totem packets."""
+        """The encryption session with the daemon that is admitted to the ring under this peer's node id, or None.
+
+        A peer can have other sessions, for example just after a restart, but only this one may carry Totem packets.
+        """
         # It takes over unless the admitted daemon proves in time that it is alive.
         self.candidate: Session | None = None
-        """A new session that uses this peer's node id while an accepted session (`full`) still exists, or None."""
+        """The encryption session with a second daemon that claims this peer's node id, or None.
+
+        The peer may have restarted, or two hosts may have the same id. Until that is decided, the first daemon's
+        session (`full`) stays in use.
+        """
         self.candidate_nonce = b""
         self.candidate_until_s = inf
         self.probe_at_s = inf
         self.dealings = (HandshakeState(), HandshakeState())
-        """The state of the handshakes with this peer. Index 0 is for current cluster keys, and index 1 for replaced
-        keys.
+        """The progress of authentication with this peer, tracked separately for current and old cluster keys.
+
+        Index 0 is for handshakes under a current key. Index 1 is for those under a key that a key rotation has
+        replaced, which a peer still uses if it missed the rotation.
         """
         self.shunned_until_s = -inf
         """The time until which the peer's packets are ignored, because it has rejected this node."""
         # Configuration updates for the peer are sent to this session.
         self.talking: Session | None = None
-        """The session to use for control messages to this peer, such as corosync.conf updates.
+        """The encryption session over which to send this peer control messages, such as corosync.conf updates.
 
-        It is the session that was most recently accepted, or that most recently carried such a message from the peer.
+        A peer can have several sessions, because each start of its daemon creates one. This is the session that was
+        most recently accepted, or that most recently carried such a message from the peer.
         """
         self.told: dict[tuple[Reason, bool], float] = {}
         """The time at which each kind of handshake rejection was last logged for this peer.
@@ -110,9 +123,10 @@ class Peer:
         """
 
     def session(self, ident: bytes, retired: bool) -> Session | None:
-        """Return the authenticated session with the id `ident`, or None.
+        """Look up the encryption session that a datagram from this peer belongs to; None if it is not authenticated.
 
-        `retired` is true if the peer uses an old cluster key that has since been replaced.
+        A session lasts for one run of the peer's daemon, and `ident` is its id. `retired` says whether the datagram
+        uses an old cluster key, which a key rotation has replaced.
         """
         # `candidate` is not returned, because it has yet to replace the admitted session.
         full = self.full

@@ -121,8 +121,9 @@ class Cfg:
         self.on_crypto_reconfig: Callable[[NodeId, wire.CryptoReconfig], None] = _ignore_crypto_reconfig
         """Called with the sender and the message when a member announces a step in replacing the encryption key."""
         self._reload_callers: dict[int, ReloadDone] = {}
-        """The result callback of each reload request that this node has multicast but not yet received back, by the
-        request's cookie.
+        """The result callbacks of this node's requests to reload corosync.conf on all nodes, by request id (cookie).
+
+        An entry exists from the multicast of the request until the ring delivers it to this node.
         """
         self._reloading: list[ReloadDone] | None = None
         """The callbacks that wait for the configuration reload in progress; None if no reload is running."""

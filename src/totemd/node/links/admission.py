@@ -21,9 +21,9 @@ none.
 
 # See protocol/, chapter "Joining".
 PROVES_ANSWERS: Final = 1
-"""Feature bit: this node puts a secret in its replies to a joining host's test packets.
+"""Feature bit: this node lets a host that is joining the cluster prove that this node's packets reach it.
 
-The host uses the secret to prove that it received the replies.
+The host sends test packets, and this node puts a secret in its replies. Knowing the secret is the proof.
 """
 
 KNOWS_LINKS: Final = 2

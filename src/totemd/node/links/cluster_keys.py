@@ -27,9 +27,10 @@ class ClusterKeys:
         return b""
 
     def file_after_change(self, received: bytes) -> bytes:
-        """Return what to write to this node's key file during a key rotation.
+        """Return the new content of this node's key file after a configuration change has brought the keys `received`.
 
-        With totemd's own encryption, that is the keys that the node now holds. Otherwise it is `received`, unchanged.
+        If totemd's own encryption is in use, the content is all keys that the node now holds. Otherwise it is
+        `received`, unchanged.
         """
         return received
 

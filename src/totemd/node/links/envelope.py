@@ -67,9 +67,10 @@ class Envelope:
         return replace(totem, netmtu_bytes=totem.netmtu_bytes - self.overhead_bytes)
 
     def network(self, single_link: Network) -> Network:
-        """Return the object from which the cfg service reads link status for corosync-cfgtool.
+        """Return the source of the link status that the cfg service reports to corosync-cfgtool.
 
-        That is `single_link` unless the transport tracks link status itself.
+        A transport that monitors its links returns its own source. Any other returns the fallback `single_link`, which
+        describes one plain udp or udpu link.
         """
         return single_link
 

@@ -82,11 +82,18 @@ class KnetLinks(Envelope):
         self.knet.on_unlisted = self._on_unlisted
         self._undecryptable: deque[tuple[bytes, str, int]] = deque(maxlen=UNDECRYPTABLE_MAX)
         self._suspects: set[str] = set()
-        """The senders that the latest reread of the key file did not help to decrypt. They may have another key."""
+        """The source addresses whose datagrams still could not be decrypted after this node last reread its key file.
+
+        Those senders may be using a different key.
+        """
         # An address is added if its datagrams are still undecryptable after two rereads of the key file. If a key
         # change were in progress, those rereads would have found the new key.
         self._other_protection: set[str] = set()
-        """The addresses assumed to use another key or cipher, because two rereads of the key file did not help."""
+        """The source addresses that this node assumes to use a different knet key or cipher.
+
+        A datagram that fails to decrypt makes this node reread its key file. An address is added here when its
+        datagrams still fail after two rereads.
+        """
         self._reread_key_at = -inf
         self._reread_interval_s = LOOK_FOR_KEY_S
 

@@ -134,9 +134,10 @@ def _received(link: Link) -> dict[str, int]:
 
 
 def _protected(knet: Knet, counts: Callable[[Link], dict[str, int]]) -> int:
-    """Return how many sent or received datagrams (selected by `counts`) were encrypted or carried an HMAC.
+    """Count the knet datagrams that were encrypted or carried an HMAC: all of them if knet uses a key, otherwise 0.
 
-    This is all datagrams on all links if knet uses a key, and 0 otherwise.
+    The function `counts` chooses the direction, by returning a link's counters of either sent or received datagrams.
+    The result is the sum over all links.
     """
     if not knet.is_protected:
         return 0

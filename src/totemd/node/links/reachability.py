@@ -37,7 +37,11 @@ WINDOW: Final = 30
 SENT_MAX: Final = 8
 """Number of recent link quality probes whose send time is kept for measuring round-trip times."""
 REORDER_MAX: Final = 5
-"""How far behind a probe's sequence number may be for it to count as late. Beyond that, its sender has restarted."""
+"""The limit that tells a reordered link quality probe from one whose sender has restarted its numbering.
+
+Members send each other numbered probes to measure packet loss. A probe whose number is at most this far below the
+expected one is merely late. A still lower number means that the sender has restarted.
+"""
 
 U32_MAX: Final = 0xFFFFFFFF
 

@@ -52,8 +52,9 @@ class Rekeying:
         """The fingerprint of the key that each member is ready to accept."""
         # Matters only if this node switched keys before the others did.
         self._answered = False
-        """Whether this node has answered a member that announced a key which this node already uses. Reset for each
-        ring.
+        """Whether this node has told the members that are still changing the knet key that it already uses the new key.
+
+        It does so when a member announces that key, and only once per ring.
         """
 
     def want(self, protection: Protection) -> None:

@@ -82,8 +82,9 @@ class UnlistedPeers:
         return found
 
     def _is_explained(self, source: str) -> bool:
-        """Return whether drops from `source` need no warning, because that node is a member or has rejected this
-        one.
+        """Return whether to omit the status warning about datagrams that this node dropped from the address `source`.
+
+        The warning is omitted if the address belongs to a ring member, or to a node that has refused to admit this one.
         """
         # Undecryptable packets from such a node need no warning. A rejection already states its reason.
         return any(self._context.in_ring(nodeid) or self._is_rejected_by(nodeid) for nodeid in self._listed([source]))

@@ -55,7 +55,10 @@ timeout.
 """
 
 NOTIFY_INTERVAL_S: Final = 1.0
-"""Minimum interval between replies that show an unlisted node that it is not on the ring's nodelist."""
+"""Minimum interval between this node's replies to nodes that try to join the ring but are not on its nodelist.
+
+Each reply contains the nodelist, so that the receiver can see that it is not listed.
+"""
 
 # Used to check whether a nodelist still fits into the packet.
 JOIN_OVERHEAD_BYTES: Final = 160
@@ -156,7 +159,10 @@ class Nodelists:
         self._members: tuple[NodeId, ...] = ()
         # Cleared once this node shares a ring with any of those nodes.
         self._excluded_by: tuple[NodeId, ...] = ()
-        """The node ids on a quorate partition's nodelist that omits this node. Empty if no such list is known."""
+        """The node ids on a nodelist that keeps this node out of the cluster; empty if no such list is known.
+
+        Set when a node that has quorum announces a nodelist without this node.
+        """
         self._must_confirm = False
         self._confirmed: dict[NodeId, bytes] = {}
         """The hash of each node's nodelist and quorum options, as last received from that node."""
@@ -297,7 +303,10 @@ class Nodelists:
         self._update_agreement()
 
     def unlisted_votes(self, members: tuple[NodeId, ...]) -> int:
-        """Sum the quorum votes of nodes that the local corosync.conf omits, but that are members or listed by one."""
+        """Return the total quorum votes of the nodes that are missing from this node's corosync.conf.
+
+        A missing node counts if it is one of the ring's `members`, or if a member's corosync.conf lists it.
+        """
         # Their votes matter because they could help another partition reach a majority.
         own = {node.nodeid for node in self._configuration.nodes}
         if self._managed or not own:
@@ -323,9 +332,9 @@ class Nodelists:
         return not (self._unsent or self._unsent_ring_list)
 
     def refused(self, nodeid: NodeId) -> None:
-        """Reply to a node whose packet was dropped because it is not on the ring's nodelist.
+        """Tell node `nodeid`, whose packet was just dropped, that the ring's nodelist does not include it.
 
-        The reply contains that list, so that the node stops trying to join.
+        This sends it the nodelist, so that it stops trying to join.
         """
         now = self._context.now
         stated = self._announced.get(nodeid)
@@ -382,7 +391,11 @@ class Nodelists:
 
     @property
     def waits_for(self) -> tuple[NodeId, ...]:
-        """The nodes from which this node still needs confirmation that they share its nodelist and quorum options."""
+        """The configured nodes that have yet to confirm that their nodelist and quorum options equal this node's.
+
+        Confirmation is needed only when the nodes' corosync.conf files may differ. Until all have confirmed, two_node
+        and auto_tie_breaker are suspended.
+        """
         return tuple(node.nodeid for node in self._configuration.nodes if self._must_confirm and not self._agrees(node))
 
     def other_transports(self) -> dict[NodeId, str]:
@@ -451,8 +464,9 @@ class Nodelists:
             self._answer()
 
     def _adopt_ring_list(self, nodelist: Nodelist) -> None:
-        """Accept a member's proposal for the nodelist that all members use, unless this ring has already adopted
-        one.
+        """Adopt `nodelist`, which a member has proposed by multicast, as the common nodelist of the whole ring.
+
+        Members need a common list when their corosync.conf files differ. Only the first proposal in each ring counts.
         """
         # Proposals arrive in total order, so all members adopt the same one.
         if not self._ring_list_adopted:
@@ -490,10 +504,11 @@ class Nodelists:
             self._context.timers.set(_AGREED, self._context.now, self._use_agreed)
 
     def _can_spare(self, nodeid: NodeId, ring: Mapping[NodeId, StatedNode]) -> bool:
-        """Return whether the ring can do without a node that was deleted from corosync.conf.
+        """Return whether a node that was deleted from corosync.conf may also be removed from `ring`, the nodelist in
+        use.
 
-        That is always true if the node is not a member. Otherwise the other members must all run totemd, and must hold
-        a majority of the votes that remain after the removal.
+        A node that is not currently a member may always be removed. A member may be removed only if the other members
+        all run totemd, and hold a majority of the votes that remain without it.
         """
         left = {other: node.votes for other, node in ring.items() if other != nodeid}
         if nodeid not in self._members:
@@ -575,10 +590,10 @@ class Nodelists:
             self.apply(configuration, before, at_once=at_once)
 
     def apply(self, configuration: Configuration, before: Configuration, *, at_once: bool) -> None:
-        """Switch the packet filter, the transport and the ring from the nodelist of `before` to that of
-        `configuration`.
+        """Put the nodelist of `configuration` into effect, replacing that of the previous configuration, `before`.
 
-        Packets from removed members are accepted until the next ring forms, unless `at_once` is set.
+        This updates the filter for incoming packets, the transport's peers and the nodes allowed in the ring. Packets
+        from removed members are accepted until the next ring forms, unless `at_once` is set.
         """
         listed = {node.nodeid for node in configuration.nodes}
         removed = {node.nodeid for node in before.nodes} - listed

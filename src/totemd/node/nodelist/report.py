@@ -42,10 +42,11 @@ def differences(
     ring: Collection[NodeId],
     in_force: Collection[NodeId],
 ) -> Iterator[Difference]:
-    """Compare the members' nodelists, and yield a `Difference` for each node that some of them omit.
+    """Yield a `Difference` for each node that is missing from the corosync.conf of some ring members.
 
-    `told` holds the nodelist that each member has reported. A member without a report is assumed to list the node ids
-    in `ring`. `in_force` holds the ids in the active nodelist.
+    - `told`: the nodelist that each member has reported from its file.
+    - `ring`: the node ids to assume for a member that has reported none.
+    - `in_force`: the node ids in the nodelist that this node currently uses.
     """
     lists = {
         member: {node.nodeid for node in told[member].nodes} if member in told else set(ring) for member in members
@@ -90,9 +91,10 @@ def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
 
 
 def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
-    """Return a warning that quorum needs one extra vote, because the nodelist changed under auto_tie_breaker.
+    """Return the status warning that quorum temporarily needs one extra vote after a change of the nodelist.
 
-    This lasts until the nodes in `waits_for` confirm the new nodelist.
+    The nodes in `waits_for` have not confirmed the new nodelist yet. Until they do, auto_tie_breaker could give their
+    partition quorum under the old list.
     """
     # Those nodes may still use the old nodelist, under which auto_tie_breaker could make their partition quorate too.
     why = "with auto_tie_breaker, another partition may still have quorum under the previous nodelist"

@@ -150,7 +150,10 @@ def _evidence_text(nodeid: NodeId, case: Case) -> str:
 
 
 def cuts_of(core: Core, nodes: Collection[NodeId]) -> set[Cut]:
-    """Return the (sender, receiver) pairs whose lack of connectivity keeps `nodes` out of the ring."""
+    """Return the broken network paths for which the failure detector keeps any of `nodes` out of the ring.
+
+    Each path is a pair of node ids, (sender, receiver).
+    """
     return {cut for nodeid, case in core.detector.quarantine.cases.items() if nodeid in nodes for cut in case.cuts}
 
 

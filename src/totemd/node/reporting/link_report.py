@@ -28,10 +28,10 @@ LOOK_AT = "check the cables, switches and firewalls between them"
 def link_warnings(
     me: NodeId, members: Collection[NodeId], cuts: Collection[Cut], *, here: bool
 ) -> Iterator[RingWarning]:
-    """Yield warnings about the broken network paths (`cuts`) between `members` and the other nodes.
+    """Yield status warnings about the nodes that broken network paths keep out of the ring.
 
-    If `here` is true, `members` count as the main ring, and the other nodes are reported as excluded. If it is false,
-    the roles are reversed.
+    `cuts` holds the paths as (sender, receiver). Only those between one of `members` and a non-member count. `here`
+    chooses which side the warnings call excluded: the non-members if it is true, and the members if it is false.
     """
     crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}

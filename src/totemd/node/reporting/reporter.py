@@ -39,7 +39,10 @@ CHECK_INTERVAL_S: Final = 5.0
 """Interval at which a node checks for new and resolved status warnings, to record them in the cluster history."""
 # Each member then sees what the previous one recorded in the cluster history, and does not record it again.
 TURN_S: Final = 0.25
-"""The delay between one member's periodic check for status warnings and the next member's, in seconds."""
+"""Seconds by which the members stagger their periodic checks for new status warnings.
+
+The members record such warnings in one shared event log. Taking turns keeps them from recording the same one twice.
+"""
 
 WARNINGS_MAX: Final = 1000
 """Maximum number of other nodes' active warnings that are remembered to avoid duplicate history events."""
@@ -91,11 +94,16 @@ class Reporter:
         """Whether the latest reload failed because the configuration file was rejected."""
         # The keys are "write" for a failed write, and "room" for the periodic disk check.
         self._disk: dict[str, str] = {}
-        """The error message of each disk check that is failing. Empty while the disk is writable."""
+        """The current problems with this node's disk, as {how it was detected: error message}; empty if it is
+        writable.
+        """
         self._warned: dict[object, RingWarning] = {}
         """The unresolved status warnings that this node has recorded in the cluster history."""
         self._known_warnings: dict[object, NodeId] = {}
-        """Unresolved warning -> the node that has already put it in the cluster history. Prevents duplicates."""
+        """Maps each unresolved status warning in the cluster's event log to the node that recorded it there.
+
+        This node consults the map so that it does not record the same warning again.
+        """
         self.history.watch(self)
 
     def _supports_history(self, nodeid: NodeId) -> bool:
@@ -104,10 +112,10 @@ class Reporter:
     def _note(
         self, what: str, kind: EventKind, text: str, nodes: Collection[NodeId], details: Mapping[str, object]
     ) -> None:
-        """Record an event in the cluster history.
+        """Record an event in the cluster's event log, subject to a rate limit.
 
-        Events with the same `what` and `nodes` share a rate limit. Those over the limit are merged into the latest one,
-        with a count.
+        `what` is a label such as "disk". Events with the same label and the same `nodes` count as repeats. If they come
+        too fast, only the latest is recorded, with the number of occurrences.
         """
         at = self.history.unix_time()
 
@@ -281,8 +289,9 @@ class Reporter:
     # The host
 
     def stalled(self, seconds: float, what: str, pressure: Mapping[str, float]) -> None:
-        """Record the history event "the daemon of node N <what> for <seconds> s".
+        """Record in the cluster's event log that this node's daemon stalled for `seconds`.
 
+        `what` is a verb phrase that describes the stall, for the text "the daemon of node N <what> for <seconds> s".
         `pressure` gives the percentage of time that the host's tasks waited for each resource (Linux PSI).
         """
         me = self._context.nodeid
@@ -314,7 +323,10 @@ class Reporter:
     # Warnings
 
     def push(self, event: object) -> None:
-        """Receive an event from the cluster history, and track any warning that it raises or resolves."""
+        """Keep track of the status warnings that any node has recorded in the cluster's event log.
+
+        The history service calls this for each new `event`. Only events that raise or resolve a warning matter here.
+        """
         # This keeps the local node from recording the same warning again.
         if isinstance(event, HistoryEvent) and event.kind in (EventKind.WARNING, EventKind.WARNING_OVER):
             key = _key(str(event.details.get("warning")), event.nodes, str(event.details.get("text")))

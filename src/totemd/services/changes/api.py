@@ -84,13 +84,18 @@ class Environment(Protocol):
         """Return the wall-clock time in seconds, for display only."""
 
     def open_box(self, change: Change) -> bytes | None:
-        """Return the new encryption keys that `change` carries, or None if it carries none.
+        """Decrypt and return the new cluster keys that are attached to a configuration change; None if there are none.
 
-        They travel in a "box" that is encrypted for this node. Raise BadPacket if it cannot be decrypted.
+        A change that rotates the keys carries an encrypted copy of them, called a box, for each node. Raise BadPacket
+        if this node's copy cannot be decrypted.
         """
 
     def has_keys(self, key_ring: bytes) -> bool:
-        """Return whether `switch_keys(key_ring)` is unnecessary: its key is already in use, or encryption is off."""
+        """Return whether this node already encrypts with the sending key of `key_ring`, a serialized set of cluster
+        keys.
+
+        Also return True if encryption is off. In either case there is no need to call `switch_keys`.
+        """
 
     def accept_keys(self, key_ring: bytes) -> None:
         """Prepare for a key rotation: also accept packets that are encrypted with the new key in the key set

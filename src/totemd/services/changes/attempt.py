@@ -18,9 +18,10 @@ DISK_TIMEOUT_S: Final = 5.0
 
 @dataclass(slots=True, eq=False)
 class Attempt:
-    """One run of the two-phase commit for a change to the cluster configuration.
+    """The state of one two-phase commit, in which the ring's members decide on a proposed change to corosync.conf.
 
-    A rejection is committed too, in a run of its own. In that run, `change` is None and `refused` holds the proposal.
+    If the change is rejected, a second two-phase commit follows, so that the members also store the rejection. In that
+    second `Attempt`, `change` is None and `refused` holds the rejected change.
 
     - `firm`: the change cannot be rejected, because an earlier ring may already have committed it.
     - `voters`: the members that must write the decision to disk.
@@ -35,22 +36,28 @@ class Attempt:
     refused: Change | None = None
     why: str = ""
     reasons: dict[NodeId, str] = field(default_factory=dict)
-    """The error text from each node that rejected the configuration change, by node id.
+    """The error text of each node that voted against the proposed change to corosync.conf, by node id.
 
-    An attempt that commits a rejection inherits these from the failed attempt before it.
+    A rejection is stored on all members by a second two-phase commit. The texts are copied to that commit's `Attempt`.
     """
     unable: dict[NodeId, str] = field(default_factory=dict)
     # A later ring might contain no node that knows of the rejection. That ring could still commit the change, if one of
     # its members has kept a copy.
     forgettable: bool = False
-    """Whether the change's rejection could be forgotten, because too few members managed to write it to disk."""
+    """Whether the members rejected a change to corosync.conf, but too few could write that decision to disk.
+
+    Such a rejection is not final, because a later ring may not know of it.
+    """
     remembered: bool = False
-    """Whether a copy of the proposal may remain on the disk of a member that reported a failed or slow write."""
+    """Whether a member may have the proposed corosync.conf change on disk, although it reported a failed or slow write.
+
+    If so, a later ring could find the change there and resume it.
+    """
     storing_since: float = inf
-    """The start time of this node's pending disk write for this attempt; inf if there is none."""
+    """When this node began writing its vote on the corosync.conf change to disk; inf if no such write is pending."""
     prepared: set[NodeId] = field(default_factory=set)
     answered: bool = False
-    """Whether this node's reply to the proposal has been sent, or is about to be."""
+    """Whether this node has multicast its vote on the proposed change to corosync.conf, or is about to."""
     configuration: Configuration | None = None
     """The proposed configuration in parsed form. None if it is not parsed yet, or if it no longer lists this node."""
     key_ring: bytes | None = None

@@ -51,9 +51,9 @@ class Attempts:
         self.current = None
 
     def synchronized(self, *, spares: bool) -> None:
-        """Record, after synchronization, whether a member with a failing disk may be left out of a two-phase commit.
+        """Set whether this ring may commit a change to corosync.conf without the members that fail to write it to disk.
 
-        Pass `spares=True` if all members support that.
+        Call this when a new ring has synchronized. `spares` is true if every member's totemd release supports that.
         """
         self._tolerates_disk_failure = spares
 
@@ -175,10 +175,11 @@ class Attempts:
             self._prepare(self.current, self.current.change)
 
     def committed(self, sender: NodeId, message: Commit) -> Attempt | None:
-        """End the running two-phase commit on the coordinator's COMMIT message, and return its `Attempt`.
+        """Handle a COMMIT message, which ends the two-phase commit of a change to corosync.conf.
 
-        Return None if the message is for another attempt or from another node. Raise BadPacket if a participant has not
-        sent PREPARED yet.
+        Return the state of the finished commit. Return None if the message does not belong to the running commit, or if
+        its sender is not the coordinator (the member with the lowest id). Raise BadPacket if some participant has not
+        yet voted for the commit by sending PREPARED.
         """
         attempt = self.current
         if attempt is None or attempt.number != message.number or sender != self._members[0]:
@@ -271,10 +272,10 @@ class Attempts:
             self._accept(attempt)
 
     def objection(self, meaning: Configuration, members: tuple[NodeId, ...]) -> str:
-        """Return why this node cannot accept the proposed configuration `meaning`, or "" if it can.
+        """Return why this node must vote against a proposed corosync.conf, or "" if it has no objection.
 
-        One requirement is that the ring's `members` keep quorum under the new configuration. Pass an empty tuple to
-        skip the check of quorum votes.
+        `meaning` is the proposed file in parsed form. One requirement is that the ring's `members` keep quorum with it.
+        If `members` is empty, quorum votes are not checked.
         """
         objections = [*self._environment.objections(meaning)]
         votes = problem(self._environment.configuration(), meaning, members) if members else None

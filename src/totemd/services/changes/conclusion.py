@@ -30,12 +30,18 @@ class Conclusion:
     doubtful_holders: tuple[NodeId, ...]
     # If true, the new ring must commit the change too and cannot reject it.
     firm: bool
-    """Whether a node outside this ring may already have committed the interrupted change (`doubtful`)."""
+    """Whether the new ring must commit the corosync.conf change that an earlier ring left undecided (`doubtful`).
+
+    It must if a node outside the new ring may already have committed that change.
+    """
     # This can happen after a split brain that a quorum option or an operator allowed.
     conflict: bool
     """Whether two members have the newest config_version, but with different contents."""
     spares: bool
-    """Whether a commit can do without a member whose disk write fails. Every member's release must support this."""
+    """Whether the new ring may commit a change to corosync.conf even if some members fail to write it to disk.
+
+    True only if every member runs a totemd release that supports this.
+    """
 
 
 def conclude(states: dict[NodeId, State]) -> Conclusion:

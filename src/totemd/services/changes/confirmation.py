@@ -40,7 +40,11 @@ class Confirmation:
         self._environment = environment
         self._store = store
         self._stable_since = inf
-        """The start of the trial period for a new corosync.conf. Reset when a ring forms or the file changes."""
+        """The time at which the current ring formed or corosync.conf last changed, whichever is later.
+
+        It starts a trial period. If the ring has quorum at the end of that period, a new corosync.conf is confirmed,
+        which means that it will not be rolled back automatically.
+        """
         self._inquorate_since: float | None = None
         self._decision_sent = False
         self._revert_deferred = False
@@ -57,10 +61,12 @@ class Confirmation:
         self._inquorate_since = None
 
     def look(self, ring: RingId | None, members: tuple[NodeId, ...], *, idle: bool) -> list[ChangesMessage]:
-        """Decide whether to keep or roll back a new configuration version, and return the messages to multicast.
+        """Decide whether to keep or roll back a newly activated corosync.conf, and return the messages to multicast.
 
-        The message is CONFIRM if the ring has had quorum long enough, and REVERT if it has lacked quorum too long. Only
-        the member with the lowest id sends either.
+        - CONFIRM keeps the file. It is due when the ring is quorate and has used the file for about one token timeout.
+        - REVERT rolls it back. It is due when quorum has been missing for the change's `rollback_after_s` seconds.
+
+        Only the member with the lowest id sends either.
         """
         store, now = self._store, self._host.now
         ledger = store.ledger
@@ -98,9 +104,10 @@ class Confirmation:
         )
 
     def ring_begins(self) -> None:
-        """Roll corosync.conf back if an automatic rollback is due.
+        """Restore the previous corosync.conf if the new one has left this node without quorum for its rollback timeout.
 
-        Call this at the start of service synchronization, before the members compare their versions of the file.
+        This also performs a rollback that was decided earlier but postponed. Call it at the start of service
+        synchronization, before the members compare their versions of the file.
         """
         if self._revert_is_due or self._revert_deferred:
             self._revert_deferred = False
@@ -127,9 +134,11 @@ class Confirmation:
             self._environment.form_ring(Cause(CauseKind.VERSION_REVERTED, (), (message.version,)))
 
     def rollback(self, members: tuple[NodeId, ...], version: int) -> Change | None:
-        """Return a proposal that makes an automatic rollback permanent: the restored text, renumbered to `version`.
+        """Return a change that commits the previous corosync.conf again, under the new version number `version`.
 
-        Return None if another member should propose it, if changes are blocked, or if this node has just tried.
+        Nodes that lose quorum with a new file go back to the previous one, but only provisionally. This change makes
+        that permanent. Return None if this node is not the member with the lowest id, if the partition may not change
+        the file now, or if this node has tried within the last ROLLBACK_AGAIN_S seconds.
         """
         ledger, now = self._store.ledger, self._host.now
         if (

@@ -82,14 +82,18 @@ class Ledger:
         return self.previous if self.reverted and self.previous is not None else self.current
 
     def committed(self, change: Change) -> "Ledger":
-        """Return the ledger as it is after `change` commits. The version in use until then becomes `previous`."""
+        """Return a new record of this node's corosync.conf versions, in which `change` is the latest committed version.
+
+        The version that was in use until now is kept as `previous`, for a possible rollback.
+        """
         # The new version starts unconfirmed, so it can still be rolled back automatically.
         previous = replace(self.active, boxes={})
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
     def without_own_vote(self) -> "Ledger":
-        """Return a copy for another node. It omits `accepted`, this node's consent to a change that is not committed
-        yet.
+        """Return a copy of this record of corosync.conf versions that is suitable for sending to another node.
+
+        The copy omits the field `accepted`, which holds this node's own vote on a change that is not committed yet.
         """
         return replace(self, accepted=None)
 
@@ -180,10 +184,11 @@ def load(stored: Mapping[str, bytes]) -> Ledger | None:
 
 
 class WriteOrder:
-    """A guard that keeps the file "state" from getting ahead of the file "committed".
+    """A guard that keeps the two state files of the replicated corosync.conf consistent when a disk write fails.
 
-    "committed" holds the corosync.conf to start with, and "state" tracks its versions. If writing "committed" fails,
-    "state" must not be written until a retry succeeds.
+    The file "committed" holds the text that the daemon starts with. The file "state" records which version is current,
+    and must never be the newer of the two. So if writing "committed" fails, "state" must not be written until a retry
+    succeeds.
     """
 
     # If only "state" were updated, "committed" would still hold the previous version. After a restart that looks like a
@@ -201,7 +206,11 @@ class WriteOrder:
         )
 
     def written(self, name: str, *, stored: bool) -> None:
-        """Record whether the file `name` was written successfully. Files other than "committed" are ignored."""
+        """Record whether a write of the state file `name` succeeded.
+
+        Only the file named "committed" matters, which holds the corosync.conf that the daemon starts with. After a
+        failure to write it, the version record (the file "state") must not be written.
+        """
         if name == COMMITTED_FILE:
             self._committed_write_failed = not stored
 

@@ -20,7 +20,10 @@ from totemd.wire.votequorum import DEVICE_NODEID
 
 # With more votes, a cheaper approximation is used, which may refuse some safe changes.
 EXACT_VOTES_MAX: Final = 10_000
-"""Up to this many total votes, `overlap` computes its answer exactly."""
+"""The highest total of quorum votes for which a change of votes is checked exactly for a risk of split brain.
+
+The function `overlap` does the check. Above this total, it uses a cautious approximation.
+"""
 
 
 @record
@@ -61,9 +64,10 @@ def overlap(old: VotingRights, new: VotingRights) -> bool:
 
 
 def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
-    """Among the sets of nodes with at most `left` votes before a change, return the highest vote total after it.
+    """Return the most votes that a partition can have after a change of votes, if it had at most `left` before.
 
-    `old` and `new` give each node's votes before and after the change.
+    `old` and `new` give each node's quorum votes before and after the change. The result shows whether the nodes
+    outside an old majority could form a new majority, which would allow split brain.
     """
     # This is a knapsack problem.
     free = 0

@@ -19,11 +19,11 @@ CLIENT_DISCONNECTED: Final = "the requesting client has disconnected"
 
 @dataclass(slots=True, eq=False)
 class Proposal:
-    """A change to corosync.conf that a local client has requested, and that the cluster has yet to accept or reject.
+    """A local client's request to change corosync.conf, which the cluster has yet to accept or reject.
 
-    - `on_its_way`: it has been multicast, but not delivered yet.
-    - `uncertain`: some node may have saved it, so this node can no longer alter or simply discard it.
-    - `elsewhere`: the ring has changed since, so that node may be outside the current ring.
+    - `on_its_way`: this node has multicast the change, and the ring has not delivered it yet.
+    - `uncertain`: some node may have the change on disk, so this node can no longer alter or simply discard it.
+    - `elsewhere`: a node outside the current ring may have it on disk, because it was multicast in an earlier ring.
     """
 
     change: Change
@@ -72,7 +72,10 @@ class Proposals:
                     self.finish(proposal, Outcome(False, why=CLIENT_DISCONNECTED))
 
     def ring_changed(self) -> None:
-        """Handle a new ring: note that changes multicast earlier may have been saved by nodes that have now left."""
+        """Update the local clients' pending changes to corosync.conf after a new ring has formed.
+
+        Each change that was multicast in an earlier ring is marked as possibly stored on a node that has since left.
+        """
         # The new ring recovers such a change only if some node has stored it.
         for proposal in self._queue:
             proposal.uncertain |= proposal.on_its_way
@@ -85,10 +88,12 @@ class Proposals:
         proposal.done(outcome)
 
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
-        """Report the cluster's decision on `change` to the local client that requested it, if any.
+        """Report the cluster's decision on a change to corosync.conf to the local client that requested it, if any.
 
-        `forgettable` means that the change was rejected, but too few nodes saved that decision for it to be final.
-        `remembered` means that a ring member may still have the change itself on disk.
+        A rejection is reported as undecided if a later ring could still commit the change. That takes two conditions:
+
+        - Too few nodes have written the rejection to disk (`forgettable`).
+        - The change itself may still be on the disk of a member (`remembered`), or of a node from an earlier ring.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:

@@ -52,7 +52,10 @@ from totemd.wire.changes import (
 TICK_S: Final = 0.5
 # The delay gives all members time to store the rejection.
 REPORT_REJECTION_AFTER_S: Final = 3.0
-"""How long the reply to a client may be held back after the cluster has rejected its configuration change."""
+"""How long a node waits for all members to store the rejection of a corosync.conf change on disk.
+
+After this time, it replies to the client that requested the change without waiting any longer.
+"""
 
 GONE: Final = "this node is no longer in the nodelist"
 _TICK: Final = "tick"
@@ -162,13 +165,14 @@ class ReplicatedConfiguration:
         return encode_record(self._store.ledger, self._store.history)
 
     def catch_up(self, data: bytes, key_ring: bytes | None, done: OutcomeDone) -> int:
-        """Switch to a newer configuration fetched from another node, and return the version number that is active
-        there.
+        """Bring this node up to date with a newer corosync.conf that it has downloaded from another node.
 
-        `data` is the result of that node's `record_for`; invalid data raises BadPacket. `key_ring` holds any new
-        encryption keys. `done` receives the outcome.
+        `data` is the download, as encoded by that node's `record_for`; invalid data raises BadPacket. `key_ring` holds
+        any new encryption keys. The callback `done` learns whether the update succeeded. An update forms a new ring. If
+        the new nodelist omits this node, the daemon stops.
 
-        Switching forms a new ring. If the new nodelist omits this node, the daemon stops.
+        Return the config_version that the other node runs with, whether or not this node adopts it. That is the newest
+        version in the download, or the one before it if the other node has rolled back.
         """
         record, entries = decode_record(data)
         own = self._store.ledger
@@ -183,10 +187,15 @@ class ReplicatedConfiguration:
         return record.active.version
 
     def _is_worth_adopting(self, record: Ledger, key_ring: bytes | None) -> bool:
-        """Return whether another node's `record` is useful, although this node has committed the same configuration.
+        """Return whether to apply a corosync.conf downloaded from another node, although this node already has that
+        version.
 
-        It is useful if this node has not applied that configuration yet, or lacks the encryption keys in `key_ring`. It
-        is also useful if it shows that the configuration need not be rolled back.
+        The download consists of `record`, which holds that node's versions of the file and their rollback status, and
+        `key_ring`, its encryption keys. It is worth applying in any of these cases:
+
+        - This node has stored the version, but is not running with it yet.
+        - This node does not use those keys yet.
+        - `record` brings the news that the version need not be rolled back.
         """
         # Adopting forms a new ring, which is disruptive, so it needs a reason.
         own = self._store.ledger
@@ -352,8 +361,10 @@ class ReplicatedConfiguration:
         )
 
     def _may_follow(self, change: Change) -> bool:
-        """Return whether `change` may directly follow the committed configuration. False while another is being
-        decided.
+        """Return whether the members may start voting on `change` as the next version of corosync.conf.
+
+        Among other conditions, the change must be based on the latest committed version, and no vote on another change
+        may be running.
         """
         # Use only replicated state here, so that all members reach the same answer.
         ledger, in_doubt = self._store.ledger, self._synchronization.in_doubt

@@ -58,7 +58,10 @@ class ChangeStore:
             self.history.add(entry_of(ledger.current, "committed"))
         self.in_force = ledger.active.ident
         self._on_disk = [ledger]
-        """What a restart might load as `ledger`: the last completed write, followed by the pending ones."""
+        """The records of corosync.conf versions (`Ledger`) that this node might find on disk if it crashed now.
+
+        The first is the record last written successfully. The others are still being written, oldest first.
+        """
         self.gone = False
         """Whether this node has been removed from the cluster."""
         self._host = host
@@ -154,7 +157,10 @@ class ChangeStore:
             self._write_error = ""
 
     def accept(self, accepted: Accepted, done: Callable[[str | None], None]) -> None:
-        """Save this node's prepare record for the two-phase commit of a change. Call `done` with None or the error."""
+        """Write this node's vote on a proposed corosync.conf change to disk, then call `done` with None or the error.
+
+        This is the prepare phase of the change's two-phase commit.
+        """
         version = 0 if accepted.change is None else accepted.change.version
         before, highest = self.ledger.accepted, max(self.ledger.highest, version)
         self.ledger = replace(self.ledger, accepted=accepted, highest=highest)
@@ -180,14 +186,19 @@ class ChangeStore:
 
     @property
     def remembers(self) -> bool:
-        """Whether a restart might find a prepared but uncommitted change to corosync.conf on this node's disk."""
+        """Whether this node's disk may hold a corosync.conf change that the node voted for, but that is not committed.
+
+        Unfinished writes count too, because a restart might find their data.
+        """
         current = self.ledger.current.ident
         known = [ledger.accepted for ledger in self._on_disk if ledger.current.ident == current]
         return any(accepted is not None and accepted.change is not None for accepted in known)
 
     @property
     def accepted(self) -> Accepted | None:
-        """The prepare record (two-phase commit) for the next corosync.conf version, if one is safely on disk."""
+        """This node's vote in the two-phase commit of the next corosync.conf version; None if no vote is on disk
+        yet.
+        """
         # A vote that is still being written is ignored: its write may fail, and no other node has been told of it.
         known = self._on_disk[0]
         return known.accepted if known.current.ident == self.ledger.current.ident else None
@@ -227,9 +238,10 @@ class ChangeStore:
         return entry
 
     def adopt(self, ledger: Ledger, entries: list[HistoryEntry]) -> None:
-        """Catch up with another node by saving its record of corosync.conf versions and its history `entries`.
+        """Replace this node's stored corosync.conf versions with those received from a more up-to-date node.
 
-        The running configuration does not change until `enforce` is called.
+        `ledger` holds that node's current and previous version, and `entries` its log of past changes. The daemon keeps
+        running with its old configuration until `enforce` is called.
         """
         accepted = self.ledger.accepted if ledger.current.ident == self.ledger.current.ident else None
         highest = max(self.ledger.highest, ledger.highest)
@@ -267,10 +279,11 @@ class ChangeStore:
         self.enforce(None)
 
     def enforce(self, key_ring: bytes | None) -> None:
-        """Apply `ledger.active` to the running node and write it to corosync.conf. It must already be parsed.
+        """Apply the stored configuration version that this node should be running with, and write it to corosync.conf.
 
-        If `key_ring` is given, also use and save those encryption keys. Do nothing if there is nothing new. Shut the
-        daemon down if the new settings require a restart.
+        That version, `ledger.active`, must already be parsed. If `key_ring` is given, also use and save those
+        encryption keys. Do nothing if the version is already applied and no keys are given. Shut the daemon down if the
+        new settings require a restart.
         """
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:

@@ -53,7 +53,10 @@ class _SyncState:
     states: dict[NodeId, State] = field(default_factory=dict)
     state_sent: bool = False
     accepted: Accepted | None = None
-    """The uncommitted corosync.conf change that this node told the members it has accepted, if any."""
+    """This node's vote on a corosync.conf change that an earlier ring left undecided; None if there is none.
+
+    This is the vote as it was reported to the new ring's members during synchronization.
+    """
     record_sent: bool = False
     conclusion: Conclusion | None = None
     target: Ledger | None = None
@@ -77,9 +80,9 @@ class Synchronization:
         """The highest configuration version number that any member has seen, whether committed or only proposed."""
         self.in_doubt: InDoubt | None = None
         self.spares = False
-        """Whether a corosync.conf change may commit without the members that cannot write it to disk.
+        """Whether this ring may commit a change to corosync.conf even if some members fail to write it to disk.
 
-        True only if all members run a totemd release that supports this.
+        True only if every member runs a totemd release that supports this.
         """
         self._host = host
         self._environment = environment

@@ -61,7 +61,10 @@ class Cmap:
         self._version_unsent = False
         """Whether a new config_version still has to be multicast."""
         self._checked = False
-        """Whether the one-time comparison of this node's config_version with other members' has been done."""
+        """Whether this node has checked that no other member has a newer totem.config_version.
+
+        A node checks only once, in its first ring with other nodes, and shuts down if its own version is outdated.
+        """
 
     # requests of clients
 
