@@ -18,7 +18,10 @@ class PeerLink:
     number: int
     # With the transports udp and udpu, this is the remote node's address, not the local one.
     source: str
-    """The source address shown by corosync-cfgtool. With knet it is this node's; `OneLink` gives the other node's."""
+    """The IP address that corosync-cfgtool shows as the link's source.
+
+    With knet, it is this node's address. With a single udp or udpu link (`OneLink`), it is the other node's.
+    """
     destination: str
     connected: bool
     mtu_bytes: int

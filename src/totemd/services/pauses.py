@@ -18,8 +18,10 @@ GRANT_POLL_S: Final = 0.02
 # Their agreement lets the node keep quorum during the pause. After the last check, the client that announced the pause
 # gets its reply even without that agreement.
 GRANT_POLLS_MAX: Final = 150
-"""How many times a node checks whether the members have agreed to wait for it, before it replies to `totemctl
-pause`.
+"""Maximum number of times that a node polls for the members' consent to a planned stall of its host.
+
+`totemctl pause` announces such a stall, as for a VM snapshot, so that the members wait for the node. The command gets
+its reply when they have agreed, or after this many polls.
 """
 
 PAUSE_FUNCTION: Final = 2
@@ -39,7 +41,10 @@ class PausableRing(Protocol):
         """Extend the failure timeout for a node that has announced a pause of `seconds`."""
 
     def pause_is_granted(self) -> bool:
-        """Return whether the members have agreed to this node's pause, so that it keeps quorum while it is stalled."""
+        """Return whether the members have agreed to wait for this node during the host stall that it has announced.
+
+        Their agreement lets the node keep quorum during the stall, for example a VM snapshot.
+        """
 
 
 class Pauses:

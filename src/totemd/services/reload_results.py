@@ -59,7 +59,11 @@ class ReloadResults:
         self._rounds[cookie] = _Request(done)
 
     def ordered(self, cookie: int) -> None:
-        """Handle the delivery, in total order, of this node's reload request `cookie`: start waiting for results."""
+        """Start waiting for the members to report whether they have reloaded corosync.conf.
+
+        Call this when the ring delivers this node's own request for a cluster-wide reload. `cookie` is the request's
+        id.
+        """
         request = self._rounds.get(cookie)
         if request is None:
             return

@@ -35,7 +35,10 @@ from totemd.totem.core import RING_SEQ_MARGIN, State
 # Each simulation picks one. With a small value, the reserve runs out and new rings must wait for a disk write, which is
 # rare with the production value.
 MARGINS: Final = 0, 8, RING_SEQ_MARGIN
-"""The choices for how many ring sequence numbers a simulated daemon reserves on disk ahead of use."""
+"""The possible margins by which the ring sequence number on a simulated daemon's disk runs ahead of the one in use.
+
+Storing a higher number lets a daemon form several rings without a disk write. Each simulation picks one margin.
+"""
 
 # Unlike faults, these actions also run during the final recovery.
 WORKLOAD: Final = frozenset(
@@ -98,8 +101,9 @@ class Cluster(Simulation):
         self._life_count = 0
         self._has_kills = "kill" in verbs
         self._lost_leaves: set[tuple[NodeId, NodeId]] = set()
-        """Pending faults, as (sender, receiver). When the sender shuts down, one leave message to the receiver is
-        lost.
+        """The (sender, receiver) pairs for which the simulator will drop one Totem leave message.
+
+        The sender sends that message when it shuts down cleanly. The pair is removed once the message has been dropped.
         """
         if self.links is not None:
             self.links.changed()
@@ -120,7 +124,10 @@ class Cluster(Simulation):
 
     @property
     def apart(self) -> frozenset[NodeId]:
-        """The nodes that may still be outside the ring when the simulation ends, because the nodelists differ."""
+        """The nodes that are not required to be in the common ring at the end of the simulation.
+
+        A simulation may give the nodes different nodelists, which can keep these nodes out permanently.
+        """
         return self.files.apart
 
     # Daemons
@@ -236,8 +243,9 @@ class Cluster(Simulation):
     # Queries
 
     def whole(self) -> bool:
-        """Return whether the running nodes, except those in `apart`, form one ring and have synchronized their
-        services.
+        """Return whether all running simulated nodes are in one ring and have synchronized their services.
+
+        Nodes that mismatched nodelists may keep out of the ring (`apart`) are ignored.
         """
         apart = self.apart
         living = [life for life in self.living if life.nodeid not in apart]

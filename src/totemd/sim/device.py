@@ -70,9 +70,10 @@ class Arbiter:
             return
 
     def _votes_for(self, life: Daemon, ring: RingId) -> bool:
-        """Return whether `ring`, the ring of the simulated daemon `life`, gets the quorum device's vote.
+        """Decide whether the simulated quorum device votes for `ring`, the current ring of the daemon `life`.
 
-        The vote moves to that ring if no daemon outside it still counts the vote.
+        The device votes for one ring at a time. It switches to `ring` only when no daemon outside that ring still
+        counts the device's vote towards its own quorum.
         """
         assert life.node.votequorum is not None
         if ring == self._ring:

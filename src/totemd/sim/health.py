@@ -19,10 +19,17 @@ from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.simulation import Daemon, Simulation
 
 GRACE_TIMEOUTS: Final = 15
-"""How long a fault may hold up message delivery on healthy nodes, in multiples of the failure timeout."""
+"""How long the simulator lets an injected fault delay message delivery on the nodes that it does not affect.
+
+The value is a multiple of the failure timeout, the time after which an unreachable node is dropped from the ring.
+"""
 
 CLOCK_RATES: Final = (0.99, 1.01)
-"""The slowest and fastest clock, relative to true time, with which a node must still give up quorum on time."""
+"""The range of clock speeds, relative to true time, within which a simulated node's clock counts as correct.
+
+An isolated node relies on its clock to give up quorum before the other nodes form a quorate ring without it. The
+simulator requires that only if the clock's speed is in this range.
+"""
 
 # A stalled daemon cannot run its timers, so the checkers allow it to give up quorum late. Shorter iterations are
 # covered by the safety margin of the quorum lease.
@@ -118,7 +125,10 @@ class HealthLog:
             self._exemptions.append(Exemption(nodeid, self._sim.now, until))
 
     def stopping(self, nodeid: NodeId) -> None:
-        """Record that a daemon is shutting down and has disconnected its clients, so it no longer counts as quorate."""
+        """Record that a simulated daemon has begun to shut down, which exempts it from the check for split brain.
+
+        It has disconnected its clients, so its last report of quorum no longer counts.
+        """
         self._stopping_since.setdefault(nodeid, self._sim.now)
 
     def ended(self, nodeid: NodeId) -> None:
@@ -143,7 +153,11 @@ class HealthLog:
 
     @property
     def exemptions(self) -> tuple[Exemption, ...]:
-        """The periods in which a node is excused for keeping quorum too long: stalls, clock faults and shutdowns."""
+        """The periods in which a simulated node is exempt from the check for split brain.
+
+        That check requires a node to stop reporting quorum before other nodes form a quorate ring without it. A node
+        cannot be held to this while it is stalled, has a faulty clock or is shutting down.
+        """
         ongoing = (*self._stalled_since.items(), *self._stopping_since.items())
         return (*self._exemptions, *(Exemption(nodeid, since, inf) for nodeid, since in ongoing))
 

@@ -281,7 +281,11 @@ class Exemption:
     # Set if the node's clock ran fast. The node then considers the quorum leases that it granted expired too early, and
     # may give its vote to a new ring while the old ring still counts it.
     as_grantor: bool = False
-    """Whether the exemption covers any node that claims quorum in a new ring of which `node` is a member."""
+    """Whether this exemption from the split brain check extends to every node of a new ring that includes `node`.
+
+    This is needed if `node`'s clock ran fast. Its vote may then make the new ring quorate before the old ring has given
+    up quorum.
+    """
 
 
 @record
@@ -291,7 +295,10 @@ class Health:
     time: float
     nodes: frozenset[NodeId]
     progress_from: float
-    """The time by which the healthy nodes must have recovered from the latest fault and deliver messages promptly."""
+    """The time from which the checkers again require prompt message delivery among the fault-free nodes.
+
+    Until then, those nodes may still be recovering from the latest fault that was injected into the cluster.
+    """
 
 
 @record

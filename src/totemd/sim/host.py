@@ -7,7 +7,7 @@ from typing import Final
 from totemd.ids import NodeId
 
 CLOCK_GRAIN_S: Final = 1e-6
-"""Rounding can make a simulated timer fire just before its deadline. It then fires again after this delay."""
+"""The delay after which the simulator wakes a daemon again if rounding woke it just before its timer was due."""
 
 
 LOOK_AGAIN_S: Final = 0.05

@@ -185,9 +185,9 @@ class Incarnation(Daemon):
 
     @property
     def awaits_quorum(self) -> bool:
-        """Whether the members have enough votes for quorum, but some of those votes do not count yet.
+        """Whether this simulated daemon still reports no quorum, although its ring's members have enough votes.
 
-        For example, a restarted member's vote counts only after a delay.
+        totemd counts some votes only after a delay, for example that of a member which has just restarted.
         """
         votequorum = self.node.votequorum
         if votequorum is None or votequorum.quorate or self.sim.schedule.quorum:

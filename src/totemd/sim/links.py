@@ -60,10 +60,10 @@ class Links:
         *,
         strict: bool,
     ) -> None:
-        """Create one simulated network per knet link, using the existing network `first` for link 0.
+        """Create a simulated network for each knet link. Link 0 reuses the cluster's existing network, `first`.
 
-        `arrivals` is a function that computes when a packet arrives. `strict` enables extra checks, which are valid
-        only if the simulation's faults are limited to link faults and node crashes.
+        `arrivals` is a function that computes when a packet arrives. `strict` enables extra checks, such as that knet
+        delivers no packet twice. They are valid only if the simulation injects nothing but link faults and crashes.
         """
         schedule = sim.schedule
         self._sim = sim
@@ -219,10 +219,10 @@ class Links:
             self._sim.violated("only what was sent", "KNET-4", text)
 
     def _are_connected(self, one: NodeId, other: NodeId) -> bool:
-        """Return whether knet on both nodes must by now consider the other node reachable.
+        """Return whether the simulator may assume that knet on two nodes sees each as reachable from the other.
 
-        That is so once a link between them has worked for long enough. Return False if the simulation injects anything
-        besides link faults and crashes.
+        It may once both daemons and a link between them have been up for more than USED_S seconds. It never may if the
+        simulation injects anything besides link faults and crashes.
         """
         # Only then must knet filter out duplicate packets. After an outage or a stall, knet may assume that the peer
         # has restarted, and accept old sequence numbers again.

@@ -88,7 +88,11 @@ def expect_failover(sim: Simulation, witness: FileChecker, seconds: float) -> No
     """Fail the test if the lock still has the same holder after `seconds`. Call this when the holder fails."""
 
     def tokens() -> list[tuple[int, int]]:
-        """Return (change counter, the lock's fencing token or 0 if it is free) for each running replica."""
+        """Return the state of the test's lock on each running replica of the cluster file system, as (version, token).
+
+        The version counts the changes that the replica has applied. The token is the fencing token, a number that
+        identifies one acquisition of the lock; 0 if the lock is free.
+        """
         states = [store.replica.state for store in witness.current_stores()]
         return [(state.version, lock.token if (lock := state.locks.get(NAME)) else 0) for state in states]
 

@@ -220,9 +220,10 @@ def taken_out(lives: Sequence[Daemon]) -> list[Daemon]:
 
 
 def has_settled(life: Daemon, others: Sequence[Daemon]) -> bool:
-    """Return whether the daemon `life` has committed the same corosync.conf as the daemons in `others`.
+    """Return whether the simulated daemon `life` has finished replicating corosync.conf.
 
-    If it has quorum, it must also have no change to that file pending.
+    It must have committed the same version as the daemons in `others`. If it has quorum, it must also have no change to
+    the file in progress.
     """
     changes = life.node.changes
     if changes is None:

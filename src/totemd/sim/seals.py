@@ -33,15 +33,20 @@ class Seals:
         seed = sim.schedule.seed
         self._keys = KeyRing(Key.of(Random(f"{seed} cluster key").randbytes(32)))
         self._sealed: dict[bytes, tuple[NodeId, int, bytes]] = {}
-        """Maps each genuine packet's authentication tag to (sender's node id, its `Daemon.number`, plaintext hash)."""
+        """A record of every packet that a simulated daemon has encrypted, used to tell genuine packets from forgeries.
+
+        The key is the packet's authentication tag. The value is (the sender's node id, the serial number of the sending
+        daemon process, a hash of the plaintext).
+        """
         self._opened: dict[int, set[bytes]] = {}
         """For each run of a daemon, the authentication tags of the packets it accepted. A repeated tag is a replay."""
         # The key is (receiving daemon, peer's node id). This detects the acceptance of packets from before a peer's
         # restart.
         self._last_incarnation: dict[tuple[int, NodeId], int] = {}
-        """Maps (receiver's run, sender's node id) to the sender's latest run from which a packet was accepted.
+        """A record for checking that a daemon accepts no old packets from a peer that it knows to have restarted.
 
-        Each start of a daemon is a new, numbered run. Accepting a packet from an older run is a violation.
+        Each simulated daemon process gets a serial number when it starts. This maps (the receiver's serial number, the
+        sender's node id) to the serial number of the sender's latest process from which a packet was accepted.
         """
         other_cluster = self._make(
             1, bytes(16), "stranger", _no_credentials, lambda shown: ADMITTED, lambda level, text: None

@@ -31,7 +31,10 @@ class Round:
         return JoinList(tuple(JoinListEntry(process.pid, process.group) for process in chunk)) if chunk else None
 
     def sent(self, joins: JoinList) -> None:
-        """Record that `joins`, the result of `next_join_list`, has been sent."""
+        """Record that a batch of this node's cpg group members has been announced to the new ring.
+
+        `joins` is the batch, as returned by `next_join_list`. The next call of that method returns the following batch.
+        """
         assert self._unsent is not None
         del self._unsent[: len(joins.entries)]
 

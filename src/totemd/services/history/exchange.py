@@ -56,7 +56,10 @@ class Store(Protocol):
         """Append received history events to the local copy of `node`'s log. They must follow that log's last event."""
 
     def settle(self) -> None:
-        """Mark this node's own events as replicated without sending them, because no other member keeps a history."""
+        """Mark the events that this node has added to the cluster's event log as replicated, without sending them.
+
+        This is used when no other member runs the history service, so that there is no node to send them to.
+        """
         # Members that do not support the history do not count.
 
 
@@ -79,21 +82,26 @@ class Exchange:
         """The history events that each member has, as {member id: {originating node id: latest event number}}."""
         # When partitions merge, one node speaks for its whole partition if all nodes in it have the same events.
         self._announces_for: tuple[NodeId, ...] = ()
-        """The nodes that this node's next STATE message speaks for; empty if none is due.
+        """The nodes on whose behalf this node must tell a new ring which history events they have; empty if none.
 
-        That message tells the ring how far their copies of the event logs go.
+        The members need these reports (STATE messages) to find out which events to send to each other. A node reports
+        either for itself alone, or for a group of nodes from its previous ring that all have the same events.
         """
         self._common: LatestNumbers = {}
-        """The events that all nodes in `_announces_for` have, as {originating node id: latest event number}.
+        """The history events that this node and its previous ring have, as {originating node id: latest event number}.
 
-        Used only if there are several such nodes.
+        Used only after a merge, when this node reports them to the new ring on behalf of several nodes
+        (`_announces_for`).
         """
         self._sending = False
         """Whether this node has multicast history events that the ring has not delivered yet."""
         self._awaiting_states = False
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Handle a new ring: decide whether this node must tell the members how far its copies of the event logs go."""
+        """Decide, after a membership change, whether this node must tell the new ring which history events it has.
+
+        It need not if the members already know, or if another node with the same events will report for it.
+        """
         if change.kind is MembershipKind.TRANSITIONAL:
             self._transitional = change.members
             return
@@ -211,7 +219,10 @@ class Exchange:
         return list({id(lasts): lasts for lasts in self._positions.values()}.values())
 
     def _share_equal_positions(self) -> None:
-        """Deduplicate the members' tables of latest history event numbers, so that equal tables are one object."""
+        """Make the members that have the same history events share one dict object in `_positions`.
+
+        `_positions` holds a dict for each member, which gives the latest event that the member has from each node.
+        """
         # The tables can then be compared by identity; comparing them by value is slow with many nodes.
         distinct: list[LatestNumbers] = []
         for member, lasts in self._positions.items():
@@ -224,9 +235,10 @@ class Exchange:
     # Choosing what to send
 
     def _next_chunk(self) -> tuple[NodeId, int, list[Entry]] | None:
-        """Return the events that this node must multicast next, or None.
+        """Return the next batch of history events that this node must multicast to members that lack them, or None.
 
-        The result is (the node whose log they come from, the number of the event that they follow, the events).
+        Each node numbers the events that it records, and a batch holds consecutive events of one node. The result is
+        (that node's id, the number of the last event before the batch, the events).
         """
         me, positions = self._host.nodeid, self._positions
         if me not in positions or (self._awaiting_states and not all(map(self._has_announced, self._members))):
@@ -248,7 +260,10 @@ class Exchange:
         return member in self._positions or not self._takes_part(member)
 
     def _sender_of(self, node: NodeId, last: int) -> NodeId:
-        """Choose which member sends `node`'s history events, up to number `last`, to the members that lack them."""
+        """Return the member that must multicast the history events recorded by `node`, when some members lack them.
+
+        Any member with a complete copy could do so. A copy is complete if it ends with event number `last`.
+        """
         # Among the members that have these events, `node` itself is preferred, then the lowest id.
         having = [member for member, lasts in self._positions.items() if lasts.get(node, 0) == last]
         return node if node in having else min(having)

@@ -21,7 +21,10 @@ KNOWN_MAX: Final = 256
 _TIMER: Final = "repetitions"
 
 Note: TypeAlias = Callable[[int], None]
-"""A callback that writes one history entry. Its argument is the number of occurrences that the entry stands for."""
+"""The type of a callback that writes a recurring event, such as a link failure, to the cluster's event log.
+
+Rate limiting may merge several occurrences into one log entry. The argument says how many the entry stands for.
+"""
 
 
 class _Repeated:

@@ -58,9 +58,15 @@ class History:
         self._noted = 0
         """Number of history events that this node has recorded since startup."""
         self._stored = 0
-        """How many of its own events this node has written to disk since startup. Failed writes count too."""
+        """The number of history events that this node has recorded since startup and whose disk write has ended.
+
+        Only these events may be sent to other nodes. A failed write counts as ended too.
+        """
         self._settled = 0
-        """How many of this node's events have left the queue `_unreplicated` since startup, replicated or dropped."""
+        """The number of history events that this node has recorded since startup and no longer has to send to others.
+
+        Each was either replicated, or dropped from the queue of unsent events (`_unreplicated`).
+        """
         self._others_dirty = False
         """Whether some events from other nodes are not on this disk yet."""
         self._listeners: list[Listener] = []
@@ -202,7 +208,10 @@ class History:
         return [*log.after(0), *self._numbered(self._unreplicated)] if log is self.own else log.after(0)
 
     def _numbered(self, entries: Iterable[Entry]) -> Iterable[Entry]:
-        """Renumber `entries` consecutively, continuing from the last event that this node has replicated."""
+        """Assign sequence numbers to `entries`, history events of this node that have not been replicated yet.
+
+        The numbers are consecutive, and continue from this node's last replicated event.
+        """
         return (
             Entry(number, entry.time, entry.kind, entry.data) for number, entry in enumerate(entries, self.own.last + 1)
         )

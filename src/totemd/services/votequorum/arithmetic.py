@@ -182,10 +182,11 @@ def _wins_tie(electorate: Electorate, count: Tally) -> bool:
 
 
 def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
-    """Return whether an already quorate partition may keep quorum while auto_tie_breaker is suspended.
+    """Return whether a partition that won an even split under auto_tie_breaker may keep its quorum.
 
-    The option is suspended while the nodes' configurations differ. The partition keeps quorum if it has at least half
-    of the expected votes, and still has every member that it had when it was last found quorate.
+    The question arises while the nodes' configurations differ, because totemd then suspends that option. A quorate
+    partition stays quorate if it has at least half of the expected votes, and has lost no member since it was last
+    found quorate.
     """
     if not (electorate.quorate and electorate.unsure_of_ties) or 2 * count.votes < electorate.own.expected_votes:
         return False

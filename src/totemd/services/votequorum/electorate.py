@@ -99,7 +99,10 @@ class Electorate:
     # The value is temporary during an operator's time-limited override, and while the members' nodelists differ.
     # expected_votes_tracking must not store such a value on disk.
     passing: int = 0
-    """A temporary value of expected_votes, such as an operator's time-limited override; 0 if there is none."""
+    """A value of expected_votes that is only temporary, and so must not be saved to disk; 0 if there is none.
+
+    An example is a value that an operator has forced for a limited time.
+    """
     # auto_tie_breaker compares them with the current members to find the absent nodes.
     last_quorate: tuple[NodeId, ...] = ()
     """The ring's members when this node last had quorum."""
@@ -119,7 +122,10 @@ class Electorate:
     While they do not, two_node and auto_tie_breaker are disabled.
     """
     broke_ties: bool = False
-    """Whether auto_tie_breaker was on before the nodes' nodelists or quorum options began to differ."""
+    """Whether auto_tie_breaker was on when all nodes last had the same nodelist and quorum options.
+
+    If so, other nodes may still apply the option, even if a reload has turned it off on this node.
+    """
 
     @property
     def two_node(self) -> bool:
@@ -141,9 +147,10 @@ class Electorate:
 
     @property
     def half_may_win_elsewhere(self) -> bool:
-        """Whether, after an even split, the other half might consider itself the winner under auto_tie_breaker.
+        """Whether another partition with only half of the votes might have quorum through auto_tie_breaker.
 
-        This is possible if that half still uses an older nodelist.
+        This is a risk while the nodes' corosync.conf files differ, because that partition may pick the winner of a tie
+        from an older nodelist.
         """
         if self.settings.wait_for_all or not self.unsure_of_ties:
             return False
@@ -151,8 +158,9 @@ class Electorate:
 
     @property
     def ends_waiting(self) -> bool:
-        """Whether this node can end another member's wait_for_all: this node is quorate, but that member is still
-        waiting.
+        """Whether this node has quorum while wait_for_all still blocks quorum on another member of the same ring.
+
+        This node can then end that member's wait, by announcing that it is quorate.
         """
         # This can happen if their nodelists differ. This node must then announce its quorum, which ends the member's
         # wait.

@@ -28,7 +28,10 @@ _RESTORE_RETRY_S: Final = 2.0
 """Interval for resending the message that ends an operator's override of the expected votes."""
 # Because the timers are staggered, usually only one member multicasts the end of the override.
 _STAGGER_S: Final = 0.2
-"""The gap between successive members' expiry timers for an override of expected votes."""
+"""Seconds by which the members stagger their timers for ending an operator's temporary override of expected votes.
+
+Every member runs such a timer, and each waits this much longer than the member before it.
+"""
 
 
 @record
@@ -75,13 +78,23 @@ class ForcedExpectation:
         self._until: float | None = None
         self._lowered = True
         self._original_members: frozenset[NodeId] = frozenset()
-        """The ring's members when the override began. Any other member counts as having returned."""
+        """The ring's members at the time when an operator temporarily overrode the expected votes.
+
+        Any other node that joins counts as back from an outage, which may make the override unnecessary.
+        """
         # Every override is sent a second time in a format that corosync understands. totemd must ignore that copy.
         self._echoes: dict[NodeId, int] = {}
-        """Sender -> the expected votes that it has just forced, and is about to repeat in a plain RECONFIGURE."""
+        """The temporary overrides of expected votes whose duplicate message has yet to arrive, as {sender: votes}.
+
+        A node multicasts an operator's override twice: first with its time limit, and then as a plain RECONFIGURE
+        message for corosync members.
+        """
         # Members announce the duration during synchronization.
         self._announced_left_s: int | None = None
-        """Seconds until the override expires, according to the members. The lowest report wins; None if none came."""
+        """The seconds left on an operator's temporary override of the expected votes, as reported by the members.
+
+        Members report this while a new ring synchronizes. The lowest value is kept; None if no member has reported one.
+        """
 
     @property
     def now(self) -> Forced | None:
@@ -94,9 +107,10 @@ class ForcedExpectation:
 
     @property
     def reported(self) -> Forced | None:
-        """The override of expected votes to show in status output, or None.
+        """An operator's current override of the expected votes, for status output; None if there is none.
 
-        Unlike `now`, this also covers a value that an operator lowered with no time limit.
+        This covers both a time-limited override and a value that was lowered with no time limit. The property `now`
+        covers only the first.
         """
         if self._until is not None:
             return self.now
@@ -114,7 +128,11 @@ class ForcedExpectation:
         )
 
     def repeats(self, sender: NodeId, votes: int) -> bool:
-        """Return whether a RECONFIGURE to `votes` is only the corosync-compatible copy of `sender`'s last override."""
+        """Return whether a RECONFIGURE message that sets the expected votes to `votes` is a duplicate to be ignored.
+
+        When an operator overrides the expected votes for a limited time, `sender` multicasts that twice: first with the
+        time limit, and then as a plain RECONFIGURE for corosync members.
+        """
         # Each override is sent again as a plain RECONFIGURE, because corosync members do not understand time limits.
         return self._echoes.pop(sender, None) == votes
 
@@ -162,10 +180,10 @@ class ForcedExpectation:
         return encode_reconfigure(Reconfigure(0, left_s, RECONFIGURE_FORCED))
 
     def activated(self) -> None:
-        """Review the override of expected votes at the end of service synchronization (sync_activate).
+        """End or adopt an operator's temporary override of the expected votes, now that a new ring has synchronized.
 
-        End it if enough nodes are back to have quorum without it. If this node has no override but a member announced
-        one, adopt that.
+        The override ends if enough nodes have rejoined to have quorum without it. If this node has no override, it
+        adopts any that a member announced during synchronization. Called from sync_activate.
         """
         electorate, announced_left_s, self._announced_left_s = self._owner.electorate, self._announced_left_s, None
         if self._until is not None and self._lowered and set(electorate.members) - self._original_members:
@@ -176,18 +194,20 @@ class ForcedExpectation:
             self._begin(announced_left_s, electorate)
 
     def check(self) -> None:
-        """End the operator's override if it is no longer needed.
+        """End an operator's temporary override of the expected votes if the configured value makes it unnecessary.
 
-        Call this whenever expected votes may have changed, at run time or in corosync.conf.
+        For example, an override that lowered the value ends once corosync.conf gives a value at least as low. Call this
+        whenever expected votes may have changed, at run time or in corosync.conf.
         """
         if self._until is not None and _is_redundant(self._owner.electorate, lowered=self._lowered):
             self._end("the configured value makes the override unnecessary")
             self._owner.expects_as_configured()
 
     def outlives(self, configured: int) -> bool:
-        """Return whether the override survives a reload that sets expected votes to `configured`.
+        """Return whether an operator's temporary override of the expected votes stays in effect after a reload.
 
-        An override that lowered the value must still be below `configured`. One that raised it must still be above.
+        `configured` is the value in the reloaded corosync.conf. An override that lowered the expected votes stays if it
+        is still below that value. One that raised them stays if it is still above.
         """
         if self._until is None:
             return False

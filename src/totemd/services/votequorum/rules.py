@@ -31,7 +31,10 @@ from totemd.wire.votequorum import (
 )
 
 BY_FILES: Final = 0
-"""A special `nodeid` in a RECONFIGURE message: the new expected votes come from corosync.conf, not from an operator."""
+"""The marker for a change of expected votes that comes from corosync.conf rather than from an operator's command.
+
+It is sent in the `nodeid` field of votequorum's RECONFIGURE message.
+"""
 
 
 def enter_configuration(
@@ -134,10 +137,7 @@ def apply_nodeinfo(electorate: Electorate, sender: NodeId, info: NodeInfo) -> El
 
 
 def _adopt_expected(electorate: Electorate, expected_votes: int) -> Electorate:
-    """Return the quorum state with this node's expected votes set to `expected_votes`.
-
-    This is used when this node is inquorate and takes over the value of a quorate member.
-    """
+    """Return the quorum state after this node, which lacks quorum, has copied a quorate member's `expected_votes`."""
     # The value is also recorded for the other inquorate members, so that the result does not depend on the order in
     # which members announce their votes.
     if not electorate.settings.expected_votes_tracking:
@@ -183,7 +183,10 @@ def _expect(electorate: Electorate, votes: int, *, passing: bool = False) -> Ele
 
 
 def tracks_more(electorate: Electorate, votes: int) -> bool:
-    """Return whether expected_votes_tracking has prevented lowering this node's expected votes to `votes`."""
+    """Return whether this node's expected votes are still above `votes` after a request to lower them to that value.
+
+    Only an excess caused by the option expected_votes_tracking counts. That option keeps the highest value ever seen.
+    """
     # The expected votes never drop below the votes present, so only an excess over both values is due to tracking.
     present = sum(voter.votes for voter in electorate.present()) + electorate.device_votes
     return electorate.own.expected_votes > max(votes, present)

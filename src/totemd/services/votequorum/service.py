@@ -134,20 +134,24 @@ class VoteQuorum:
         self._listed = listed
         self._unlisted_votes = unlisted_votes
         self._unlisted = 0
-        """The total votes of nodes that are in other members' nodelists but not in this node's.
+        """The total votes of the nodes that other members list in their corosync.conf, but this node does not.
 
-        They are added to the configured expected votes.
+        They are added to the configured expected votes, so that differing files cannot give two partitions a majority.
         """
         self._expected_in_flight: tuple[NodeId, int] | None = None
-        """(own node id, expected votes) while this node awaits delivery of its request to reset them; otherwise
-        None.
+        """This node's pending multicast that resets all members' expected votes to the configured value, or None.
+
+        It is kept as (this node's id, the value sent) until the ring delivers the message.
         """
         self._quorum_changed = quorum_changed
         stored = host.load(EV_TRACKING_FILE)
         tracked_expected = None if stored is None else decode_ev_tracking(stored)
         self._electorate = recalculate(first_electorate(settings, host.nodeid, tracked_expected or 0))
         self._most_device_votes = self._electorate.device_votes
-        """The peak of the quorum device's votes since corosync.conf was last loaded."""
+        """The highest number of votes that the quorum device has had since corosync.conf was last loaded.
+
+        The next reload compares the file's value with this one, to detect that the device's votes change.
+        """
         self._listeners: list[Listener] = []
         self._ring = NO_RING
         self._to_synchronize: list[bytes] = []
@@ -168,8 +172,10 @@ class VoteQuorum:
         self._granted: Collection[NodeId] | None = None
         # Each of these members has promised its vote to that node for a limited time (a lease).
         self._withheld: Collection[NodeId] = ()
-        """The members that cannot vote in this ring yet, because their votes are still promised to a node outside
-        it.
+        """The members whose votes do not count in this ring yet, because they are bound by an earlier quorum lease.
+
+        A lease is a time-limited promise to another node not to vote in a ring without it. These members gave one to a
+        node that is now outside the ring.
         """
         self._formed: tuple[RingId, tuple[NodeId, ...]] = NO_RING, ()
         """The id and members of the newest ring, set as soon as it forms, before the services have synchronized."""
@@ -205,9 +211,10 @@ class VoteQuorum:
         return alone.quorate and tally(alone).votes - electorate.own.votes >= alone.quorum
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Restrict the vote count to `granted`, the members that have promised this node their votes.
+        """Count towards quorum only the votes of `granted`, the members that currently give this node a quorum lease.
 
-        None lifts the restriction. `withheld` lists the members whose votes are still promised to a departed node.
+        A lease is a time-limited promise to a node not to vote in a ring without it. If `granted` is None, all members
+        count. `withheld` lists the members that are still bound by a lease to a node that has left the ring.
         """
         # A member grants its vote by promising, for a limited time, not to vote in a ring without this node. The
         # members in `withheld` are still bound by such a promise to a node outside the ring.
@@ -418,7 +425,10 @@ class VoteQuorum:
 
     @property
     def keeps_device_votes(self) -> bool:
-        """Whether this node still uses the quorum device's old number of votes, although a reload has lowered it."""
+        """Whether this node counts more votes for the quorum device than its corosync.conf now specifies.
+
+        This happens after a reload has lowered the device's votes, for as long as other nodes may use the old number.
+        """
         # The reduction is delayed while other nodes may still count the old number of votes.
         return self._electorate.own.device_votes > configured_device_votes(self._electorate.settings)
 
@@ -597,8 +607,9 @@ class VoteQuorum:
             self.announce()
 
     def _expects_too_many(self) -> bool:
-        """Return whether the expected votes are still higher than configured, although the reason for that has
-        passed.
+        """Return whether a newly synchronized ring should reset its expected votes to the configured value.
+
+        They can be left too high by a cause that has passed, such as a former member with a longer nodelist.
         """
         # Checked after synchronization. If so, they need a reset to the configured value.
         electorate = self._electorate
@@ -610,9 +621,10 @@ class VoteQuorum:
         return apply_reconfigure(electorate, stated).quorum < electorate.quorum
 
     def _members_may_disagree(self) -> bool:
-        """Return whether new members may have missed an operator's change of the expected votes.
+        """Return whether nodes that have just joined may have other expected votes than an operator set on this node.
 
-        That happens if they joined after the change, while this node had no quorum.
+        A joining node copies the expected votes only from quorate members. So it misses the operator's value if this
+        node had no quorum when it joined.
         """
         # The members may then disagree on the expected votes.
         # Nodes adopt expected votes only from quorate members, so the newcomers keep their own value. The
@@ -626,7 +638,11 @@ class VoteQuorum:
         return set_by_operator and not set(electorate.members) <= set(electorate.previous)
 
     def _last_man_standing_is_stale(self) -> bool:
-        """Return whether last_man_standing lowered the expected votes, and a merge now requires undoing that."""
+        """Return whether the expected votes that last_man_standing has lowered must be restored after partitions merge.
+
+        They must if none of the partitions had quorum, and this node would need fewer votes for quorum than another
+        member.
+        """
         # This is needed if only inquorate partitions have merged, and this node needs fewer votes for quorum than
         # another member.
         electorate = self._electorate

@@ -46,25 +46,38 @@ class Piece:
     """
 
     from_start: bool
-    """Whether the process was already in the group when its daemon installed the ring."""
+    """Whether the test client was already in the CPG group when its daemon installed the ring.
+
+    If so, the messages recorded for the client start at the beginning of the ring.
+    """
     to_end: bool = True
     """Whether the client stayed in the process group until the ring ended or the recording stopped."""
     regular: list[Delivered] = field(default_factory=list)
     transitional: list[Delivered] = field(default_factory=list)
     process: Process | None = None
     ordinal: int = 0
-    """How often the client had joined the CPG group in this ring, counting the join that began this piece. 0 if it
-    was already in the group when the ring formed.
+    """Which of a test client's joins of the CPG group began this period of group membership: 1 for the first, and so
+    on.
+
+    A client may leave and rejoin, and its joins are counted per ring. 0 means that it was already in the group when the
+    ring formed.
     """
     # The key is (joining process, n) for the n-th join of that process.
     joins: dict[tuple[Process, int], int] = field(default_factory=dict)
-    """The position of each CPG join in this piece, as the number of messages received before the join."""
+    """The CPG joins that a test client saw during one stay in the group, with their positions among its messages.
+
+    A position is the number of messages that the client had received during this stay before it saw the join.
+    """
     parted: set[Process] = field(default_factory=set)
-    """The processes that left the group in this ring."""
+    """The processes, on any node, that left the test's CPG group at some time during the ring that this record is
+    from.
+    """
 
     def heard_from(self, other: "Piece") -> int | None:
-        """Return the index in this piece's messages at which the client of `other` joined the group; None if
-        unknown.
+        """Return how many messages this test client had received when it saw another client join the CPG group.
+
+        `self` and `other` each record one client's stay in the group. Messages are counted from the start of this stay,
+        up to the join that began `other`. Return None if the recording does not show that join.
         """
         # Joins are identified by counting them. If this client may have missed an earlier join of the other client, its
         # count cannot be trusted.
@@ -85,7 +98,7 @@ class Span:
 
     story: "IncarnationLog"
     index: int
-    """The position of this ring in the sequence of rings that the daemon went through."""
+    """The position of this record in a daemon's chronological list of records, which has one for each of its rings."""
     configured: Configured | None
     """The event that reported this ring's membership. None if the recording does not show the ring's installation."""
     view: frozenset[Process] | None = None
@@ -94,7 +107,10 @@ class Span:
     None if it was not recorded, or if the client was not in the group.
     """
     seen_to_form: bool = False
-    """Whether the recording shows this ring forming: first the transitional membership, then the regular one."""
+    """Whether the daemon's recorded events include the whole membership change that created this ring.
+
+    A whole change consists of a transitional configuration followed by a regular one.
+    """
     events: list[Event] = field(default_factory=list)
     """What the daemon recorded in this ring. If it went on to another ring, the last event is that ring's
     installation.
@@ -106,14 +122,18 @@ class Span:
 
     @property
     def last_piece(self) -> Piece | None:
-        """The client's stay in the CPG group that lasted to the end of this ring; None if it was not in the group
-        then.
+        """The record of the last period that the daemon's test client spent in the CPG group during this ring.
+
+        None unless the client was still in the group when the ring ended.
         """
         return self.pieces[-1] if self.pieces and self.pieces[-1].to_end else None
 
     @property
     def ring(self) -> RingId | None:
-        """The ring id; None if this span precedes the first ring installation in the daemon's recording."""
+        """The id of the ring in which the daemon recorded these events.
+
+        None for the events at the start of a recording, before the daemon is first seen to install a ring.
+        """
         return None if self.configured is None else self.configured.ring
 
     def delivered(self) -> Iterator[Delivered]:
@@ -171,17 +191,20 @@ class IndexedHistory:
     by_ring: dict[RingId, list[Span]]
     """The records of each ring: one `Span` for every daemon that installed it."""
     calm: Calm | None
-    """The last event that declared all injected faults to be over, if any."""
+    """The event that marks when the test stopped injecting faults, so that the cluster had to recover; or None.
+
+    If the test recorded several such events, this is the last.
+    """
     stops: list[Stopping]
     stays: list[LinksStay]
     watches: list[Watched]
 
 
 def common_begin(one: Piece, two: Piece) -> tuple[int, int] | None:
-    """Align the lists of messages that two clients received in one ring, so that the lists can be compared.
+    """Find the point from which two test clients in one ring should have received the same CPG messages.
 
-    Return, for each list, the index of the first message delivered after both clients had joined the process group.
-    Return None if the recording does not show that point.
+    That point is when both had joined the group. `one` and `two` hold the messages that each client received. Return
+    the point as an index into each client's messages, or None if the recording does not show it.
     """
     if one is two or (one.from_start and two.from_start):
         return 0, 0

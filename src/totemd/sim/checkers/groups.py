@@ -85,9 +85,10 @@ def reasons(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def _wrong_reasons(story: IncarnationLog, event: GroupChanged, stayed: set[NodeId] | None) -> Iterator[Finding]:
-    """Yield a violation for each join or leave in the group change `event` that has the wrong cpg reason.
+    """Yield a violation for each process that a CPG membership `event` reports with the wrong join or leave reason.
 
-    `stayed` is the set of nodes that survived the ring change, or None if no service synchronization is running.
+    The right reason, such as "nodedown" or "procdown", depends on whether a new ring is synchronizing. If one is,
+    `stayed` holds the nodes that remained members throughout the ring change. Otherwise `stayed` is None.
     """
     where = str(story)
     for nodeid, pid, word in event.left:
@@ -125,7 +126,11 @@ class _SameViews:
     def __init__(self, ring: RingId, *, whole: bool) -> None:
         self.ring = ring
         self.whole = whole
-        """True to compare the ring's whole lifetime. False to stop at the transitional membership that ends it."""
+        """Whether the daemons' CPG member lists are also compared during the transitional configuration that ends a
+        ring.
+
+        If False, the comparison covers only the ring's regular configuration.
+        """
         self.at: dict[_Point, tuple[View, IncarnationLog]] = {}
         self.between: dict[tuple[_Point, _Point], tuple[list[GroupChanged], IncarnationLog]] = {}
 

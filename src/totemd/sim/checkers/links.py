@@ -31,10 +31,16 @@ SLOW_S: Final = 0.3
 """The ring counts as stalled once a multicast has taken this long without being delivered to its sender."""
 
 KNOWN_S: Final = 2.0
-"""The time that two nodes are given to notice that a link between them works, and to start using it."""
+"""Seconds for which a simulated link must have worked before the checkers count its two nodes as connected by it.
+
+The nodes need this time to notice that the link works, and to start using it.
+"""
 
 PAST_S: Final = 8.0
-"""For this long after a link fault or a daemon's start or exit, that event can explain a membership change."""
+"""How many seconds the link checkers look back for a legitimate cause of a membership change.
+
+Such a cause is a loss of all links between two nodes, or the start or exit of a daemon.
+"""
 
 
 def rest_under_a_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
@@ -99,9 +105,10 @@ def _members_at(story: IncarnationLog, time: float) -> tuple[NodeId, ...]:
 
 
 def _share(story: IncarnationLog, begin: float, end: float) -> float:
-    """Return the fraction of the time from `begin` to `end` in which a daemon's ring was usable.
+    """Return the ring's availability between `begin` and `end`, from 0 to 1, according to a daemon's event log `story`.
 
-    Usable means that the ring was synchronized, and no message of this daemon had been undelivered for over SLOW_S.
+    The ring counts as available while its services are synchronized, and none of that daemon's multicasts has been
+    waiting for delivery for more than SLOW_S seconds.
     """
     ready = [
         (event.time, end if span.transition is None else span.transition.time)
@@ -146,9 +153,10 @@ def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def _rings(chronicle: IndexedHistory) -> Iterator[tuple[Configured, tuple[NodeId, ...], "_Connectivity"]]:
-    """Yield the membership changes that no recent start or exit of a daemon explains.
+    """Yield the membership changes in a test run that only a link fault could have caused.
 
-    Each item is (the event on one node, the members of that node's old ring, the state of the links).
+    Changes within PAST_S seconds after a daemon's start or exit are skipped. Each item is (the event with which one
+    node installed the new ring, the members of its previous ring, the record of which links work).
     """
     # Only link faults can explain these changes.
     connectivity: _Connectivity | None = None

@@ -94,9 +94,10 @@ def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
 
 
 def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
-    """Return when an MTU black hole (silent loss of large packets) began to delay messages; inf if it never did.
+    """Return when the simulated network's silent dropping of oversized packets began to delay messages; inf if never.
 
-    Only drops from `since` on are considered. `late` holds the send times of the delayed messages.
+    This fault is called an MTU black hole. Packets dropped before the time `since` are ignored. `late` holds the send
+    times of the messages that missed their delivery deadline.
     """
     # Drops that delayed no message are ignored: until the ring stalls, it has no reason to evict the faulty node.
     begin = previous = -inf
@@ -112,9 +113,11 @@ def _black_hole_onset(late: list[float], since: float, limits: Limits) -> float:
 def _with_majority(
     chronicle: IndexedHistory, limits: Limits
 ) -> Iterator[tuple[Health | Ended | Configured | QuorumChanged, frozenset[NodeId]]]:
-    """Replay a test run, and yield (event, the nodes that must have quorum after it).
+    """Go through a test run's events in time order, and yield each with the set of nodes that must have quorum after
+    it.
 
-    The events are daemon exits and changes of membership, quorum or node health.
+    Fault-free nodes that hold a majority of the votes must keep quorum once they have gained it in one ring. The events
+    are daemon exits and changes of membership, quorum or node health.
     """
     # That set of nodes forms when healthy nodes with a majority of the votes are quorate in one ring. Nodes drop out
     # when they become faulty. The set is empty while there is no such majority.
@@ -146,9 +149,10 @@ def _with_majority(
 
 
 def _windows(chronicle: IndexedHistory, limits: Limits) -> Iterator[tuple[frozenset[NodeId], float, float, float]]:
-    """Yield (nodes, checked from, end, start) for each period in which the healthy nodes hold a majority.
+    """Yield the periods of a test run in which fault-free nodes hold a majority, and so must deliver messages promptly.
 
-    Delivery times are checked only after the grace period for a fault, so "checked from" may be later than "start".
+    Each item is (those nodes, the time from which delivery is checked, the period's end, the period's start). Checking
+    may begin after the start, because the nodes get time to recover from a fault elsewhere in the cluster.
     """
     current, since = frozenset[NodeId](), 0.0
     progress_from = 0.0

@@ -30,8 +30,9 @@ def no_overlap(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def _supersedes(claim: QuorumChanged, other: QuorumChanged) -> bool:
-    """Return whether the node that reported `other` is missing from an equally new or newer ring reported by
-    `claim`.
+    """Return whether one node's report of having quorum, `claim`, makes another node's report, `other`, outdated.
+
+    It does if the ring in `claim` excludes that other node, and is at least as new as the ring in `other`.
     """
     return other.node not in claim.members and claim.ring.seq >= other.ring.seq
 

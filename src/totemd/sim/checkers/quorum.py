@@ -123,9 +123,10 @@ def verdict_by_votes(chronicle: IndexedHistory, limits: Limits) -> Iterator[Find
 
 
 def _quorum_due(chronicle: IndexedHistory, span: Span, limits: Limits) -> float | None:
-    """Return the time by which a node must report quorum in the ring of `span`, or None if it need not.
+    """Return the deadline by which a node must report quorum after joining a ring that has enough votes.
 
-    The caller has checked that the ring has enough votes.
+    `span` holds the node's events in that ring, and the caller has checked the votes. Return None if no deadline
+    applies, for example because the ring ended too soon or a member had a fault.
     """
     # None applies if the ring never completed synchronization, or ended too soon. Nor does one apply if a member
     # stalled or had network faults, which can delay quorum; `healthy_majority` checks that case.

@@ -66,7 +66,11 @@ def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span], sure: Delivered) -> Iterator[Finding]:
-    """Report the members of `ring` that never installed it, although the SAFE message `sure` was delivered in it."""
+    """Yield a violation of safe delivery for each member of `ring` that went on to a later ring without installing it.
+
+    `sure` is some node's delivery of a SAFE message in `ring`. Every member that keeps running must deliver that
+    message too, which it cannot do if it skips the ring.
+    """
     configured = spans[0].configured
     assert configured is not None
     known = {span.story.node for span in spans}
@@ -81,7 +85,10 @@ def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span],
 
 
 def _first_later_ring(story: IncarnationLog, configured: Configured) -> Configured | None:
-    """Return the earliest event in the daemon's log `story` that installs a ring newer than `configured.ring`."""
+    """Return the event with which a daemon first installed a ring newer than a given ring, or None.
+
+    `story` holds the daemon's recorded events. The given ring is the one in the membership event `configured`.
+    """
     # None is returned if there is no newer ring, or if the daemon's recording began too late to show whether the daemon
     # skipped the ring in `configured`.
     before = [span.configured for span in story.spans if span.configured is not None]

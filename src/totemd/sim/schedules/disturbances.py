@@ -23,7 +23,10 @@ LASTS_S: Final = 300.0
 
 # This is below 1 to allow for delays in stopping and waking the node.
 HEALTHY: Final = 0.9
-"""An injected stall or outage lasts at most this fraction of the time after which the node would be declared failed."""
+"""The maximum length of a simulated stall or outage that a node is expected to survive as a ring member.
+
+The value is a fraction of the timeout after which the other nodes would declare the node failed.
+"""
 
 CONSENSUS: Final = 1.2
 """The default consensus timeout, as a multiple of the token timeout."""
@@ -39,7 +42,11 @@ LONG_S: Final = 0.6
 LONG_ONES_MAX: Final = 2
 # A flapping node may rightly be excluded, so the simulation spaces each node's long outages out to avoid that.
 FLAPPING_S: Final = 16.0
-"""A node gets at most LONG_ONES_MAX long outages within this time. More would count as flapping."""
+"""The length, in seconds, of the sliding window in which the simulator limits repeated outages of one node.
+
+Within the window, it injects at most LONG_ONES_MAX outages that last longer than LONG_S seconds. With more, the cluster
+could rightly exclude the node for flapping.
+"""
 
 REST_S: Final = (1.0, 4.0)
 """The minimum and maximum time between two injected stalls or outages."""

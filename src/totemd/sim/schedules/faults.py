@@ -109,7 +109,10 @@ class Faults:
     The simulation covers several minutes and uses the default timeouts.
     """
     sealed: bool = False
-    """Whether the simulated ring is encrypted. Unlike `encrypted`, this also applies to short simulations."""
+    """Whether the simulated ring's traffic is encrypted, in a simulation of any length.
+
+    The similar field `encrypted` affects only simulations that cover minutes of cluster time (`long_run`).
+    """
     knet: bool = False
     """Whether the ring runs on knet, with one to three links per node."""
     links: int = 0
@@ -158,9 +161,10 @@ class Faults:
     encrypted: bool = False
     """Whether a long simulation (`long_run`) always encrypts the ring. Otherwise it may do so at random."""
     replicated: bool = False
-    """Whether totemd always distributes corosync.conf in a long simulation. Otherwise that is decided at random.
+    """Whether simulations that cover minutes (`long_run`) always turn on totemd's replication of corosync.conf.
 
-    Unlike `managed`, this adds no clients that change the file.
+    If False, each of them decides at random. The field `managed` also turns replication on, but unlike this one it adds
+    clients that change the file.
     """
 
 

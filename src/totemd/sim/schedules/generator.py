@@ -18,7 +18,10 @@ TOKEN_COEFFICIENT_MS: Final = 15
 
 EVERYDAY_TOKEN_MS: Final = 3000
 HEALTHY_S: Final = 0.95
-"""The longest simulated outage that a node must survive as a ring member: just below the 1 s failure timeout."""
+"""The maximum length, in seconds, of an injected stall or outage that must not get a node dropped from the ring.
+
+It is just below the 1 s after which these simulated clusters declare an unreachable node failed.
+"""
 
 STAY_TOKENS: Final = 40
 """How long broken network paths stay broken, in token timeouts."""
@@ -159,8 +162,9 @@ class Generator:
 
     @property
     def _unit_s(self) -> float:
-        """The unit in which fault times are chosen, so that they scale with the token timeout: 1 s per 300 ms of
-        timeout.
+        """The time scale, in seconds, by which the random times and durations of simulated faults are multiplied.
+
+        It is proportional to the ring's token timeout, and is 1 s for a timeout of 300 ms.
         """
         return self.token_ms / TOKEN_MS
 

@@ -19,11 +19,17 @@ TOKENS_MS: Final = (400, 1000, 2000)
 
 # This covers the expiry timer's safety margin, a resynchronization of the replicas, and the write that frees the lock.
 SLACK_S: Final = 1.0
-"""The fixed part of the grace period within which an expired lock must be freed."""
+"""Extra seconds that a simulated cluster gets to free a failed holder's lock after the lock's lease has expired.
+
+This allowance is fixed. A further TURN_S seconds are allowed for each surviving node.
+"""
 
 # The nodes try to expire the lock one after another.
 TURN_S: Final = 1.0
-"""The time that each surviving node is given to try to free an expired lock."""
+"""Extra seconds per surviving node that a simulated cluster gets to free the expired lock of a failed holder.
+
+The allowance grows with the cluster because the nodes take turns trying to free the lock.
+"""
 
 
 class LockRun:

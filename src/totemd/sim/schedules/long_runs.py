@@ -26,7 +26,10 @@ SEND_EVERY_S: Final = 0.4
 
 # The scale grows with the ring's timeouts, so without a limit a simulation could last hours.
 UNIT_MAX_S: Final = 10.0
-"""Fault durations are scaled by a time unit of three failure timeouts. The unit is capped at this many seconds."""
+"""The upper limit, in seconds, of the time scale by which a long simulation multiplies its random fault durations.
+
+Below this limit, the scale is three times the timeout after which an unreachable node is declared failed.
+"""
 
 _REPAIRS: Final = {
     "split": ("heal",),
@@ -155,7 +158,10 @@ class LongRunGenerator(Generator):
         return min(60.0, timeouts * self._failure_s)
 
     def _then_repaired(self, fault: Callable[[float], None]) -> Callable[[float], float]:
-        """Return a function that schedules `fault` and then its repair. It maps the start time to the repair time."""
+        """Wrap `fault`, a function that adds a fault to the simulation's schedule, so that a later repair is added too.
+
+        The returned function takes the time at which the fault starts, and returns the time of the repair.
+        """
         # Without a repair, the fault could leave the cluster without a healthy majority for minutes.
 
         def episode(at_s: float) -> float:
@@ -239,9 +245,10 @@ class LongRunGenerator(Generator):
         return until_s
 
     def _sides(self) -> tuple[list[NodeId], list[NodeId], list[NodeId]]:
-        """Split the nodes at random into (left, right, rest).
+        """Divide the nodes at random into three groups, (left, right, rest), for a simulated network partition.
 
-        Left and right are minorities of equal size. The remaining one or two nodes give either of them a majority.
+        Left and right are minorities of equal size. The rest is one or two nodes, which give a majority to whichever
+        side they join.
         """
         nodes = self.random.sample(self._nodes, self.count)
         size = (self.count - 1) // 2

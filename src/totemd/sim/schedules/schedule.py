@@ -63,7 +63,10 @@ NODES_MAX: Final = 64
 LINKS_MAX: Final = 8
 
 LONG_RUN_S: Final = 60.0
-"""If a simulation injects faults for at least this long, the cluster is allowed extra time to recover."""
+"""The number of seconds of fault injection from which a simulation counts as long.
+
+After the last fault, the nodes must form one ring again by a deadline. A long simulation gets a later deadline.
+"""
 
 TEXT_MAX: Final = 4 * 1024 * 1024
 """Maximum number of characters in a schedule file."""

@@ -15,12 +15,20 @@ configuration.
 """
 
 LEASE_MARGIN_S: Final = 0.6
-"""How much longer an isolated node may stay quorate after its peers count as unreachable (`Timeouts.failure_s`)."""
+"""Extra seconds that the simulator allows an isolated node for giving up quorum.
+
+Counted from its last contact with its peers, the node may stay quorate for this margin plus the failure timeout
+(`Timeouts.failure_s`), after which a silent peer counts as unreachable.
+"""
 
 CONSENSUS_TOKENS: Final = 1.2
 
 SLOW_ROTATION_MARGIN_S: Final = 0.75
-"""A slow node may stay in the ring if a token rotation takes at least this much less than `Timeouts.failure_s`."""
+"""The margin, in seconds, from which the simulator derives the slowest token rotation that a ring may tolerate.
+
+That rotation time is the timeout for unreachable nodes (`Timeouts.failure_s`) minus this margin. A slow node may stay
+in the ring as long as rotations take no longer.
+"""
 
 SAFE_ROTATIONS: Final = 3
 
@@ -43,7 +51,10 @@ class Timeouts:
 
     @property
     def slow_delivery_s(self) -> float:
-        """How long the delivery of a SAFE message may take while the ring tolerates a slow member."""
+        """The time allowed for delivering a SAFE message when a member is slow, but not slow enough to be excluded.
+
+        Safe delivery takes several token rotations, and such a member delays each of them.
+        """
         return max(self.failure_s, SAFE_ROTATIONS * (self.failure_s - SLOW_ROTATION_MARGIN_S))
 
     @property
