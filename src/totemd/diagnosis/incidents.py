@@ -38,7 +38,10 @@ def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Explanation, ..
 
 
 def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
-    """Estimate when the rest of the cluster learned of `event` from the node that recorded it."""
+    """Estimate when the other nodes learned of `event`, an entry that one node added to the cluster's event history.
+
+    `events` is that history. It shows whether the node was cut off at the time, and when it rejoined.
+    """
     # Normally this is the event's own time. If the recording node was cut off, it is the time at which that node
     # rejoined.
     for change in events:

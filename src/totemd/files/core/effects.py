@@ -47,7 +47,8 @@ class ShareCountdowns:
 class OperationRecord:
     """A file or lock operation in the on-disk journal, with everything needed to replay it exactly after a restart.
 
-    `life` identifies the process that sent the operation, and `number` is its sequence number.
+    Each totemd-files process picks a random id at startup, and numbers the operations that it sends. `life` is the
+    sender's id, and `number` is the number that it gave this operation.
     """
 
     life: bytes
@@ -69,9 +70,10 @@ class Announce:
 
 @record
 class Store:
-    """A request to write `changes` to disk atomically.
+    """An instruction from the file replication state machine to its caller: write `changes` to disk atomically.
 
-    When the write completes, call `Replica.stored` with the version number that the on-disk file system has reached.
+    The file system has a version number that grows with each change. When the write completes, pass the version that is
+    now on disk to `Replica.stored`.
     """
 
     changes: Stored

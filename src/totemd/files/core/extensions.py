@@ -12,16 +12,24 @@ from totemd.files.core.state import State
 from totemd.record import record
 
 TIMEOUT_S: Final = 2.0, 60.0
-"""Lower and upper bound, in seconds, of the timeout after which the daemon disconnects a frozen totemd-files process.
+"""The (minimum, maximum) seconds that the lock server totemd-files may be silent before totemd disconnects it.
 
-Within these bounds, the timeout is half the shortest lock lease on the node.
+A lock expires unless it is renewed within a set time, its lease. Within these bounds, the timeout is half the shortest
+lease on the node.
 """
 
 POLLS: Final = 4
-"""How many times totemd-files polls the daemon within `Extensions.timeout_s`, to show that it is not frozen."""
+"""The number of heartbeats that the lock server totemd-files sends to totemd per watchdog timeout.
+
+If none arrives within that timeout (`Extensions.timeout_s`), totemd considers the server frozen.
+"""
 
 AGAIN_S: Final = 0.05
-"""Seconds between this node's attempts to renew a lock by itself, while it waits for the cluster to renew it."""
+"""Seconds between attempts to renew a client's cluster lock without the other nodes.
+
+Such a local renewal needs the consent of this node's totemd. If it fails, the other nodes are asked instead, and the
+local attempts continue while their answer is awaited.
+"""
 
 
 @record
@@ -47,14 +55,19 @@ class Extensions:
         self._leases = leases
         self._held_locks: dict[str, HeldLock] = {}
         self.term = 0
-        """The id of the latest period in which the daemon held a majority's quorum lease without a break. 0 if none
-        can be relied on.
+        """A number from totemd that stays the same as long as this node has the uninterrupted support of a majority.
+
+        That support is a quorum lease, which nodes with a majority of the votes must keep granting. This attribute
+        holds the latest number reported, or 0 if none can be relied on.
         """
         self._is_confirmed = False
         self._shortest_s = inf
         """The shortest lease, in seconds, among the locks that local clients hold or wait for."""
         self._requested_s = inf
-        """The shortest lock lease passed to `expect` since `review` last ran, in seconds."""
+        """The shortest lease (time until a lock expires), in seconds, that a local client has recently asked for.
+
+        `expect` records each request here, and the periodic call of `review` resets the value to infinity.
+        """
 
     @property
     def timeout_s(self) -> float:
@@ -62,14 +75,19 @@ class Extensions:
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
-        """Shorten `timeout_s` if necessary, before a client requests a lock that expires after `lease_s` seconds."""
+        """Note that a local client is about to request a lock that expires after `lease_s` seconds.
+
+        totemd disconnects this process if it hangs for `timeout_s`. That timeout is shortened if necessary, so that a
+        hang is noticed before the lock expires.
+        """
         # The daemon must detect a hang of this process within the shortest lease, so the lease can shorten `timeout_s`.
         self._requested_s = min(self._requested_s, lease_s)
 
     def review(self, now: float) -> None:
-        """Forget expired locks, and adjust `timeout_s` to the locks that local clients still hold or wait for.
+        """Forget expired locks, and recompute how long this process may hang before totemd disconnects it.
 
-        Call this every `timeout_s / POLLS` seconds.
+        That time, `timeout_s`, depends on the shortest lease among the locks that local clients still hold or wait for.
+        Call this once per heartbeat to totemd, which is every `timeout_s / POLLS` seconds.
         """
         # The shortest lease determines `timeout_s`, after which the daemon disconnects this process if it hangs.
         self._held_locks = {name: hold for name, hold in self._held_locks.items() if now < hold.until}
@@ -92,9 +110,10 @@ class Extensions:
             self.term, self._held_locks = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
-        """Record that the cluster has granted or renewed a local client's lock. This node may then renew it by itself.
+        """Record that the cluster has granted or renewed a client's lock, so that this node may now renew it alone.
 
-        `token` is the lock's fencing token. `term` is the value of `self.term` from before the request was submitted.
+        That right ends at any break in this node's support by a majority, which shows as a change of `self.term`. Pass
+        as `term` its value from before the request was submitted. `token` is the lock's fencing token.
         """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:

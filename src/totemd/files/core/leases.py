@@ -27,7 +27,11 @@ GRACE_S: Final = 0.2
 """A safety margin, in seconds, that is added to a lock's lease before the lock is expired."""
 
 STALE_MAX: Final = 1000
-"""The number of outdated entries that the heap of lock expiry times may hold before it is rebuilt."""
+"""The slack, in entries, before the priority queue of lock expiry times is rebuilt to drop obsolete ones.
+
+Renewing or releasing a lock leaves its old expiry time in the queue. The queue may grow to twice the number of valid
+entries plus this many.
+"""
 
 SHARED_MAX: Final = 1000
 """Maximum number of locks whose remaining lease times are sent in one message. Those expiring first have priority."""
@@ -73,7 +77,11 @@ class Leases:
         """
         self._heap: list[tuple[float, str]] = []
         self._deferred: list[tuple[bytes, Countdown]] = []
-        """Lock expiry times that other nodes sent while this replica was catching up, kept until it is up to date."""
+        """Other nodes' reports of when locks expire, saved until this node's own table of locks is up to date.
+
+        Each is paired with the id of the replication round (a period of unchanged membership and quorum) in which it
+        was sent, so that obsolete reports can be ignored.
+        """
 
     # Membership
 
@@ -96,9 +104,10 @@ class Leases:
         self._incarnations[member], self._member_by_incarnation[life] = life, member
 
     def _may_extend(self, incarnation: bytes) -> bool:
-        """Return whether a totemd-files process might still be renewing locks without telling the other nodes.
+        """Return whether a given lock server (a totemd-files process) might still be renewing its clients' locks.
 
-        `incarnation` is the random id that the process chose at startup.
+        A server may renew locks without telling the other nodes, so its silence does not prove that they have expired.
+        `incarnation` identifies the server: it is the random id that the process chose at startup.
         """
         # A process can do so while it is a member of both process groups, `totemd.files` and `totemd.locks`. A member
         # that has not announced its incarnation yet could be the process in question, and so counts too.
@@ -119,7 +128,10 @@ class Leases:
             self._countdowns = {}
 
     def fell_behind(self) -> None:
-        """Discard all lock expiry timers, because this replica is out of date and its lock table will be replaced."""
+        """Discard all lock expiry timers, because this node has missed updates to the cluster's locks.
+
+        Its table of locks is about to be replaced with a copy from an up-to-date node.
+        """
         self._countdowns = {}
         self._member_by_incarnation = {incarnation: member for member, incarnation in self._incarnations.items()}
 

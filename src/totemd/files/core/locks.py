@@ -167,8 +167,9 @@ class Locks:
         return lock if lock is not None and lock.holder == session else None
 
     def forget(self, lives: Collection[bytes]) -> None:
-        """Remove waiting clients from the lock queues, unless they are connected to a totemd-files process whose id
-        is in `lives`.
+        """Remove from all lock wait queues the clients whose server, a totemd-files process, has left the cluster.
+
+        `lives` lists the servers that remain, by the random id that each chose at startup.
         """
         for name in sorted(self._locks):
             self._forget(name, lambda waiter: waiter.life not in lives)

@@ -44,7 +44,10 @@ class Begin:
 
     round: bytes
     without: tuple[Member, ...] = ()
-    """The replicas whose `Hello` is not awaited, because they are unresponsive. Replication resumes without them."""
+    """The unresponsive replicas to leave out when file replication resumes.
+
+    A `Begin` message asks every replica to report its state in a `Hello`. No node waits for these replicas' reports.
+    """
 
 
 @record
@@ -114,9 +117,10 @@ class Progress:
 
 @record
 class Slow:
-    """A message that declares the replica `member` slow.
+    """A message that tells all nodes to stop waiting for the replica `member`, which is late in applying a write.
 
-    Until that replica reports progress, writes are acknowledged to clients without waiting for it.
+    Normally a write is acknowledged to its client only after all up-to-date replicas have applied it. This replica is
+    exempt until it next reports its progress.
     """
 
     round: bytes
@@ -391,9 +395,11 @@ def decode_message(data: bytes) -> Message:
 
 
 def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
-    """Decode `Hello.features` and `Hello.marks`, which travel as a map at the end of the list of replica ids.
+    """Decode the two optional fields of `Hello`, the message in which a replica reports its state.
 
-    Return (0, ()) if the sender is an older release that omits them.
+    Return (feature bits, marks). A mark pairs a replica's id with the highest file system version that it is known to
+    have saved. Both fields travel as a map at the end of the message's list `replica_ids`. Return (0, ()) if the sender
+    is an older release that omits them.
     """
     match replica_ids:
         case [*_, {"features": int(features), "marks": dict(marks)}]:

@@ -130,7 +130,10 @@ _FIELDS: Final = {made: _types(made) for made in (*_STEPS, *_OPERATIONS[1:])}
 
 
 def _build_record(record_type: Any, values: list[Any]) -> Any:
-    """Build a record of class `record_type` from `values`, checking each against its annotated type and its bounds."""
+    """Create a file or lock operation of the class `record_type` from its field values, as decoded from msgpack.
+
+    Raise BadPacket if the number of `values` is wrong, or if one lacks its field's annotated type or is out of bounds.
+    """
     fields = _FIELDS[record_type]
     if len(values) != len(fields):
         raise BadPacket(

@@ -41,7 +41,11 @@ class Pending:
         self.sent_at = inf
         self.was_sent = False
         self.count = 0
-        """How many operations this node's replica had applied when this operation was last multicast."""
+        """The total number of file and lock operations that this node had applied when it last multicast this one.
+
+        Only the results of recent operations are remembered. Before a resend, this number shows whether the operation
+        might have been applied so long ago that its result is forgotten.
+        """
 
 
 class PendingOperations:

@@ -69,10 +69,13 @@ from totemd.record import record
 
 # The delay usually lets one message confirm both "applied" and "on disk". If the disk takes longer, two are sent.
 UNICAST_ACK_S: Final = 0.02
-"""The longest time, in seconds, that a replica delays acknowledging a write while it waits for its disk."""
+"""The most seconds that a replica waits for its disk before it tells a writing node that it has applied the write."""
 
 MULTICAST_ACK_S: Final = 0.25
-"""Seconds that a replica may wait before it multicasts its progress, if no node is waiting for that report."""
+"""The most seconds that a replica waits before it tells all nodes which file writes it has applied and saved.
+
+The delay applies only if no node is waiting for that multicast. A writing node normally gets a unicast sooner.
+"""
 
 UNICAST_ACKS_MAX: Final = 3
 """Maximum number of nodes to which a replica acknowledges writes by unicast. If more are waiting, it multicasts."""
@@ -151,7 +154,10 @@ class Replica:
         self.features = 0
         """The bit mask of optional protocol features that all participating replicas support."""
         self.wants_private = False
-        """Whether to create the root-only directory /private automatically whenever replication starts or resumes."""
+        """Whether this node should create /private, the root-only directory of the shared files, if it is missing.
+
+        This is checked whenever replication starts or resumes.
+        """
         self.committed = 0
         """The newest file system version that a majority of the replicas is known to have on disk."""
         self.now = now
@@ -165,7 +171,10 @@ class Replica:
         self._members: tuple[Member, ...] = ()
         self._me: Member = (identity.nodeid, 0)
         self._excluded: frozenset[Member] = frozenset()
-        """The totemd-files processes that replication continues without, because they timed out or had no quorum."""
+        """The file servers (totemd-files processes) that are in the cpg group but are left out of replication.
+
+        When the replicas last compared their states, these did not answer in time or had no quorum.
+        """
         self._round = b""
         self._awaited: frozenset[Member] = frozenset()
         self._peers: dict[Member, Peer] = {}
@@ -181,7 +190,11 @@ class Replica:
         self.leases = Leases(identity.life, emit)
         self._round_deadline = inf
         self._unicast_ack_deadline = inf
-        """The time at which to acknowledge applied writes to their senders, even if they are not on disk yet."""
+        """The time at which this replica stops delaying its acknowledgements of other nodes' file writes.
+
+        It normally waits for its disk, so that one unicast can confirm a write as both applied and saved. At this time
+        it acknowledges the applied writes even if they are not on disk yet.
+        """
         self._multicast_ack_deadline = inf
         """The time at which to tell all replicas which writes this one has applied and stored."""
         self._transfer_deadline = inf
@@ -191,17 +204,30 @@ class Replica:
         disk).
         """
         self._must_multicast_ack = False
-        """Whether the next acknowledgement of writes must be multicast, because all members are waiting for it."""
+        """Whether this replica must send its next report of applied and saved writes to all nodes, by multicast.
+
+        Usually only the writing nodes need the report. But all nodes wait for it when replication has just resumed, as
+        after a membership change.
+        """
         self._awaiting_ack: set[Member] = set()
         """The other nodes' processes that are waiting for this replica to confirm that their writes are on its disk."""
         # The confirmation can wait, because these writers normally reach a majority with other replicas' confirmations.
         self._deferred_ack: set[Member] = set()
-        """The totemd-files processes whose writes this replica has yet to confirm as stored, at low priority."""
+        """The writers (totemd-files processes) that still need to be told that their writes are on this node's disk.
+
+        Only writers that can wait are listed, because other replicas' confirmations normally give them a majority.
+        """
         # The check is skipped while the list has this version. A change of membership or nodelist resets this to -1.
         self._replica_set_checked = -1
-        """The version of the replica list that last needed no additions or removals. It saves repeating that check."""
+        """A cache that avoids rechecking whether the list of replicas that vote on writes needs additions or removals.
+
+        It holds the list's version number from the last check that found nothing to do, or -1 to force a check.
+        """
         self._begin_in_flight = False
-        """Whether this node awaits delivery of its own `Begin`, the multicast that starts a resynchronization."""
+        """Whether this node has multicast a `Begin` message that the ring has not delivered back to it yet.
+
+        `Begin` asks all replicas to compare their states, so that replication can resume from the newest.
+        """
         self._batch_in_flight = False
         """Whether this node has multicast a batch of operations that the ring has not delivered back to it yet."""
 
@@ -236,8 +262,9 @@ class Replica:
         return self._is_up_to_date and self._me == min(eligible, default=None)
 
     def awaits(self, member: Member) -> bool:
-        """Return whether `member` must apply a write before the write completes. Outdated and slow replicas need
-        not.
+        """Return whether file writes wait for the replica `member` to apply them before their clients get a reply.
+
+        Writes do not wait for a replica that is still catching up, or that was declared slow for applying one too late.
         """
         peer = self._peers.get(member)
         return peer is not None and peer.synced and not peer.slow
@@ -249,15 +276,19 @@ class Replica:
         return next((member[0] for member, peer in self._peers.items() if peer.hello.life == life), 0)
 
     def counts(self, message: Send) -> bool:
-        """Return whether a queued message should still be sent. A change of membership or quorum can make it
-        obsolete.
+        """Return whether a multicast that this replica produced earlier, and that is still unsent, is worth sending.
+
+        Most messages are valid only within one round of replication, which ends when membership or quorum changes.
         """
         return message.round in (b"", self._round)
 
     # Inputs
 
     def view(self, me: Member, members: Collection[Member], now: float) -> None:
-        """Handle a new member list (view) of the totemd-files CPG group: suspend replication and resynchronize."""
+        """Handle a membership change of the cpg group that the file replicas form. `me` is this process.
+
+        Replication is suspended until the `members` have compared their states and agreed on the newest.
+        """
         self.now = now
         self._reassembler.keep(self._members, members)
         self._me, self._members = me, tuple(sorted(members))
@@ -462,7 +493,10 @@ class Replica:
         self._pending.round_ended()
 
     def _coordinator(self) -> Member:
-        """Return the totemd-files process that leads resynchronization: the responsive one with the lowest node id."""
+        """Return the totemd-files process whose job is to make all replicas compare states before writes resume.
+
+        It is the responsive member of the cpg group with the lowest node id.
+        """
         return next((member for member in self._members if member not in self._excluded), self._me)
 
     def _request_round(self) -> None:
@@ -477,8 +511,10 @@ class Replica:
         self._arm_round_timer()
 
     def _arm_round_timer(self) -> None:
-        """Start the timeout for all replicas to report their state. On expiry, this node retries without the silent
-        ones.
+        """Start the timeout for the exchange of state reports that the replicas need before file writes can resume.
+
+        On expiry, this node restarts the exchange without the replicas that have not answered. Nodes with higher ids
+        wait longer, so that they do not all restart it at once.
         """
         rank = sum(member <= self._me and member not in self._excluded for member in self._members)
         self._round_deadline = self.now + ROUND_TIMEOUT_S * max(1, rank)
@@ -678,8 +714,11 @@ class Replica:
         return any(isinstance(step, SetRights) and step.in_private for step in operation.steps)
 
     def _send_pending(self) -> None:
-        """Send the pending operations when replication resumes, except those that turn out to have been applied
-        already."""
+        """Multicast this node's unanswered file and lock operations when replication resumes after an interruption.
+
+        Those that turn out to have been applied already are not resent. An operation fails instead if it is too old to
+        tell whether it was applied, or if some node's release does not support it.
+        """
         unsent = []
         for number, pending in self._pending:
             pending.outcome = self.state.outcome(self.identity.life, number)
@@ -734,10 +773,11 @@ class Replica:
         self._acknowledge()
 
     def _is_in_write_majority_of(self, sender: Member) -> bool:
-        """Return whether this replica should acknowledge a write from `sender` without delay.
+        """Return whether this replica is one of those that must tell `sender` at once when its write is on disk.
 
-        Only a majority needs to. It consists of the sender and the replicas that follow it in node id order, wrapping
-        around. Replicas with a lagging disk are skipped.
+        A write commits when a majority of the replicas has saved it, so the rest may confirm later. The majority chosen
+        consists of the sender and the replicas that follow it in node id order, wrapping around. Replicas with a
+        lagging disk are skipped.
         """
         replicas, those = self.state.copies, (sender, self._me)
         eligible = [

@@ -47,11 +47,14 @@ class Peer:
         self.hello = hello
         self.promised = False
         self.synced = False
-        """Whether the member is up to date, rather than catching up."""
+        """Whether this replica has the current shared files, rather than still having to fetch them from another."""
         self.slow = False
         """Whether this replica has been declared slow, so that writes are acknowledged without waiting for it."""
         self.lags = False
-        """Whether this replica's disk seems stuck. Writes are waiting, but its last two reports show no progress."""
+        """Whether this replica's disk seems stuck, judging by its reports of which writes it has applied and saved.
+
+        True if the latest report shows unsaved writes, and nothing newly saved since the report before.
+        """
         self.applied = 0
         self.stored = 0
 
@@ -81,9 +84,10 @@ class Decision:
     """
 
     def is_promised(self, peers: Mapping[Member, Peer]) -> bool:
-        """Return whether a majority of the replicas has promised to reject epochs older than this decision's.
+        """Return whether a majority of the replicas has accepted this plan for resuming file replication.
 
-        An epoch is like a ballot number in Paxos.
+        Each plan has an epoch number, like a ballot number in Paxos. A replica accepts the plan by promising to reject
+        all lower epochs.
         """
         return _is_majority({peer.hello.copy for peer in peers.values() if peer.promised}, self.copies)
 
@@ -145,7 +149,10 @@ def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replic
 
 
 def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, VotingReplica]:
-    """Return the node id and node name of each member's replica, by replica id. At most REPLICAS_MAX are included."""
+    """Build the table of replicas that vote on file writes, from the first REPLICAS_MAX processes in `members`.
+
+    `hellos` holds the state report of each process. The result maps each replica id to its node's id and name.
+    """
     return {hellos[one].copy: VotingReplica(one[0], hellos[one].name) for one in islice(members, REPLICAS_MAX)}
 
 

@@ -44,7 +44,11 @@ OUTCOMES_MAX: Final = 4096
 """The number of recent operations whose outcome is kept for retries and queries."""
 
 _SLOTS: Final = {f"outcome/{slot}": slot for slot in range(OUTCOMES_MAX)}
-"""Maps the keys "outcome/0", "outcome/1", ... to their indexes in the ring buffer of recent operation results."""
+"""A lookup table for loading the saved results of recent file and lock operations.
+
+The results form a circular buffer, whose elements are stored under the keys "outcome/0", "outcome/1" and so on. This
+table maps each key to its index.
+"""
 
 REPLICAS_MAX: Final = 64
 
@@ -56,7 +60,11 @@ LIMITS_MAX: Final = Limits(1024 * 1024, 4 * 1024 * 1024 * 1024, 4_000_000)
 
 
 def first_version(epoch: int) -> int:
-    """Return the value at which the change counter `State.version` starts in `epoch` (like a Raft term)."""
+    """Return the version number (`State.version`) that the file system has at the start of `epoch`.
+
+    An epoch is a numbered period between changes of membership or quorum, like a Raft term. A version holds the epoch
+    in its high bits, and counts changes in its low bits.
+    """
     return epoch << EPOCH_BITS
 
 
@@ -143,7 +151,11 @@ class State:
         # The set must not change again until a majority has this version on disk. Otherwise replicas could be two
         # changes apart, and a majority of the old set need not overlap a majority of the new one.
         self.copies_since = 0
-        """The value of `version` when a replica was last added or removed, or at the last `begin_epoch` if later."""
+        """The version number of the list of replicas that vote on writes, used to reject concurrent edits of the list.
+
+        It is set to the file system's `version` whenever a replica is added or removed, and whenever replication
+        resumes after a change of membership or quorum (`begin_epoch`).
+        """
         self._epochs: dict[int, int] = {}
         self._outcomes: dict[tuple[bytes, int], Outcome] = {}
         self._slots: dict[int, tuple[bytes, int]] = {}
@@ -155,7 +167,11 @@ class State:
         self._events: list[Event] = []
 
     def outcome(self, life: bytes, number: int) -> Outcome | None:
-        """Return the saved result of a recent operation; None if it was never applied or is no longer remembered."""
+        """Return the result of a recent file or lock operation; None if it was never applied or has been forgotten.
+
+        `life` is the random id of the process that sent the operation, and `number` is the sequence number that it
+        used.
+        """
         return self._outcomes.get((life, number))
 
     def digest(self) -> bytes:
@@ -305,9 +321,10 @@ class State:
         return self._collect_changes(b"", 0, None, common=True)
 
     def common_with(self, version: int) -> int:
-        """Return the last point at which this replica and another had the same history, or 0 if unknown.
+        """Return the newest file system version that both this replica and another have passed through; 0 if unknown.
 
-        The result is a value of the change counter `State.version`. The argument is the other replica's current value.
+        A version is a value of the change counter `State.version`. The argument is the other replica's current version,
+        which may include changes that this replica never had.
         """
         epoch = version >> EPOCH_BITS
         ends = (end for past, end in self._epochs.items() if past <= epoch)

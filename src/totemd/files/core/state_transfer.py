@@ -53,8 +53,9 @@ class Source:
             self._send_next()
 
     def came_back(self) -> None:
-        """Handle the ring's delivery of this node's own state transfer message, by sending the next one if any
-        remain.
+        """Send the next chunk of files to an outdated replica, if any remain.
+
+        Only one chunk is in flight at a time. Call this when the ring has delivered the previous one back to this node.
         """
         self._in_flight = False
         if self._wanted:

@@ -67,7 +67,7 @@ class SetRights:
     mtime_ns: int | None = None
     # Older releases of totemd-files forbid such changes, and cannot decode this field.
     in_private: bool = False
-    """Whether the step is also allowed on entries under /private, the root-only part of the shared files."""
+    """Whether this change of mode or ownership is allowed even inside /private, the root-only shared directory."""
 
 
 Step: TypeAlias = Put | MakeDirectory | MakeLink | Remove | Rename | SetRights

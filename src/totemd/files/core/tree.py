@@ -85,8 +85,9 @@ class Tree:
         self.bytes = 0
         """The total size in bytes of all file contents and link targets in the tree."""
         self.entry_budget = inf
-        """The number of entries that recursive moves and removals may still visit before the current transaction
-        fails.
+        """How many more files and directories the current transaction may move or remove recursively before it fails.
+
+        The limit keeps one user's huge operation from blocking all replicas. It is infinite for root.
         """
         self._links = 0
         self._cached_digests: dict[int, int] = {}
@@ -294,7 +295,11 @@ class Tree:
         self._frozen = None
 
     def frozen(self, bucket: int) -> list[Entry]:
-        """Return the entries of one hash bucket, sorted by id, from the snapshot taken for a state transfer."""
+        """Return one part of the snapshot of the file tree that `freeze` took for outdated replicas to download.
+
+        Files and directories are divided into numbered buckets by a hash of their ids. The result holds those in
+        `bucket`, sorted by id.
+        """
         found: dict[int, Entry | None] = {**self.buckets[bucket], **(self._frozen or {}).get(bucket, {})}
         return [entry for _, entry in sorted(found.items()) if entry is not None]
 
@@ -346,10 +351,10 @@ class Tree:
             reachable |= visited
 
     def mend(self, bucket: int, stored: Mapping[int, Entry]) -> int:
-        """Repair corrupt in-memory entries in one hash bucket of the tree, using the copies `stored` read from disk.
+        """Repair files and directories that are corrupt in memory, using the copies `stored` that were read from disk.
 
-        Return the number of entries repaired. If the bucket's checksum would still be wrong, change nothing and return
-        0.
+        The tree is divided into numbered hash buckets, each with a checksum, and only `bucket` is repaired. Return the
+        number of entries repaired. If the checksum would still be wrong, change nothing and return 0.
         """
         existing = self.buckets[bucket]
         repaired = {

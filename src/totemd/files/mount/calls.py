@@ -36,9 +36,12 @@ Further writes fail with EAGAIN, so that some FUSE threads stay free for reads.
 """
 
 CONFIRMED_MIN_S: Final = 0.005
-"""Minimum seconds for which the mount caches the result that the cluster accepts writes."""
+"""Minimum seconds after a successful write for which the FUSE mount assumes that the cluster is still writable."""
 CONFIRMED_MAX_S: Final = 0.05
-"""Maximum seconds for which the mount caches the result that the cluster accepts writes."""
+"""Maximum seconds after a successful write for which the FUSE mount assumes that the cluster is still writable.
+
+A caller of `StoreCalls.confirm_writable` may ask for longer.
+"""
 
 IDLE_MAX: Final = 32
 """Maximum number of idle connections kept for reuse."""
@@ -56,12 +59,15 @@ class StoreCalls:
         self._idle: list[Files] = []
         self._unreachable_since: float | None = None
         self._changes = 0
-        """The number of commits that the mount has sent to totemd-files and that have not been answered yet."""
+        """The number of write requests from the FUSE mount that the local totemd-files server has not answered yet."""
         self._count_lock = Lock()
         self._confirmed_at = -inf
-        """The monotonic time at which this mount's last commit was acknowledged."""
+        """The monotonic time at which the cluster last acknowledged a write from this FUSE mount."""
         self._confirmed_s = 0.0
-        """How many seconds a successful write counts as proof that the cluster still accepts writes."""
+        """Seconds after a successful write during which the FUSE mount skips testing whether the cluster is writable.
+
+        It is twice the time that the write took, kept between CONFIRMED_MIN_S and CONFIRMED_MAX_S.
+        """
 
     def ask(self, request: Request[T]) -> T:
         """Send an idempotent request to the totemd-files server and return the reply, retrying while it restarts."""
@@ -149,8 +155,9 @@ class StoreCalls:
         self._confirmed_s = min(max(2 * (now - began), CONFIRMED_MIN_S), CONFIRMED_MAX_S)
 
     def _count_change(self) -> float:
-        """Count one more commit as in progress, and return its start time. Raise OSError if too many are in
-        progress.
+        """Count a write request that the FUSE mount is about to send to the cluster, and return the monotonic time.
+
+        Raise OSError (EAGAIN) if the number of unanswered write requests has reached its limit, CHANGES_MAX.
         """
         with self._count_lock:
             if self._changes >= CHANGES_MAX:

@@ -28,7 +28,10 @@ WRITE_CONFIRMED_S: Final = 0.1
 # sendfile(2) queues the cached pages themselves on the socket. If the size shrank, the kernel would zero the pages
 # beyond the new end, and the socket would send zeros.
 IN_FLIGHT_S: Final = 60.0
-"""Seconds that data from sendfile(2) is assumed to stay in flight. The file's size in stat(2) is frozen that long."""
+"""Seconds for which a socket is assumed to keep using a file's cached pages after sendfile(2).
+
+For that long, stat(2) keeps reporting the same size, because the kernel would zero those pages if the file shrank.
+"""
 
 FMODE_EXEC: Final = 0x20
 """The open flag that the kernel sets when it opens a file for execution."""
@@ -68,9 +71,10 @@ class Draft:
         self.refusal: OSError | None = None
         """The error of a failed write(2) that left the buffered content incomplete. While set, it prevents a commit."""
         self.unconfirmed_commits: list[Fingerprint] = []
-        """The size and checksum of the file's content at each commit attempt whose outcome is unknown.
+        """The size and checksum of each content of this file that was sent to the cluster without a definite reply.
 
-        A retry uses them to detect that an attempt did succeed, so that it does not append the same data twice.
+        Such a write may have succeeded. A retry compares these values with the cluster's copy of the file, so that it
+        does not append the same data twice.
         """
         self.held_bytes = 0
         self.reserved_bytes = 0
@@ -92,7 +96,11 @@ class Handle:
         self.has_read = False
         # Set when the handle creates the file with O_TRUNC. Cleared when this node next commits the file.
         self.replaces = False
-        """Whether this handle's writes start from an empty file, and overwrite what other nodes write meanwhile."""
+        """Whether the data written through this open file replaces the whole file, whatever other nodes write
+        meanwhile.
+
+        If so, the write buffer starts empty instead of with the file's current content.
+        """
         self.has_written = False
         """Whether the file has been written through this handle since it was last committed to the cluster."""
         # A truncation without writes is committed only when the last descriptor is closed. A shell redirection closes
@@ -120,9 +128,9 @@ class Handle:
             self.snapshot = snapshot
 
     def pin(self) -> None:
-        """Freeze the size and mtime in fstat(2), so that they match the content that this handle reads.
+        """Make fstat(2) keep reporting the size and mtime of the file version that this open handle is reading.
 
-        The caller must hold `Backend.lock`.
+        Otherwise they would follow other nodes' writes, and not match the data. The caller must hold `Backend.lock`.
         """
         # An inode has only one size, so nothing happens if another handle has already pinned a different version.
         inode = self.inode
@@ -175,7 +183,11 @@ class SharedFile:
         return self.adopt(*entries.content(self._entry.ident))
 
     def adopt(self, entry: Stat, data: bytes) -> Snapshot:
-        """Cache `entry` and `data` as the file's latest committed state, and return the snapshot that holds them."""
+        """Cache the metadata (`entry`) and content (`data`) that this file now has in the cluster.
+
+        Return them as a `Snapshot`, the object from which open handles read. If the content has not changed, the
+        existing snapshot is reused.
+        """
         with self._backend.lock:
             latest = self.latest
             if latest is not None and latest.equals(data):
@@ -376,9 +388,10 @@ class SharedFile:
                 self._commit_or_rescue(draft)
 
     def discard(self, handle: Handle) -> None:
-        """Give up on the writes of `handle` after a failure.
+        """Give up sending the writes made through the open file `handle` to the cluster, after a failure.
 
-        All handles share one write buffer. It is dropped only if no other handle has written to it.
+        All handles of a file on this node share one write buffer. It is dropped only if no other handle has written to
+        it.
         """
         # The process that uses `handle` has already been told of the failure.
         with self._write_lock:

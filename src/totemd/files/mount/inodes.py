@@ -30,11 +30,16 @@ class Inode:
         """The file's last known metadata. It is kept for open handles after the file has been deleted."""
         # With buffered writes, the buffer's size is reported instead.
         self.size = entry.size
-        """The file size reported to the kernel, not counting writes that this mount is still buffering."""
+        """The file size in bytes that the FUSE mount reports to the kernel when it has no buffered writes to the
+        file.
+        """
         self.is_resized = False
         """Whether another node has changed the file's size, so that the kernel's cached size may be out of date."""
         self.frozen_until = 0.0
-        """Until this monotonic time, `size` does not follow changes that other nodes make to the file."""
+        """The monotonic time until which stat(2) on this inode keeps its size, even if another node resizes the file.
+
+        A smaller size would make the kernel zero cached pages that may still be in use, as by sendfile(2).
+        """
         self.newest = entry.version
         """The highest version number of this file, directory or link that the FUSE mount has seen."""
         self.has_changed = False
@@ -48,7 +53,10 @@ class Inode:
         While it is set, stat(2) reports the snapshot's size and mtime instead of the latest ones.
         """
         self.pins = 0
-        """The number of open handles that rely on the snapshot in `pinned`. At zero, `pinned` is cleared."""
+        """The number of open handles that need stat(2) to keep describing the file version that they are reading.
+
+        That version is held in `pinned`, which is cleared when this count reaches zero.
+        """
 
     def update(self, entry: Stat) -> None:
         """Update the inode with the file's current metadata from the totemd-files server."""
@@ -78,7 +86,11 @@ class Inodes:
         return found
 
     def current(self, ident: int) -> Inode | None:
-        """Return the inode that a new lookup of the file with the id `ident` would get; None if it has none yet."""
+        """Return the inode that FUSE lookups now give for the file with the permanent id `ident`; None if there is
+        none.
+
+        The file may also have older inodes, which serve processes that opened it before another node changed it.
+        """
         return self._by_ident.get(ident)
 
     def found(self, entry: Stat) -> Inode:
@@ -101,9 +113,10 @@ class Inodes:
             del self._by_ident[inode.ident]
 
     def resize(self, inode: Inode, size: int) -> None:
-        """Record the size that another node has given the file.
+        """Record that another node has set the size of the file behind `inode` to `size` bytes.
 
-        If the size differs, only handles that are already open keep `inode`. The next lookup creates a new one.
+        If that is a change, the next FUSE lookup of the file creates a new inode, because the kernel caches one size
+        per inode. Only processes that already have the file open keep the old one.
         """
         if size != inode.size:
             inode.size, inode.is_resized = size, True

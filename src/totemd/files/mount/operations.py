@@ -72,11 +72,18 @@ class Operations:
         # ESTALE is returned if a file changes between lookup and open, and the kernel retries only once. The second
         # lookup therefore also fetches the content, so that the second open can use it even if the file changes again.
         self._retrying: dict[int, float] = {}
-        """Maps a caller's thread id to the time at which its open(2) got ESTALE, which makes the kernel retry."""
+        """The application threads whose open(2) the kernel is repeating, as {thread id: time of the failed attempt}.
+
+        If a file changes while it is being opened, the mount replies ESTALE, which makes the kernel retry once.
+        """
         # Used when the kernel retries an open(2) after ESTALE, so that another change of the file cannot fail the
         # retry.
         self._prefetched: dict[int, tuple[Stat, bytes]] = {}
-        """File contents that were fetched during a lookup for the open(2) that follows it, by inode number."""
+        """The metadata and content of files whose open(2) the kernel is retrying after ESTALE, by inode number.
+
+        An open(2) arrives as a FUSE LOOKUP and then an OPEN. On a retry the content is fetched during the LOOKUP, so
+        that the OPEN succeeds even if the file changes in between.
+        """
 
     def end(self) -> None:
         """Save all uncommitted writes to the rescue directory on the local disk, because the mount is stopping."""
@@ -263,9 +270,10 @@ class Operations:
             handle.file.adopt(snapshot.entry, snapshot.data)
 
     def _retry_lookup(self, inode: Inode) -> Snapshot | None:
-        """Raise ESTALE to make the kernel repeat an open(2), because the file changed between LOOKUP and OPEN.
+        """Handle a file that has changed between the two FUSE requests of one open(2), LOOKUP and OPEN.
 
-        If this is already the repeat, return the content that was fetched during its LOOKUP instead, or None.
+        The first time, raise OSError (ESTALE), which makes the kernel repeat both. The repeated LOOKUP also fetches the
+        file's content. The second time, return that content, or None if it is not available.
         """
         # The kernel retries only once, so a second ESTALE would reach the application.
         if self._is_retrying():

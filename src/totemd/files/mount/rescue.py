@@ -48,7 +48,10 @@ class Rescue:
         self._sending = Lock()
         """A mutex that is held while a report of failed writes is being sent."""
         self._first = ""
-        """The text for the next report to the event history. It describes the oldest unreported write failure."""
+        """A description of the oldest failure to write a file to the cluster that has not been reported yet.
+
+        Failures are reported in batches to the cluster's event history, and this is the text for the next report.
+        """
         self._unreported = 0
         """The number of failed commits that have not been reported to the event history yet."""
         self._is_reporting = False

@@ -19,7 +19,7 @@ class Fingerprint:
     digest: bytes
 
     def begins(self, data: bytes) -> bool:
-        """Return whether `data` begins with the fingerprinted content."""
+        """Return whether `data` starts with the file content whose size and digest this object holds."""
         return len(data) >= self.size and fingerprint_of(data[: self.size]) == self
 
 

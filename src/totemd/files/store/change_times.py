@@ -22,9 +22,10 @@ class ChangeTimes:
         return self._by_ident.get(entry.ident, self._unrecorded_ns)
 
     def advance(self, changes: Stored, time_ns: int, unwritten: dict[int, int]) -> None:
-        """Advance the ctime of each changed file to at least `time_ns`.
+        """Set the ctime (as in stat(2)) of each file modified by `changes` to at least `time_ns`.
 
-        The new ctimes are also added to `unwritten`, which the caller saves to disk.
+        `unwritten` is the caller's dict of ctimes that it has yet to save to disk, by file id. The new ones are added
+        to it.
         """
         # A file's ctime must always increase, even if the clock of the writing node is behind.
         for ident, before in changes.previous:

@@ -140,7 +140,10 @@ class Daemon:
 
     @property
     def confirms_presence(self) -> bool:
-        """Whether totemd has the "presence" feature, a watchdog for totemd-files. Older releases lack it."""
+        """Whether the connected totemd can monitor this process for hangs, and confirm that it is still in the cluster.
+
+        totemd announces this as the feature "presence". Older releases lack it.
+        """
         # Renewing locks locally is safe only with the watchdog. Without it, every renewal goes through the other nodes.
         return "presence" in self.welcome.features
 
@@ -232,9 +235,10 @@ class Daemon:
         return True
 
     def share(self, data: bytes) -> None:
-        """Multicast `data`, a report of the time left until each lock expires.
+        """Tell the other nodes how soon cluster locks expire, by multicasting the encoded report `data`.
 
-        Nothing is sent if the socket is full or closed, or if `confirms_presence` is false.
+        Nothing is sent if the socket to totemd is full or closed, or if totemd is too old to monitor this process for
+        hangs (`confirms_presence`).
         """
         if self.confirms_presence and not self._unsent and self.failure is None:
             request = requests.cpg_post(LOCKS, data, safe=False)

@@ -44,7 +44,10 @@ OLD_DISK_SHARE: Final = 0.25
 
 # The allowance is that for older file versions. A record itself takes about 100 bytes.
 HISTORY_RECORD_BYTES: Final = 512
-"""Limits the undo log: it may hold one record for every this many bytes of its disk allowance."""
+"""The disk space budgeted for one record of the undo log, with which files can be restored to a past time.
+
+The log's maximum number of records is the space allowed for older file versions divided by this value.
+"""
 
 _OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old"
 
@@ -145,7 +148,10 @@ class Database:
         except (OSError, *_CORRUPTION_ERRORS) as error:
             raise self.failure(error) from error
         self.has_digests = found == str(FORMAT).encode()
-        """Whether the stored checksums use the current algorithm and can be verified. False for `FORMAT_BEFORE`."""
+        """Whether the checksums saved in the database can be used to detect corruption.
+
+        False if the database has the previous format (`FORMAT_BEFORE`), which used another checksum algorithm.
+        """
         if not self.has_digests and found != str(FORMAT_BEFORE).encode():
             if found is None:
                 raise MachineError(

@@ -32,7 +32,10 @@ STARTUP_NICE: Final = 10
 """The nice increment of the thread that loads the database at startup."""
 
 REPLACED_BYTES: Final = 16 * 1024 * 1024
-"""Replaced file contents are kept for the history. Above this many bytes in memory, they go to the database."""
+"""How many bytes of overwritten or deleted file contents may collect in memory before they go to the database.
+
+These contents are kept so that users can restore older versions of files.
+"""
 
 
 class Disk:
@@ -64,18 +67,27 @@ class Disk:
         self._in_flight: Unwritten | None = None
         """The batch of changes that is being written to disk; None if no write is in progress."""
         self._announced = 0
-        """How many of the operations that `announce` journaled in advance still await their call to `put`."""
+        """The number of operations in the running journal write whose effects on the files are not known here yet.
+
+        To save time, `announce` starts writing operations before they are applied in memory. The effects of each arrive
+        afterwards, through `put`.
+        """
         self._next = Unwritten()
         """The changes that are queued for the next disk write."""
         self._on_written: Callable[[Unwritten], None] = lambda _: None
         self._journal_refused = trio.Event()
-        """Set when the journal cannot take a batch. It wakes the task that writes directly to the database instead."""
+        """An event that wakes the task that writes file changes straight to the database.
+
+        Changes normally go to the write-ahead journal first. The event is set when that is impossible, for example
+        because the journal is full or its write has failed.
+        """
         self._checkpoint_wanted = trio.Event()
         self._database_lock = trio.Lock()
         """Serializes access to the database."""
         self.lost_up_to = 0
-        """Normally 0. If startup found a gap in the journal, the change number up to which this replica must catch
-        up.
+        """The file system version that this replica must reach again after losing writes; 0 if none were lost.
+
+        It is set at startup if records are missing from the middle of the write-ahead journal.
         """
         self._replay_journal(self.loaded)
 
@@ -129,10 +141,10 @@ class Disk:
         self._database.close()
 
     def announce(self, causes: Sequence[OperationRecord]) -> None:
-        """Start journaling the file operations `causes` before they are applied in memory.
+        """Start writing the file operations `causes` to the write-ahead journal before they are applied in memory.
 
-        This does nothing if other writes are running or queued. Either way, the caller must then apply each operation
-        and pass its result to `put`.
+        This is only an optimization, and is skipped if other disk writes are running or queued. Either way, the caller
+        must then apply each operation and pass the resulting changes to `put`.
         """
         # Starting early lets the disk write overlap with applying the operations.
         if causes and self._in_flight is None and not self._next and self._append(causes):

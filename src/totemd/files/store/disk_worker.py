@@ -21,7 +21,10 @@ On some file systems, io_submit(2) is not really asynchronous.
 # The thread takes over when asynchronous IO blocks. That may be temporary: under load even a fast disk can seem to
 # block.
 AGAIN_AFTER: Final = 16
-"""The initial number of disk writes to do in the fallback thread before Linux asynchronous IO is tried again."""
+"""How many disk writes use a thread after Linux asynchronous IO has turned out to block, before it is tried again.
+
+This is the initial number. It grows if asynchronous IO keeps blocking.
+"""
 # The number doubles up to this limit each time asynchronous IO turns out to block.
 AGAIN_AFTER_MAX: Final = 1 << 16
 """The maximum number of disk writes to do in the fallback thread before Linux asynchronous IO is tried again."""

@@ -101,7 +101,10 @@ class History:
             self._query_int("SELECT max(version) FROM entries") > (recorded or 0)
         )
         self.is_prepared = self._exists and not self._missed_changes
-        """Whether the undo log can be used without calling `prepare`: its tables exist and are up to date."""
+        """Whether the database tables that log past file changes exist and are up to date.
+
+        If not, as after an upgrade from a release without this log, call `prepare` before using them.
+        """
         self._unrecorded_ns = (self._fact("unrecorded_ns") or 0) if self.is_prepared else now_ns
         if not self._exists and not self._missed_changes:
             self._unrecorded_ns = 0
@@ -187,8 +190,9 @@ class History:
         self._drop(kept - 1 if kept else self._query_int("SELECT max(number) FROM history"))
 
     def _drop(self, number: int) -> None:
-        """Delete the undo log's records up to and including `number`, and note that the log is incomplete until
-        then.
+        """Delete the oldest records from the log of past file changes, up to and including the record `number`.
+
+        The period that they covered is marked as a gap, for which files can no longer be restored exactly.
         """
         run = self._connection.execute
         last = run("SELECT until_ns, until_version FROM history WHERE number = ?", (number,)).fetchone()

@@ -321,9 +321,11 @@ class Interface(LockRequests, HistoryRequests):
         return Change(steps, caller)
 
     def _private_step(self, step: Step) -> Step:
-        """Return a file operation on the root-only directory /private, ready to be sent to the other nodes.
+        """Check a client's file operation on the root-only directory /private, and return the operation to replicate.
 
-        Raise FileError if the ring is not encrypted, because /private exists only in encrypted rings.
+        A change of permissions is marked as allowed if all nodes support that. Creating /private itself is made to
+        succeed even if it exists. Raise FileError if the ring is not encrypted, because /private exists only in
+        encrypted rings.
         """
         # The operation may be adjusted for compatibility with older releases.
         if not self._store.sealed:

@@ -39,7 +39,11 @@ GROWS_BYTES: Final = 1024 * 1024
 
 # A larger record extends the file only by its own size, so that little padding is written.
 SHORT_BYTES: Final = 64 * 1024
-"""The largest record after which the journal file preallocates space, up to a multiple of GROWS_BYTES."""
+"""The size limit, in bytes, for a journal record to count as small.
+
+When a small record extends the journal file, the write is padded to a multiple of GROWS_BYTES. That preallocates space
+for the next records.
+"""
 
 PREALLOCATE_MIN_FREE_BYTES: Final = 1 << 30
 """The minimum free disk space at which the journal files are preallocated to their full size."""
@@ -107,13 +111,20 @@ class Journal:
             # Syncing a new file does not make its name durable.
             sync_directory(self._paths[0].parent)
         self._last_versions = [-1, -1]
-        """The `Batch.before` of the newest record in each of the two journal files; -1 for an empty file."""
+        """For each of the journal's two files, the file system's version number just before the file's newest record.
+
+        It is -1 for an empty file. The value shows whether the database has all of the file's changes.
+        """
         self._active = 0
         self._offset = 0
         self._memory = _allocate_aligned(_BUFFER_BYTES)
         self._address = addressof(c_char.from_buffer(self._memory))
         self._in_flight = 0, 0, 0
-        """The record that is being written: (its `Batch.before`, size of the write, file offset at which it ends)."""
+        """The details of the journal write in progress, which appends one record (a batch of file operations).
+
+        They are: the file system's version before those operations, the size of the write in bytes, and the file offset
+        at which the record ends.
+        """
 
     def batches(self) -> list[Batch]:
         """Read all intact records, oldest first, and prepare to append after the newest.
@@ -160,9 +171,10 @@ class Journal:
                 self._sizes[number] = os.fstat(file).st_size
 
     def needs(self, settled: int) -> bool:
-        """Return whether crash recovery still needs the inactive journal file.
+        """Return whether the older of the journal's two files, which are written in turn, has changes the database
+        lacks.
 
-        It does if the file has changes beyond `settled`, the number of the last change in the database.
+        If so, crash recovery still needs that file. `settled` is the number of the last change in the database.
         """
         # Such a file must not be overwritten until the database has been updated.
         return self._last_versions[1 - self._active] >= settled

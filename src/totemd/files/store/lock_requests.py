@@ -37,8 +37,9 @@ class LockRequests(Handler):
     ) -> None:
         super().__init__(store, caller, session, spawn, limiter)
         self._withdrawals: dict[trio.Event, str] = {}
-        """The lock requests that are being cancelled. Each key is an event set on completion; its value is the
-        lock's name.
+        """The unfinished cancellations of this client's requests for cluster locks, as {completion event: lock name}.
+
+        Cancelling takes time, because the client must be removed from the lock's wait queue on all nodes.
         """
 
     def _lock_name(self, given: Arguments) -> str:
@@ -69,7 +70,10 @@ class LockRequests(Handler):
         already_held = self._is_own(name)
         # An abandoned request may still be in the wait queue, or may be granted without the client noticing.
         needs_withdrawal = False
-        """Whether the client's lock request must be cancelled when this method ends."""
+        """Whether the cluster may have queued or granted this lock request without the client being told.
+
+        If so, the request must be cancelled when `acquire` ends, as on a timeout.
+        """
         try:
             while True:
                 wanted = Acquire(name, self._session, given["lease_ms"], waits=trio.current_time() < deadline)
@@ -146,7 +150,10 @@ class LockRequests(Handler):
         return token
 
     async def _confirm_grant(self, name: str, token: int) -> bool:
-        """Return whether the client really holds the lock that it was just granted, by trying to renew it."""
+        """Return whether the cluster agrees that this client holds the lock `name`, with the fencing token `token`.
+
+        This node sees a lock as granted before a majority has saved the grant. A trial renewal settles the question.
+        """
         # This node sees a grant before a majority has committed it, so the grant could still be lost. A successful
         # renewal proves that it was committed.
         try:

@@ -27,19 +27,27 @@ class Presence:
         self.extensions = extensions
         self._wanted = trio.Event()
         self._answered = trio.Event()
-        """Set when the daemon answers the next poll, which has not been sent yet. Lock renewals wait on it."""
+        """The event on which lock renewals wait for totemd to say whether they may proceed without the other nodes.
+
+        It is set by the reply to the next query. A query that was already sent does not count, as its reply may be
+        stale.
+        """
         self._in_flight = trio.Event()
 
     async def confirm(self) -> None:
-        """Ask the daemon whether locks may still be renewed locally, and wait until `extensions` has the reply."""
+        """Ask totemd whether this process may still renew its clients' locks without consulting the other nodes.
+
+        Wait until the reply has been recorded in `self.extensions`, the object that decides on such renewals.
+        """
         # A poll that is already in flight does not count, because its reply may describe a time before this call.
         self._wanted.set()
         await self._answered.wait()
 
     async def run(self, main: Daemon, path: str | None, readiness: Readiness) -> None:
-        """Ask the daemon whether locks may be renewed locally, periodically and on demand, until cancelled.
+        """Keep asking totemd whether this process may renew locks without consulting the other nodes, until cancelled.
 
-        The polls use their own connection. If that connection fails, the primary connection `main` is closed too.
+        The queries are sent periodically and on demand, over a separate connection to the socket `path`. If it fails,
+        `main`, the connection that carries file replication, is closed too.
         """
         try:
             async with Daemon(path, readiness, lambda event: None, lambda: None) as connection:

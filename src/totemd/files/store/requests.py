@@ -64,9 +64,10 @@ class Handler:
         self._limiter = limiter
 
     async def _commit(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
-        """Replicate a client's operation, wait until it is committed, and return its sequence number and result.
+        """Send a client's file or lock operation to all replicas, and wait until a majority has it on disk.
 
-        An unprivileged client first waits if too many operations of such clients are in flight.
+        Return the operation's sequence number and result. Unprivileged clients share a limit on concurrent operations,
+        and first wait for a free slot.
         """
         async with self._limiter:
             self._check_quota(operation)

@@ -185,14 +185,18 @@ class _Connection:
         self._frame_bytes = 0
         """The size in bytes of the last frame received from the client."""
         self._interface: Interface | None = None
-        """The request handler for the fast path, which answers from the socket's read callback without a trio task.
+        """The handler that answers a privileged client's requests as soon as they are read from the socket.
 
-        None for unprivileged clients, which never use the fast path.
+        This fast path avoids waking a trio task. None for unprivileged clients, whose requests always go through a
+        task.
         """
         self._wakeup = trio.Event()
         """An event that wakes the connection's trio task when the socket's read callback has work for it."""
         self._postponed: Frame | None = None
-        """A request that could not be answered on arrival, and now waits for this connection's trio task."""
+        """A client request that the socket's read callback has decoded but could not answer at once; otherwise None.
+
+        The trio task that serves this connection handles it next.
+        """
         self._fault: Exception | None = None
         self._has_ended = False
         self._writing = trio.Lock()
