@@ -37,7 +37,11 @@ MCAST_HEADER_SIZE = 45
 """Size in bytes of a multicast message's header. A message that is encapsulated for recovery carries two of them."""
 
 SEND_QUEUE_BYTES = 4 * 1024 * 1024
-"""Capacity in bytes of each of the ring's two send queues. Every queued packet counts as a full-sized one."""
+"""Capacity in bytes of a queue of outgoing packets that wait for the Totem token.
+
+There are two such queues: one for ordinary messages, and one for service synchronization after a membership change.
+Every queued packet counts as a full-sized one.
+"""
 
 DATAGRAM_SIZE_MAX = 65536
 """Largest datagram that is read; UDP cannot carry more."""
@@ -52,10 +56,13 @@ STATE_FILE_BYTES_MAX = 16 * 1024 * 1024
 """Maximum size of a file that a service keeps in the state directory."""
 
 TRANSFER_BYTES_MAX = 64 * 1024 * 1024
-"""Maximum size of the data that a service transfers in chunks."""
+"""Maximum size in bytes of the state that one of the daemon's services may multicast, in chunks, to other members."""
 
 SYNC_SERVICES_MAX = 128
-"""Maximum entries in the service list of SERVICE_BUILD."""
+"""Maximum number of services (cpg, cmap and so on) that can be synchronized after a membership change.
+
+It is the length of the list in SERVICE_BUILD, the message in which each node announces its services.
+"""
 
 CMAP_KEY_MIN = 3
 """Minimum length of a cmap key, in characters."""
@@ -95,10 +102,16 @@ most queued output.
 """
 
 QB_UNREAD_BYTES = 16 * 1024 * 1024
-"""A libqb client with more unread bytes than this may send only as fast as it reads."""
+"""The bytes of output that may be queued for one libqb client before the daemon throttles that client's multicasts.
+
+Beyond this, the client may send only as fast as it reads its output.
+"""
 
 QB_UNREAD_TOGETHER_BYTES = CLIENTS_BACKLOG_BYTES_MAX // 4
-"""When all clients together have more unread bytes than this, the daemon throttles the clients that send."""
+"""The bytes of unread output that may be queued for all clients together before libqb clients are throttled.
+
+Beyond this, the daemon pauses a client that multicasts, to let it read some of its own output first.
+"""
 
 CLIENTS_MAX = 1000
 """Maximum number of concurrent connections on totemd's own (non-libqb) client socket."""

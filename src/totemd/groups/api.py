@@ -25,9 +25,10 @@ class RingPort(Protocol):
         """
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """Requeue all fragments of a message in the current send queue that was only partly sent when the ring changed.
+        """Resend a fragmented message from its start, if a membership change interrupted its transmission.
 
-        The packet `preface` is sent first, to make receivers discard the fragments that they already have.
+        Only the send queue now in use is affected. The packet `preface` is sent first, to make receivers discard the
+        fragments that they already have.
         """
 
     def synchronized(self) -> None:
@@ -56,10 +57,17 @@ class GroupsUpper(Protocol):
         """Handle a change of the ring's membership (a transitional or regular configuration)."""
 
     def token_sent(self) -> None:
-        """Run a step of service synchronization, if one is due. Called after this node has forwarded the token."""
+        """Handle the news that this node has forwarded the Totem token.
+
+        After a membership change, the services (cpg, quorum and so on) synchronize their state in steps. This runs the
+        next step, if one is due.
+        """
 
     def waits_for_token(self) -> bool:
-        """Return whether service synchronization has work to do at the next call of `token_sent`."""
+        """Return whether the node has work to do in `token_sent`, the callback that runs after it forwards the token.
+
+        That work is the next step in synchronizing the services (cpg, quorum and so on) after a membership change.
+        """
 
 
 class QueueLevel(IntEnum):

@@ -67,7 +67,10 @@ class Packer:
         return not self._pieces
 
     def packets_needed(self, size: int) -> int:
-        """Return the most packets needed to send a message of `size` bytes, counting the packet now being filled."""
+        """Return an upper bound for the packets that sending a message of `size` bytes adds to the ring's send queue.
+
+        It includes one for the partly filled packet of earlier small messages, which may have to be sent first.
+        """
         largest_piece = self.payload_size - PART_OVERHEAD
         return 1 - (-size // largest_piece)
 

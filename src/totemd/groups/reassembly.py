@@ -17,7 +17,10 @@ from totemd.limits import PROCESSOR_COUNT_MAX, REASSEMBLY_SIZE_MAX
 from totemd.wire.groups import PART_OVERHEAD, continued_as, decode_group_packet
 
 SHORT_BYTES: Final = 512
-"""A stored fragment shorter than this gets the next one appended to it. Many tiny objects would waste memory."""
+"""The size in bytes below which a received message fragment is merged with the next one during reassembly.
+
+Keeping many tiny fragments as separate objects would waste memory.
+"""
 
 
 @dataclass(slots=True)
@@ -73,7 +76,10 @@ class Reassembly:
 
     @property
     def transitional(self) -> bool:
-        """Whether the buffers for service synchronization messages are in use, instead of the regular buffers."""
+        """Whether incoming fragments go to the separate buffers used while services synchronize after a ring change.
+
+        The regular buffers meanwhile keep the partly received messages that the change interrupted.
+        """
         return self.current is self._transitional
 
     def switch(self, *, transitional: bool) -> None:
@@ -96,9 +102,10 @@ class Reassembly:
         return sum(one.size for part in (self._regular, self._transitional) for one in part.values())
 
     def take_middle(self, sender: NodeId, payload: bytes) -> bool:
-        """Try to append a packet to the partly received message of `sender`, and return whether that succeeded.
+        """Store a packet from the middle of a long, fragmented message, as a fast path. Return whether it was stored.
 
-        The packet must hold only the next fragment, and that fragment must not end the message.
+        `payload` must hold only the next fragment expected from `sender`, and that must not be the message's last. For
+        any other packet nothing changes, and the caller must use `receive`.
         """
         # This is a fast path. Any other packet changes nothing here.
         waiting = self.current.get(sender)

@@ -91,7 +91,11 @@ def _lock_file(path: Path, opened: ExitStack) -> bool:
 
 
 def _lock_directory(path: Path, opened: ExitStack) -> bool:
-    """Lock the directory of the socket `path`. Return False if an older totemd version is listening there."""
+    """Try to lock the directory of the Unix socket `path`, which is how older totemd releases claim that socket.
+
+    Return False if such a daemon holds the lock and is listening. A holder that does not listen is ignored after a
+    wait.
+    """
     # Older versions have no lock file: they lock the directory, and detect this daemon only by that lock. Anyone who
     # can read a directory can lock it, so the holder counts as a daemon only if it also listens.
     end = time.monotonic() + STARTING_S

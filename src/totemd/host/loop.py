@@ -15,9 +15,9 @@ import trio
 from totemd.host.portability import Wakeup
 
 FALLBACK_POLL_S: Final = 0.005
-"""The longest that the daemon's loop runs before letting trio check for IO.
+"""The most seconds that the daemon's own epoll loop runs before it lets trio, which shares its thread, check for IO.
 
-It applies only if the loop cannot watch trio's epoll descriptor.
+Normally the loop notices such IO by watching trio's epoll descriptor. This limit applies only if it cannot.
 """
 
 
@@ -39,7 +39,10 @@ class Loop(trio.abc.Instrument):
     """
 
     def __init__(self, driver: EventDriver, epoll: select.epoll) -> None:
-        """`driver` is the event loop to run while trio is idle, and `epoll` is the object on which it waits."""
+        """Prepare to run a second event loop, `driver`, in trio's thread whenever trio is idle.
+
+        `epoll` is the epoll object on which `driver` waits for IO.
+        """
         self._driver = driver
         self._epoll = epoll
         self._wakeup: Wakeup

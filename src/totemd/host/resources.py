@@ -48,9 +48,10 @@ class Pressure:
                 os.close(descriptor)
 
     def look(self) -> float:
-        """Return how many seconds the daemon has waited for a CPU per time slice, on average, since the last call.
+        """Return the daemon's average scheduling delay since the last call: the seconds from runnable to running.
 
-        This also resets the baseline for the CPU, memory and disk figures of `during`, so call it regularly.
+        Call this regularly. It also restarts the measurement of CPU, memory and disk waits that the method `during`
+        reports after a stall.
         """
         # Without a fresh baseline, `during` would attribute old waits to a later stall.
         waits = self._cpu_waits()
@@ -65,16 +66,18 @@ class Pressure:
         return 0.0 if waits is None else waits[0] / 1e9
 
     def during(self, length_s: float) -> dict[str, float]:
-        """Return the time spent waiting for the CPU, memory and disk, each as a percentage of the last `length_s`
-        seconds."""
+        """Explain a stall of `length_s` seconds: return the percentage of it spent waiting for CPU, memory and disk.
+
+        The waits are counted from the previous call of this method or of `look`.
+        """
         before, self._before = self._before, self._waited_s(self._cpu_waits())
         waited = {name: waited_s - before.get(name, waited_s) for name, waited_s in self._before.items()}
         return {name: round(min(100.0, 100 * waited_s / length_s), 1) for name, waited_s in waited.items()}
 
     def _waited_s(self, waits: tuple[int, int] | None) -> dict[str, float]:
-        """Return the total seconds spent waiting for the CPU, memory and disk so far.
+        """Return the kernel's running totals of the seconds spent waiting for CPU, memory and disk, by resource.
 
-        The CPU figure comes from the scheduler statistics passed as `waits`.
+        `waits` supplies the CPU figure, as the main thread's (nanoseconds waited, times scheduled), or None if unknown.
         """
         found = {}
         if waits is not None:

@@ -33,10 +33,10 @@ class StateDirectory:
             raise MachineError(f"cannot create the state directory {path}: {error.strerror}") from error
 
     def load_ring_seq(self) -> int:
-        """Return the ring sequence number that the daemon stored in its previous run, or 0 if there is none.
+        """Return the ring sequence number that the daemon's previous run left in the ringid file; 0 if there is none.
 
-        This also writes the number for this run (`stored_at_start`) to the ringid file, so an unwritable disk is
-        detected at startup.
+        This also writes a higher number (`stored_at_start`) back, which reserves a range of ring ids for this run. An
+        unwritable disk is therefore detected at startup.
         """
         data = read_file(self._ring_file, STATE_FILE_BYTES_MAX)
         if data is None:

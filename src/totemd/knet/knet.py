@@ -49,7 +49,11 @@ from totemd.wire.packets import DIRECT_LAP, PacketType
 
 # Unicasts to other nodes also use up numbers, so a peer that receives few packets could miss a wraparound.
 SEQUENCE_PING_INTERVAL: Final = SEQUENCE_MAX // 8
-"""Number of packets sent between the extra pings that announce this node's knet sequence number."""
+"""After sending this many packets, a node pings its peers to tell them its current knet sequence number.
+
+Peers use these 16-bit numbers to detect duplicates. Without the extra pings, one that gets few packets could miss a
+wraparound.
+"""
 
 _TYPE: Final = 3
 _TARGET: Final = slice(9, 13)
@@ -78,8 +82,10 @@ class Knet:
         self.dropped: Counter[str] = Counter()
         self._watch = LinkMonitor(self, self._select_links)
         self.overhead_bytes = 0
-        """Bytes by which this transport reduces the ring's maximum packet size. Always 0, because knet fragments
-        packets."""
+        """The bytes that Totem must leave free in each packet for the transport's own headers.
+
+        Always 0, because knet fragments any packet that does not fit into one datagram.
+        """
         self._random_bytes = random_bytes
         self._changed = changed
         self.protection = protection
@@ -170,7 +176,11 @@ class Knet:
         self._update_fragment_size()
 
     def _open_with(self, other: Cipher | None, *, is_next: bool = False) -> None:
-        """Set the ciphers that are tried on received datagrams: the current one and, during a key change, `other`."""
+        """Choose the ciphers with which to try to decrypt received datagrams.
+
+        The cipher used for sending is always one of them. During a key change, `other` is a second one: with the
+        upcoming key if `is_next` is true, and otherwise with the previous key.
+        """
         ways = [self._cipher.open] if other is None else [self._cipher.open, other.open]
         self._open_next = ways[-1] if is_next and other is not None else None
         if isinstance(self._cipher, Clear):
@@ -410,7 +420,10 @@ class Knet:
         self._update_fragment_size()
 
     def _update_fragment_size(self) -> None:
-        """Recompute the largest fragment that fits every link in use. Unreachable nodes are ignored."""
+        """Recompute the size at which outgoing packets are split, from the smallest MTU among the links in use.
+
+        Links to unreachable nodes are ignored.
+        """
         sizes = [link.mtu_bytes - link.headers_bytes for peer in self.others() if peer.reachable for link in peer.ways]
         size = min(sizes, default=MTU_MIN[False] - IP_UDP_HEADERS[False])
         # An interface's MTU may be set below the minimum of any network. Long packets are then dropped and counted.

@@ -25,10 +25,15 @@ class Peer:
         self.turn = 0
         # That ping told the peer that this node's sequence numbers have started over.
         self.knows_start = False
-        """Whether the peer has answered the ping that announced this node's startup."""
+        """Whether the peer is known to have learned that this daemon has started, and numbers its packets afresh.
+
+        A ping announces this, and the peer's reply confirms it.
+        """
         self._highest = SEQUENCE_MAX
-        """The highest sequence number seen from the peer, extended beyond 16 bits so that it never decreases.
-        SEQUENCE_MAX is added for each wraparound and each restart of the peer.
+        """The highest knet packet sequence number seen from this peer, used to detect duplicate packets.
+
+        On the wire the numbers have 16 bits. To keep this value from ever decreasing, a full cycle (SEQUENCE_MAX) is
+        added for each wraparound and each restart of the peer.
         """
         self._window = Window(0)
         self._unfinished: dict[tuple[int, int], Unfinished] = {}
@@ -46,11 +51,17 @@ class Peer:
         self._unfinished.clear()
 
     def is_past(self, number: int) -> bool:
-        """Return whether the peer has already used a higher sequence number than `number`."""
+        """Return whether the knet packet sequence number `number` is older than the newest seen from this peer.
+
+        The comparison allows for the wraparound of the 16-bit numbers.
+        """
         return 0 < (self._highest - number) % SEQUENCE_MAX <= SEQUENCE_MAX // 2
 
     def has_sent(self, number: int) -> None:
-        """Record the latest sequence number that the peer reports having sent."""
+        """Record the peer's report that its latest knet packet had the sequence number `number`.
+
+        This keeps duplicate detection in step with the peer's numbering, even if its packets went to other nodes.
+        """
         # Messages up to that number may still be in flight.
         ahead = (number - self._highest) % SEQUENCE_MAX
         if ahead <= SEQUENCE_MAX // 2:

@@ -274,7 +274,7 @@ class Leader:
 
     @property
     def complete(self) -> bool:
-        """Whether all nodes have stored the offered configuration and keys on disk."""
+        """Whether all nodes have saved the new corosync.conf and keys that `totemctl cluster adopt` has sent them."""
         return self.offer is not None and self._ready == self._nodeids
 
     def receive(self, sender: NodeId, message: Message) -> None:
@@ -292,7 +292,11 @@ class Leader:
                 self.unfit[sender] = message.reason
 
     def gone(self, nodeid: NodeId) -> None:
-        """Handle the exit of `totemctl cluster adopt` on a node: drop its registration, and any offer made so far."""
+        """Handle the exit of `totemctl cluster adopt`, which must run on all nodes at once, on the node `nodeid`.
+
+        Forget the identity that the node had registered, and any new configuration that was already offered to the
+        nodes.
+        """
         self.cards.pop(nodeid, None)
         self._forget_offer()
 

@@ -42,7 +42,11 @@ TRIES_MAX: Final = 10
 """Maximum number of retries of an unanswered configuration download request before another member is asked."""
 
 FETCH_MAX_S: Final = 30.0
-"""Time after which a slow configuration download may be abandoned, even if chunks are still arriving."""
+"""Seconds from the start of a download of corosync.conf after which an outdated node may give up on its sender.
+
+Until then, each chunk that arrives resets the count of retries. Afterwards it does not, so a slow download can run out
+of retries even if chunks are still arriving.
+"""
 
 PAUSE_S: Final = 2.0
 """Delay before asking the members again when none of them has supplied the current configuration."""
@@ -56,7 +60,10 @@ NEW_PARCEL_S: Final = 0.5
 """Minimum interval between two configuration downloads by the same node."""
 
 PARCELS_PER_S: Final = 10
-"""How many downloads of corosync.conf this node may start serving per second in total, after a burst of SERVED_MAX."""
+"""Maximum number of transfers of corosync.conf to outdated nodes that this node starts per second.
+
+The rate applies to all those nodes together. A burst of up to SERVED_MAX transfers is allowed.
+"""
 
 PIECES_PER_S: Final = 200.0
 """Maximum number of configuration chunks sent to one node per second, so that downloads cannot flood the network."""
@@ -84,7 +91,10 @@ class Environment(Protocol):
         """Return a node's public key from this node's configuration."""
 
     def handover(self) -> Handover | None:
-        """Return the committed corosync.conf and the keys, for an outdated node. None if nothing is committed yet."""
+        """Return the corosync.conf and encryption keys to send to a node that has missed configuration changes.
+
+        They are the latest that the cluster has agreed on (committed). Return None if there are none yet.
+        """
 
     def take(self, nodeid: NodeId, handed: Handover) -> int:
         """Install the corosync.conf and cluster keys that were downloaded from member `nodeid`.
@@ -178,9 +188,10 @@ class CatchUp:
     # Client side
 
     def _begin(self, now: float) -> None:
-        """Start downloading corosync.conf from the member with the newest version, among those not yet asked.
+        """Choose a member that has a newer corosync.conf than this node, and start downloading the file from it.
 
-        Only versions newer than this node's count. If no member is left to ask, start over after a pause.
+        Members are tried one at a time, highest config_version first. When all have been tried, start over after a
+        pause.
         """
         own_version = self._environment.version
         self._fetch = None
@@ -203,7 +214,10 @@ class CatchUp:
         self._ask(self._fetch, now)
 
     def _can_trust(self, nodeid: NodeId) -> bool:
-        """Return whether this node can authenticate a configuration sent by node `nodeid`."""
+        """Return whether this node could verify that a downloaded corosync.conf really comes from the node `nodeid`.
+
+        That requires knowing the node's public key, unless the cluster's nodes have no key pairs.
+        """
         # In a cluster without per-node key pairs, the ring's encryption is the only authentication.
         return self._identity is None or self._environment.public_key(nodeid) is not None
 
@@ -297,7 +311,11 @@ class _Fetch:
         return offset
 
     def window_done(self) -> bool:
-        """Return whether the requested batch of configuration chunks is complete. If so, advance to the next batch."""
+        """Return whether all chunks of corosync.conf from the last download request have arrived.
+
+        The file is requested a few chunks (WINDOW_PIECES) at a time. If the result is True, the next such batch becomes
+        the one to wait for.
+        """
         if self.first_missing() < min(self._asked_from + WINDOW_PIECES * PIECE_SIZE, self._total):
             return False
         self._asked_from = self.first_missing()
@@ -351,7 +369,10 @@ class _Server:
 
 
 def _charge_rate_limit(upload: _Upload, now: float) -> bool:
-    """Take one datagram from the upload's rate limit allowance. Return False if the allowance is used up."""
+    """Return whether the rate limit allows sending one more chunk of corosync.conf to an outdated node now.
+
+    `upload` is the transfer to that node. If the result is True, the chunk is counted against its limit.
+    """
     earned = (now - upload.credit_at) * PIECES_PER_S
     upload.credit = min(float(BURST_PIECES), upload.credit + earned)
     upload.credit_at = now

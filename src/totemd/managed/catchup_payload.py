@@ -67,10 +67,11 @@ def wrap(
 
 
 def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | None, context: bytes) -> Handover:
-    """Reverse `wrap`: decrypt and decode the corosync.conf and cluster keys that a member sent.
+    """Decrypt and decode `parcel`: the corosync.conf and cluster keys that a member packed for this node with `wrap`.
 
-    Raise BadPacket if `parcel` is damaged, comes from another sender, or answers a request other than `context`. It
-    must be encrypted unless this node has no key pair (`identity` is None).
+    `context` identifies this node's download request. Raise BadPacket if the data is damaged, comes from another
+    sender, or answers another request. `identity` is this node's key pair. The data must be encrypted unless that is
+    None.
     """
     if identity is None:
         if parcel[:1] != _PLAIN:
@@ -98,9 +99,10 @@ def unwrap(parcel: bytes, identity: Identity | None, sender_public_key: bytes | 
 
 
 def _context(context: bytes, number: int, last: bool) -> bytes:
-    """Return the AES-GCM associated data for one part of a configuration download.
+    """Return the AES-GCM associated data for one of the separately encrypted parts of a corosync.conf download.
 
-    It includes the part's position, so that decryption fails if parts are reordered or missing.
+    It combines `context`, which identifies the download request, with the part's `number` and whether it is the `last`.
+    Decryption therefore fails if parts are reordered or missing.
     """
     return context + number.to_bytes(4, "little") + bytes((last,))
 

@@ -147,7 +147,10 @@ def entry_of(change: Change, outcome: str, reasons: Mapping[NodeId, str] = _NO_R
 
 
 def box_context(cluster_id: bytes, change: Change) -> bytes:
-    """Return the AES-GCM associated data that ties the encrypted keys in `change.boxes` to this cluster and change."""
+    """Return the AES-GCM associated data for encrypting the new cluster keys that a configuration change carries.
+
+    It holds the ids of the cluster and the change, so the encrypted keys (`change.boxes`) cannot be reused in another.
+    """
     # The version number cannot be included, because it is assigned after the keys are encrypted.
     return b"totemd key ring" + cluster_id + change.ident
 
@@ -166,7 +169,11 @@ class _Reader:
     """A validating reader for the fields of a msgpack list."""
 
     def __init__(self, data: bytes, name: str, count: int, size_max: int, more: int = 0) -> None:
-        """Unpack a list of `count` required fields and up to `more` optional ones."""
+        """Unpack `data`, a configuration change or history entry that is serialized as a msgpack list.
+
+        Raise BadPacket unless it has `count` required fields, at most `more` optional ones, and at most `size_max`
+        bytes.
+        """
         self._name = name
         if len(data) > size_max:
             raise self.bad(

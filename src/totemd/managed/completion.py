@@ -39,7 +39,10 @@ RETRY_MAX_S: Final = 60.0
 
 
 class AlreadyCompleted(OperatorError):
-    """Raised if another configuration change has already given the joining node its votes, or removed the node."""
+    """Raised when a planned edit of corosync.conf is no longer needed, because another change has already made it.
+
+    The edit was to give a newly added node its votes, or to remove a node.
+    """
 
 
 @record
@@ -57,7 +60,10 @@ class Completion:
     votes: int = 0
     # Each change adds only one vote.
     joins: bool = False
-    """Whether the node stays marked as joining after this edit, because it is due more votes."""
+    """Whether a newly added node is still marked as joining in corosync.conf after this edit.
+
+    A new node starts with no quorum votes and gains one per edit. It keeps the mark until it has them all.
+    """
     # Removing two_node in a separate change could cost the running nodes their quorum.
     ends_two_node: bool = False
     """Whether the edit also removes the two_node option, because a third node gets a vote."""
@@ -111,13 +117,16 @@ class CompletionPlanner:
         self._not_before = -inf
         # A change in any of them resets the retry delay.
         self._last_view: tuple[object, ...] = ()
-        """The configuration version, ring members and quorum state at the last call of `update`."""
+        """The (config_version, ring members, quorate) that `update` last saw, kept to detect a change in any of
+        them.
+        """
         self._retry_delay_s = RETRY_S
 
     def update(self, configuration: Configuration, members: Collection[NodeId], quorate: bool, now: float) -> None:
-        """Plan the edits again after corosync.conf, the membership or quorum has changed.
+        """Work out which edits of corosync.conf are still needed to finish adding or removing nodes.
 
-        `members` must come from a ring that has finished synchronizing.
+        Call this when the file, the membership or quorum has changed. `members` must come from a ring whose services
+        have finished synchronizing.
         """
         view = (configuration.config_version, frozenset(members), quorate)
         if view != self._last_view:
@@ -145,7 +154,11 @@ class CompletionPlanner:
         return max(self._due[0][0], self._not_before) if self._due else inf
 
     def decide(self, now: float) -> Completion | None:
-        """Return the edit of corosync.conf to propose now, or None. Each one returned doubles the retry delay."""
+        """Return the next edit of corosync.conf for a joining or leaving node, or None if none is due.
+
+        The caller proposes it to the cluster. An edit that has no effect is returned again after a delay, which doubles
+        with each edit returned.
+        """
         # The delay is capped at RETRY_MAX_S.
         if now < self.next_deadline():
             return None

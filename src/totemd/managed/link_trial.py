@@ -59,9 +59,10 @@ class Participant:
         cluster_id: bytes,
         secrets: Callable[[], Iterable[bytes]],
     ) -> None:
-        """Prepare this member's part in testing a new link.
+        """Prepare node `me` to exchange test datagrams with the other members on a link that is about to be added.
 
-        The callback `secrets` returns the valid cluster keys; the first one authenticates outgoing test datagrams.
+        `trial` has their addresses on the link, and `network` has its settings. The callback `secrets` returns the
+        valid cluster keys; the first one authenticates outgoing test datagrams.
         """
         self._me = me
         self._trial = trial
@@ -131,8 +132,10 @@ def trial_problems(
 def _lost_kinds(
     one: NodeId, other: NodeId, heard: Mapping[NodeId, TrialResult]
 ) -> tuple[Collection[int], Collection[int]]:
-    """Return the kinds of test datagram (unicast, multicast) lost from `one` to `other`, and those lost the other
-    way.
+    """Return which kinds of traffic (unicast, multicast) failed between two nodes in the test of a new link.
+
+    The result is (kinds lost from `one` to `other`, kinds lost the other way). `heard` holds each node's report of
+    whose test datagrams it received.
     """
 
     def kinds(sender: NodeId, receiver: NodeId) -> set[int]:

@@ -96,15 +96,19 @@ class FileStore:
         self._timer_wakeup = trio.Event()
         """An event that wakes the timer task before its planned time."""
         self._is_busy = False
-        """Whether the replica has handled any input since the timer task last woke up."""
+        """Whether file replication has handled any input since the background task that runs its timers last woke up.
+
+        If so, the task sleeps only briefly, which is cheaper than waking it each time a write moves a deadline.
+        """
         self._waiting: dict[int, Callable[[Outcome], None]] = {}
         """The callbacks that await the results of submitted operations, by the operation's sequence number."""
         self.replica: Replica | None = None
         """The replication state machine; None until the daemon has reported this node's id."""
         self.presence: Presence | None = None
-        """Polls totemd to confirm this node's quorum lease, which is needed to renew locks without asking other nodes.
+        """The helper that keeps asking totemd whether this node may renew locks without consulting the other nodes.
 
-        None if totemd is disconnected, or is a release that does not support these polls.
+        That requires a quorum lease, which nodes with a majority of the votes must keep granting. None if totemd is
+        disconnected, or is a release that does not support these queries.
         """
 
     # Clients
@@ -243,9 +247,10 @@ class FileStore:
                 self.notes.say(severity, text)
 
     def _schedule(self) -> None:
-        """Start any queued disk writes, and reschedule the timer task if the replica now has an earlier deadline.
+        """Start the disk writes and timers that the file replication state machine has just asked for.
 
-        Call this after each event that the replica has handled.
+        Call this after each event that the state machine has handled. A background task runs the timers, and is woken
+        if it would sleep past the next deadline.
         """
         self.disk.begin()
         self._is_busy = True
@@ -402,7 +407,10 @@ class FileStore:
         self._schedule()
 
     def _flush_outbox(self) -> None:
-        """Send the messages that the daemon did not accept earlier."""
+        """Send the file replication messages that were queued because the socket to totemd could not take them.
+
+        Stop if the socket fills up again. Messages made obsolete by a change of membership or quorum are dropped.
+        """
         while self._outbox:
             effect = self._outbox[0]
             if self.replica is not None and self.replica.counts(effect) and not self._post(effect.data):

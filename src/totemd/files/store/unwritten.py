@@ -17,7 +17,10 @@ OLD_COST_BYTES: Final = 200
 """The estimated bookkeeping bytes for each old copy of a file. Size limits add this to the content's size."""
 
 CAUSES_BYTES_MAX: Final = 4 * 1024 * 1024
-"""Size limit for the operations in one journal record. A larger batch skips the journal and goes to the database."""
+"""The size limit, in bytes, for a batch of file operations that is saved as one record of the write-ahead journal.
+
+A batch that keeps growing beyond it skips the journal, and its changes go straight to the SQLite database.
+"""
 
 
 @record
@@ -30,7 +33,10 @@ class Applied:
     replaced: tuple[tuple[str, Entry], ...]
     previous: tuple[tuple[int, Entry | None], ...]
     is_late: bool
-    """Whether the change arrived while this replica was catching up. If so, it is older than `time_ns` suggests."""
+    """Whether this node learned of the file change only afterwards, while catching up with the other replicas.
+
+    If so, the change really happened before `time_ns`, the time at which this node applied it.
+    """
     cost_bytes: int
 
 
@@ -64,7 +70,11 @@ class Unwritten:
         self.items: dict[str, bytes | None] = {}
         self.changes: deque[Applied] = deque()
         self.dropped: tuple[int, int] | None = None
-        """The `time_ns` and `version` of the newest history record discarded to save memory; None if none was."""
+        """The (time in ns, file system version) up to which the undo information for file changes was discarded.
+
+        That information waits in memory until it is written to disk, and the oldest is discarded if it takes too much
+        room. None if nothing was discarded.
+        """
         self.replaced_bytes = 0
         """The bytes of memory used by overwritten or deleted file versions that wait to be saved in the file
         history.
@@ -72,9 +82,10 @@ class Unwritten:
         self._largest_bytes = 0
         self._is_late = False
         self.causes: list[OperationRecord] | None = []
-        """The operations to journal, from which this batch can be replayed.
+        """The file and lock operations that produced this batch of changes, to be saved in the write-ahead journal.
 
-        None if the batch must go straight to the database, as when the state was copied from another replica.
+        Replaying them after a crash restores the changes. None if the batch must go straight to the database, as when
+        the state was copied from another replica.
         """
         self.causes_bytes = 0
 

@@ -80,7 +80,10 @@ class Verification:
         store.followers.append(self._follow)
 
     def _follow(self, changes: Stored) -> None:
-        """Watch the applied `changes` for a request to verify the replicas. On a request, snapshot this replica."""
+        """Snapshot this node's files for a corruption check, if the just-applied `changes` show that one was requested.
+
+        A node requests the check on all replicas by acquiring a cluster lock that is reserved for this purpose.
+        """
         # The start signal is the grant of a reserved cluster lock. All replicas apply that grant at the same version,
         # so their snapshots are comparable.
         state = self._store.state
@@ -145,9 +148,10 @@ class Verification:
         return repaired, ""
 
     async def _wrong_on_disk(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        """Compare `entries` with the on-disk database, and return those that differ or are missing there.
+        """Return those of the in-memory files and directories `entries` that differ or are missing in the database.
 
-        Skip entries that are not written yet, or that have changed since the verification began.
+        `entries` come from a snapshot taken at the start of the corruption check. Those that have changed since, or
+        that have not been written to disk yet, are skipped.
         """
         tree = self._store.state.tree
         version, stored = await self._store.disk.ask(Database.entries, [one.ident for one in entries])

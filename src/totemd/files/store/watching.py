@@ -18,7 +18,11 @@ missed.
 # Counted as the transaction's file operations times the number of watchers. Sending more would block the server for too
 # long, so each watcher instead gets one event that tells it to reread its files.
 NOTIFICATIONS_MAX: Final = 50_000
-"""The limit on notifications per transaction, counted as its change events times the number of watchers."""
+"""Maximum number of change notifications that one file transaction may cause for clients that watch paths.
+
+The number is estimated as the transaction's change events times the number of watchers. Above the limit, each watcher
+is just told to reread its files.
+"""
 
 Names = tuple[str, ...]
 
@@ -94,7 +98,7 @@ class Watcher:
         )
 
     def _is_ancestor(self, place: EventPath) -> bool:
-        """Return whether `place` is an ancestor of the watched path."""
+        """Return whether the changed path `place` is a directory above the path that this client watches."""
         return len(place.names) < len(self._path) and self._path[: len(place.names)] == place.names
 
     def _send(self, version: int, what: str, path: Names, to: Names | None = None) -> None:
@@ -118,7 +122,11 @@ class RecentEvents:
     def __init__(self, store: FileStore) -> None:
         self._events: list[RecordedEvent] = []
         self._first = store.state.version
-        """The oldest file system version from which a reconnecting client can resume without missing events."""
+        """The file system version after which all file change events are still in memory.
+
+        A reconnecting client names the last version that it saw. If that is older, it cannot get all the events it
+        missed.
+        """
         self._state = store.state
         self.watchers: dict[Subscription, Watcher] = {}
         store.followers.append(self._follow)

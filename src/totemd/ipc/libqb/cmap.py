@@ -245,7 +245,7 @@ class _Request:
     size_min: int
     response_id: int
     body_size: int
-    """The body length of an error response, in bytes. The body is filled with zeros."""
+    """The number of zero bytes that follow the response header when this type of libcmap request fails."""
     serve: Callable[[CmapFront, bytes], bytes]
     for_readers: bool = False
 

@@ -28,7 +28,10 @@ _Entries = Iterator[tuple[bytes, NodeId, int]]
 # Simulated nodes in one process share this encoder too. They cannot get each other's events from its cache, because the
 # cache compares events by object identity.
 _ENCODER: Final = EventEncoder()
-"""The encoder of cpg events, shared by all libcpg connections so that each event is encoded only once."""
+"""The object that converts cpg messages and membership changes to libcpg's binary format, with a cache.
+
+All connections share it, so that an event for several clients is encoded only once.
+"""
 _MULTICAST: Final = int(CpgRequest.MULTICAST)
 _MULTICAST_SIZE: Final = messages.MULTICAST.size
 _WHOLE_MULTICAST: Final = messages.WHOLE_MULTICAST
@@ -72,9 +75,10 @@ class CpgFront:
             return response(request.answer, error.code)
 
     def handle_batch(self, messages: Sequence[bytes], first: int) -> int:
-        """Queue consecutive multicast requests for sending, starting at index `first`, and return how many were queued.
+        """Pass a run of a libcpg client's multicast requests to the ring at once, and return how many were queued.
 
-        Stops at the first request that is not a valid multicast or that asks for "safe" delivery.
+        `messages` are the client's raw requests, and the run starts at index `first`. It ends before the first request
+        that is not a valid multicast or that asks for "safe" delivery (CPG_TYPE_SAFE).
         """
         found: list[Buffer] = []
         unpack = _WHOLE_MULTICAST.unpack_from

@@ -33,7 +33,11 @@ def c_string(field: bytes) -> bytes:
 
 
 class DeferredResponse:
-    """Gets a response to a libqb client, whether the result is ready before or after the request handler returns."""
+    """A placeholder for the response to a libqb request whose operation may finish either at once or later.
+
+    If it finishes before the request's handler returns, the handler returns the response. Otherwise the response is
+    sent to the client when it is ready.
+    """
 
     def __init__(self, port: Port) -> None:
         self._port = port

@@ -43,8 +43,10 @@ class QbSessions:
         self.sessions: dict[QbSession, None] = {}
         self._statistics = ConnectionsSource(services.cmap.statistics)
         self.with_work: dict[QbSession, None] = {}
-        """The client sessions that need attention: they have queued output or a postponed request, are throttled, or
-        must be closed."""
+        """The libqb connections that the daemon must attend to even if their clients send nothing, as an ordered set.
+
+        Each has output to write or a request to retry, is paused until its client reads more, or must be closed.
+        """
 
     @property
     def offered(self) -> tuple[QbService, ...]:

@@ -124,7 +124,10 @@ class AccessPolicy:
             raise ServiceError(Code.ACCESS, f"only root and the daemon's own user may change {key}")
 
     def check_library_votes(self, peer: Credentials) -> None:
-        """Authorize a change of votes by a libvotequorum or libcmap client. Raises ServiceError (ACCESS)."""
+        """Raise ServiceError (ACCESS) if the libvotequorum or libcmap client `peer` may not change quorum votes.
+
+        If totemd manages corosync.conf, only root and the daemon's own user may. Otherwise this check always passes.
+        """
         # An unmanaged cluster behaves like corosync, where any client with full access may change votes. A managed
         # cluster has only totemd nodes, and allows only administrators.
         if self._managed:

@@ -16,7 +16,10 @@ from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, CLIENT_SILENCE_MAX_S, CLIENT
 
 # When clients must be disconnected to free memory, stalled ones go first.
 STALLED_AFTER_S: Final = 1.0
-"""How long a client with too much queued output may go without reading before it counts as stalled, in seconds."""
+"""Seconds without reading after which a client is among the first to be disconnected when memory must be freed.
+
+The time counts only while the output queued for that client exceeds the per-client limit, CLIENT_BACKLOG_BYTES_MAX.
+"""
 
 
 class Backlog:
@@ -53,7 +56,10 @@ class Backlog:
             )
 
     def add(self, account: "Account", size_bytes: int) -> None:
-        """Add `size_bytes`, newly queued for the client of `account`, to the total queued output."""
+        """Count `size_bytes` of new output for one client towards the total that waits to be sent to all clients.
+
+        `account` is that client's own counter of unsent output.
+        """
         self._waiting[account] = None
         self.total_bytes += size_bytes
 
@@ -83,7 +89,10 @@ class Account:
         self._cut = cut
         self._closed = False
         self._stalled_since: float | None = None
-        """Since when the client has been over its output limit without reading. Any read resets this to None."""
+        """The monotonic time since which the client has read nothing although too much output is queued for it.
+
+        Too much means more than CLIENT_BACKLOG_BYTES_MAX. Any read by the client resets this to None.
+        """
         self.uid = uid
         self.queued_bytes = 0
 

@@ -177,7 +177,10 @@ def deliver_head(group: bytes, nodeid: NodeId, pid: int, size_bytes: int) -> byt
 
 
 def event_prefix(name: str, ident: int) -> bytes:
-    """Return the start of a msgpack-encoded event for the subscription with the id `ident`: everything before the value
-    of its "data" field."""
+    """Encode the fixed start of an event message for a client, to which the caller appends the encoded payload.
+
+    The message is the msgpack map {"event": name, "of": ident, "data": payload}. `ident` is the id of the client's
+    subscription.
+    """
     whole: bytes = _pack({"event": name, "of": ident, "data": None})
     return whole[:-1]

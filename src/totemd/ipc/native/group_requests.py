@@ -88,9 +88,10 @@ def is_quiet(frame: Frame) -> bool:
 
 
 def multicast_batch(services: Services, client: Client, frames: Sequence[Frame]) -> int:
-    """Queue the multicast requests at the start of `frames` as one batch, and return how many were queued.
+    """Pass several of a client's cpg multicasts to the ring at once, and return how many were queued.
 
-    This function reports no errors. The caller must handle the first remaining request individually.
+    `frames` are the client's waiting requests. They are taken from the front until one cannot be batched. This function
+    reports no errors: the caller must handle that request individually.
     """
     # A batch has only valid requests that go to the same group, use agreed order and ask for no reply. The batch also
     # ends when the send queue is full.

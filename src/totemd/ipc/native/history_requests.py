@@ -64,7 +64,10 @@ def _note(services: Services, client: Client, ident: int, given: Arguments) -> o
 
 
 def _noted_kind(value: object) -> str:
-    """Validate the kind of an event that a client wants to add to the cluster history."""
+    """Check the type name of an event that a client wants to add to the cluster's event history, and return it.
+
+    Raise ValueError unless it is FILE_RESCUED, which says that a failed write to the shared files was saved locally.
+    """
     # Only FILE_RESCUED is accepted, so that clients cannot forge the events that the diagnostic commands rely on.
     if value != EventKind.FILE_RESCUED:
         raise ValueError

@@ -25,7 +25,10 @@ class Credentials:
 
 @record
 class Synchronized:
-    """The event that all services have synchronized on the new `ring`. Requests that got try_again may be retried."""
+    """A notification that the services (cpg, quorum, ...) have finished synchronizing after a membership change.
+
+    `ring` is the new ring's id. Client requests that failed with the error try_again meanwhile may now be retried.
+    """
 
     ring: RingId
 

@@ -15,7 +15,11 @@ _TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
 
 
 class _Watch:
-    """A cleanup hook that stops the liveness monitoring of a totemd-files process when its connection closes."""
+    """A record, on a client connection, that the daemon is monitoring the client for hangs.
+
+    The client is totemd-files, the server of the replicated file system. When the connection closes, this object ends
+    the monitoring.
+    """
 
     def __init__(self, presence: PresencePort, pid: int) -> None:
         self._presence = presence

@@ -62,7 +62,10 @@ class Session(Client):
         it.
         """
         self._owes_ready = False
-        """Whether the client was told to try again, and awaits a "ready" event once the send queue has room."""
+        """Whether a request has failed with the error try_again, and the client has yet to be told when to retry.
+
+        The daemon tells it with a "ready" event, once the ring's send queue accepts messages again.
+        """
         self._decoder = FrameDecoder()
         self._greeted = False
         refusal = services.access.refusal(credentials)
@@ -142,7 +145,9 @@ class Session(Client):
             end()
 
     def queue_became_ready(self) -> None:
-        """Let the client continue, now that the send queue accepts messages again."""
+        """Resume a client whose requests were rejected or held back while the ring's send queue accepted no
+        messages.
+        """
         # A client that got try_again is sent a "ready" event and retries by itself. Postponed requests are retried by
         # the daemon, which finds this session in `Services.resumable`.
         if self._owes_ready:
@@ -203,7 +208,11 @@ class Session(Client):
         return False
 
     def _handle(self, frame: Frame) -> bool:
-        """Handle one request. Return False, without any effect, if it must wait for queue space."""
+        """Carry out the client request `frame`, and queue any reply or error for the client.
+
+        Return False if it is a multicast that wants no reply and that the ring's send queue cannot take now. The
+        request has then had no effect, and must be passed in again later.
+        """
         ident = frame.get("id")
         try:
             IDENT.convert(ident)

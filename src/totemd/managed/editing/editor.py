@@ -11,7 +11,10 @@ INDENT: Final = "    "
 BLANKS: Final = " \t\r\v\f"
 
 _DROPPED: Final = "\0"
-"""The placeholder for a deleted line. No valid configuration line equals it."""
+"""The text that stands in for a deleted line while corosync.conf is edited, so that other lines keep their indexes.
+
+No valid configuration line equals it.
+"""
 
 
 class Block:

@@ -100,7 +100,10 @@ class Tickets:
         self._tickets: dict[bytes, IssuedTicket] = {}
         # Another join with the same key or ticket must wait.
         self.busy: set[bytes] = set()
-        """What the joins in progress have claimed: each new node's public key, and the hash of its ticket."""
+        """The public keys and ticket hashes of the nodes that are being added to the cluster right now.
+
+        A ticket is a new node's one-time credential. The set prevents two concurrent joins with the same key or ticket.
+        """
 
     def add(self, ticket: IssuedTicket, now: int) -> None:
         """Record a newly issued join ticket. Raise TooManyTickets if too many are still unused and unexpired."""
@@ -126,9 +129,10 @@ class Tickets:
             self._tickets[digest] = replace(known, used_by=uuid)
 
     def release(self, uuid: bytes, *, aborted: bool = False) -> None:
-        """Mark the ticket of node `uuid` as unused again after its join failed.
+        """Make the one-time ticket of node `uuid` usable again, because its attempt to join the cluster has failed.
 
-        If `aborted`, count the failure. A ticket is refused after ABORTED_MAX of these.
+        Pass `aborted` if the node was already in the nodelist and had to be dropped. A ticket is refused after
+        ABORTED_MAX such failures.
         """
         for ticket in list(self._tickets.values()):
             if ticket.used_by == uuid:
@@ -164,7 +168,10 @@ class Tickets:
         return list(self._tickets.values())
 
     def open_until(self, now: int) -> int:
-        """Return the latest expiry time among the unexpired tickets, or 0 if there are none."""
+        """Return the Unix time at which the last of this member's join tickets expires; 0 if none is unexpired.
+
+        A ticket is a new node's one-time credential. The member listens for joining nodes until that time.
+        """
         return max((ticket.expires for ticket in self._tickets.values() if ticket.expires > now), default=0)
 
     @staticmethod

@@ -34,7 +34,10 @@ from totemd.managed.join.ticket import CLUSTER_SIZE_MAX, SECRET_SIZE
 from totemd.record import record
 
 VERSION: Final = 1
-"""The required value of `Hello.version`, the same in all releases. Features are negotiated with `Hello.newest`."""
+"""The protocol version that a new node must state in `Hello`, its request to be added to the cluster.
+
+It is the same in all releases. Features are negotiated through a separate field, `Hello.newest`.
+"""
 
 PROVES_IDENTITY: Final = 2
 """The first revision of the join protocol in which the joining node proves that it owns its private key."""

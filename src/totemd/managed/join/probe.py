@@ -107,7 +107,10 @@ class ProbeOrder:
     members: tuple[Target, ...]
     link: int = 0
     further: "tuple[ProbeOrder, ...]" = ()
-    """The connectivity tests for the cluster's additional network links: one for each link other than link 0."""
+    """The instructions for a joining node to test its connectivity on links 1 and up, one `ProbeOrder` per link.
+
+    The object that holds them describes the test on link 0.
+    """
 
     @property
     def kinds(self) -> tuple[int, ...]:
@@ -118,13 +121,18 @@ class ProbeOrder:
 
 
 def probe_key(secret: bytes, cluster_id: bytes, probe_id: bytes) -> bytes:
-    """Derive the key that authenticates the probes with `probe_id` from the cluster's `secret`."""
+    """Derive the HMAC key for the datagrams (probes) with which a joining node tests whether it reaches the members.
+
+    `secret` is the cluster key, and `probe_id` identifies the test.
+    """
     return hmac.digest(secret, b"totemd probe 1" + cluster_id + probe_id, "sha256")
 
 
 def answer_proof(secret: bytes, cluster_id: bytes, probe_id: bytes, way: ProbePath, address: str) -> bytes:
-    """Return the HMAC that a member includes in its reply to a connectivity probe from the joining node at
-    `address`.
+    """Return the HMAC with which the joining node at `address` can prove that a member answered its test datagram.
+
+    The member includes it in the reply. `secret` is the cluster key, `probe_id` identifies the connectivity test, and
+    `way` is (the member's node id, the kind of test datagram).
     """
     # The joining node lacks the cluster's `secret` and cannot compute this value. So by presenting the value, the node
     # proves that it received the reply.
@@ -236,7 +244,10 @@ class Prober:
             self._proofs[way] = proof.ljust(ANSWER_PROOF_SIZE, b"\0")
 
     def proofs(self) -> Proofs:
-        """Return the HMACs from the members' probe replies, with which the joining node proves its connectivity."""
+        """Return the evidence that the members' replies to this joining node's test datagrams have arrived.
+
+        Each reply has an HMAC that only members can compute. The result lists (node id, kind of test datagram, HMAC).
+        """
         return tuple((nodeid, asked, proof) for (nodeid, asked), proof in sorted(self._proofs.items()))
 
     def problems(self) -> list[str]:

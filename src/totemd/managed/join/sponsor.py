@@ -48,16 +48,16 @@ class ClusterView(Protocol):
     def quorate(self) -> bool: ...
 
     def record(self) -> bytes:
-        """Return the last committed configuration change, encoded for the joining node to store."""
+        """Return the cluster's latest committed revision of corosync.conf, serialized for a joining node to save."""
 
     def key_ring(self) -> bytes:
         """Return the cluster keys to send to a joining node, in the format of the key file."""
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
-        """Prepare the instructions that tell the joining node at `address` to probe the online members.
+        """Prepare the test of whether the joining node at `address` can exchange datagrams with the online members.
 
-        Return them with the HMACs that the members' replies on link 0 will contain. The node must report those HMACs to
-        prove that it received the replies.
+        Return (the instructions for the node, the HMACs that the members' replies on link 0 will contain). Only members
+        can compute these HMACs, so the node must report them to prove that it received the replies.
         """
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
@@ -100,26 +100,32 @@ class Sponsor:
         self._state = _SponsorState.HELLO
         # Kept so that refused attempts can be recorded in the ticket's usage log too.
         self._unverified_hello: Hello | None = None
-        """The joining node's first message, before any verification."""
+        """The new node's request to join the cluster, kept even if its credentials are invalid; None until it
+        arrives.
+        """
         self._challenge: tuple[Hello, IdentityVerifier] | None = None
-        """State of the check that the joining node owns its private key: (its hello, the verifier for its answer).
+        """The state of the challenge-response check that a joining node owns the private key for its public key.
 
-        None until the challenge is sent.
+        It is (the node's join request, the object that verifies the response). None until the challenge is sent.
         """
         self._hello: Hello | None = None
         """The joining node's first message, with its name, address and key; None until its identity is proven."""
         self._nodeid: NodeId = 0
         self._expected_proofs: Proofs = ()
-        """The HMACs that the joining node must report, to prove that it reaches the members on link 0.
+        """The values that a joining node must report to prove that it can reach the members on link 0.
 
-        It learns them from the members' replies to its probes.
+        The node sends test datagrams to each member. Each reply holds one of these values, an HMAC that only members
+        can compute.
         """
         self._extra_link_orders: tuple[ProbeOrder, ...] = ()
-        """The instructions that tell the joining node how to probe the members on links 1 and up."""
+        """The instructions sent to the joining node for testing that it reaches the members on each link but link 0."""
         self._links: Links = ()
         """The joining node's addresses on the links other than link 0."""
         self._claimed = False
-        """Whether this attempt has marked its join ticket as used, and awaits the cluster's decision on the join."""
+        """Whether the joining node's one-time credential (its ticket) is provisionally marked as used.
+
+        This is the case while the cluster decides whether to add the node. A rejection makes the ticket usable again.
+        """
 
     @property
     def authenticated(self) -> bool:
@@ -155,9 +161,10 @@ class Sponsor:
         return self._refuse("protocol", f"unexpected {type(message).__name__} message")
 
     def compose(self) -> str:
-        """Return the cluster's corosync.conf with the joining node added, or removed if it abandoned the join.
+        """Return the text of corosync.conf that this member should propose to the cluster for a joining node.
 
-        Raise OperatorError if the node conflicts with a configuration change made during the join.
+        Normally the text adds the node to the nodelist. If the node was added but then abandoned its join, the text
+        drops it again. Raise OperatorError if the node conflicts with a configuration change made during the join.
         """
         if self._state is _SponsorState.DONE:
             return drop_node(self._cluster.text, self._nodeid)
@@ -182,10 +189,10 @@ class Sponsor:
         return f"node {self._nodeid} ({self._hello.name}) {verb}, from {self._hello.address}"
 
     def committed(self) -> list[SponsorAction]:
-        """Continue after the cluster has committed the nodelist change proposed for this join.
+        """Handle the cluster's acceptance of the corosync.conf change that this member proposed for a joining node.
 
-        If the change added the node, send it the configuration and keys. If the change undid an abandoned join, make
-        the join ticket usable again.
+        If the change added the node, return the actions that send it the configuration and keys. If it dropped a node
+        that had abandoned its join, make that node's one-time credential (its ticket) usable again.
         """
         assert self._hello is not None
         self._claimed = False
@@ -219,12 +226,15 @@ class Sponsor:
         return []
 
     def forget(self) -> None:
-        """Unlock the joining node's ticket and public key, so that another join attempt may use them."""
+        """Mark a new node's attempt to join the cluster as over, so that another attempt may use the same credentials.
+
+        Only one attempt at a time may use a given join ticket or public key.
+        """
         if self._hello is not None:
             self._tickets.busy -= _claims(self._hello)
 
     def undecided(self, reason: str) -> list[SponsorAction]:
-        """Tell the joining node to retry, because the cluster has not yet decided whether to add it."""
+        """Tell the joining node to retry, because the proposal to add it to corosync.conf has no known outcome yet."""
         # The change may still be committed, so the node must retry with the same ticket and identity.
         self._claimed = False
         if self._state is _SponsorState.DONE:
@@ -233,7 +243,11 @@ class Sponsor:
         return self._refuse("busy", reason)
 
     def _claim_ticket(self) -> list[SponsorAction]:
-        """Mark the join ticket as used, then propose adding the node to the configuration."""
+        """Mark the joining node's one-time credential (its ticket) as used, then propose adding the node to
+        corosync.conf.
+
+        Return the actions for the caller to perform. They refuse the join if the ticket is no longer usable.
+        """
         assert self._hello is not None
         found = self._ticket_for(self._hello)
         if isinstance(found, Refused):
@@ -361,7 +375,10 @@ class Sponsor:
         return self._claim_ticket()
 
     def _listed(self) -> NodeEntry | None:
-        """Return the nodelist entry that matches the joiner's uuid, public key and address, if any."""
+        """Return the joining node's nodelist entry if it already has one, as after an interrupted attempt; else None.
+
+        The entry's uuid, public key and address must all match.
+        """
         hello = self._hello
         assert hello is not None
         for node in self._cluster.configuration.nodes:
@@ -409,6 +426,9 @@ def _candidate(hello: Hello, links: Links = ()) -> Candidate:
 
 
 def _claims(hello: Hello) -> set[bytes]:
-    """Return the values that a join attempt locks: the node's public key and the hash of its join ticket."""
+    """Return the credentials in a node's join request `hello` that only one join at a time may use.
+
+    They are the node's public key and the hash of its ticket, the one-time secret that authorizes the join.
+    """
     # Two joins that have either value in common must not run at the same time.
     return {hello.public_key, secret_digest(hello.secret)}
