@@ -32,7 +32,7 @@ START_S: Final = 60.0
 
 # Other nodes have already sent alerts for the problems that the monitor finds at first, and it must not repeat them.
 JOIN_S: Final = 15.0
-"""How long a newly started alert monitor watches the cluster before it may send alerts."""
+"""Seconds for which a node's alert service only observes the cluster after starting, before it may send alerts."""
 
 HOLD_DOWN_S: Final = 30.0
 """How long a problem must be gone before its alert is resolved. The time doubles whenever the problem returns."""
@@ -91,7 +91,10 @@ class OpenProblem:
     sentence: str
     nodes: tuple[NodeId, ...]
     teller: NodeId | None = None
-    """The node that told the operator of the problem, and should also send the "resolved" notice; None if unknown."""
+    """The id of the node that sent the alert about this problem, or None if unknown.
+
+    When the problem ends, the same node should notify the operator that it is resolved.
+    """
     gone_at: float | None = None
 
 
@@ -103,10 +106,16 @@ class EndedProblem:
     # The next alert is resolved only after the problem has been gone for this long. A momentary problem, such as a
     # stall, is not reported again within this time.
     steady_s: float
-    """If the problem returns, how long it must then be gone before its alert is resolved."""
+    """The hold-down time, in seconds, that applies if this problem occurs again.
+
+    The problem must then stay away for this long before the operator is told that it is resolved.
+    """
     # Occurrences up to this time are not reported again.
     event_at: float = 0.0
-    """For a momentary problem such as a daemon stall: the timestamp of the newest occurrence that was reported."""
+    """The time of the problem's latest occurrence for which an alert was raised.
+
+    It is used only for momentary problems, such as a daemon stall, so that one occurrence is not reported twice.
+    """
 
 
 _AlertAndSender: TypeAlias = tuple[Alert, NodeId | None]
@@ -127,7 +136,7 @@ class AlertPolicy:
         self._open: dict[str, OpenProblem] = {}
         self._past: dict[Key, EndedProblem] = {}
         self._due: dict[Key, float] = {}
-        """For each problem not reported yet, the time at which its alert fires if the problem persists."""
+        """A map from each newly detected cluster problem to the time at which to alert the operator, if it persists."""
         self._monitors: tuple[NodeId, ...] = ()
         self._latest: list[tuple[float, Alert, NodeId | None]] = []
         """The recent alerts, each with its time and sending node, kept for resending if that node disappears."""
@@ -158,7 +167,10 @@ class AlertPolicy:
         return tuple(alert for alert, teller in alerts if self._assign_sender(alert, teller, now))
 
     def may_send_alerts(self, now: float) -> bool:
-        """Return whether this node's monitor has watched the cluster for long enough (JOIN_S) to send alerts."""
+        """Return whether this node's alert service is past its warm-up period and may send alerts.
+
+        For its first JOIN_S seconds, the service only observes the cluster.
+        """
         return bool(self._watching_since) and now >= self._watching_since + JOIN_S
 
     def next_check_s(self, now: float) -> float:
@@ -189,7 +201,10 @@ class AlertPolicy:
         return found
 
     def _incidents(self, events: Sequence[HistoryEvent], now: float) -> list[_Problem]:
-        """Return the short-lived problems, such as a stall or a brief absence, that have not been reported yet."""
+        """Search the cluster's event history for short-lived problems that the operator has not been alerted to.
+
+        Examples are a daemon that stalled, and a node that was briefly out of the ring.
+        """
         found = []
         absent = {
             nodeid for trouble in self._open.values() for problem_kind, nodeid in trouble.keys if problem_kind == ABSENT
@@ -219,7 +234,11 @@ class AlertPolicy:
         return {key for trouble in self._open.values() for key in trouble.keys}
 
     def _new(self, found: Iterable[_Problem], now: float) -> list[_Problem]:
-        """Return the new problems to report now, all in one alert. The list is empty until one of them is due."""
+        """Choose which of the cluster's current problems (`found`) to report now, together in one new alert.
+
+        Each problem must persist for a while before it is reported. The result is empty until an unreported problem has
+        lasted that long.
+        """
         # Once one problem is due, those due within the next few seconds are included, so that related problems share an
         # alert.
         alerted = self._alerted_keys()
@@ -292,11 +311,10 @@ class AlertPolicy:
     # Choosing the sender
 
     def set_monitors(self, nodes: Iterable[NodeId], now: float) -> tuple[Alert, ...]:
-        """Record which nodes in this partition can send alerts, and return the recent alerts that this node must
-        resend.
+        """Record which `nodes` in this partition can send alerts, and return the alerts that this node must take over.
 
-        An alert is resent if the node that was to send it is not in `nodes`. `nodes` includes this node, or is empty
-        while the list is unknown.
+        Each alert is assigned to one sending node. If that node is not in `nodes`, its recent alerts may have been
+        lost, so another node resends them. `nodes` includes this node, or is empty while the list is unknown.
         """
         joins, self._monitors = not self._monitors, tuple(sorted(set(nodes)))
         if not self._monitors:
@@ -320,9 +338,10 @@ class AlertPolicy:
         return tuple(to_resend)
 
     def _assign_sender(self, alert: Alert, teller: NodeId | None, now: float) -> bool:
-        """Choose and record the node that sends `alert`, and return whether it is this node.
+        """Choose and record which node sends `alert` to the operator, and return whether it is this node.
 
-        `teller` is the preferred sender. If it cannot send alerts, the lowest-numbered node that can is chosen.
+        Every node computes the same alerts, but only one should send each. `teller` is the id of the preferred node. If
+        that node cannot send alerts, the lowest-numbered node that can is chosen.
         """
         if teller not in self._monitors:
             teller = self._monitors[0] if self._monitors else None
@@ -362,7 +381,7 @@ class AlertPolicy:
 
 
 def _time(what: Explanation) -> float:
-    """Return the timestamp of the newest history event that shows the problem `what`."""
+    """Return when a diagnosed problem was last observed: the time of the newest event that it cites as evidence."""
     return what.evidence[-1].time
 
 

@@ -154,9 +154,10 @@ def _check_safe_to_stop(before: Votes, pacemaker: Resources | None) -> None:
 
 
 def _wait_for_rejoin(before: Votes | None, pacemaker: Resources | None) -> None:
-    """Wait until this node is back in the cluster after its restart. Raise CommandError on timeout.
+    """Wait until this node is back in the cluster after being switched between corosync and totemd.
 
-    The node is back when the votes, quorum and pacemaker's online nodes have recovered to their earlier state.
+    `before` and `pacemaker` are the quorum state and pacemaker's state from before the switch. The node is back when
+    votes, quorum and online nodes have recovered to those levels. Raise CommandError on timeout.
     """
     if before is None:
         before = Votes(total=0, quorum=0, own=0, quorate=False, survives_alone=False)

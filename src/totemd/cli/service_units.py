@@ -43,7 +43,10 @@ def daemon_unit() -> str:
 
 
 def left_without_corosync(system: Path = REPLACING_FILE.parent) -> list[str]:
-    """Return the enabled units, such as pacemaker, that need corosync.service when totemd.service starts instead."""
+    """Return the enabled systemd units, such as pacemaker, that cannot start because they require corosync.service.
+
+    This happens if totemd is enabled under its own name, totemd.service, which conflicts with corosync.service.
+    """
     # An enabled totemd.service keeps corosync.service from starting.
     started = system / "multi-user.target.wants"
     if not (started / OWN_UNIT).is_symlink() or (system / REPLACING_UNIT).exists():

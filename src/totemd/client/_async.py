@@ -77,7 +77,10 @@ class Subscription(Generic[E]):
         return self._end or requests.untrack(self.id)
 
     def begun(self, value: object) -> None:
-        """Handle `value`, the daemon's reply to the subscribe request, by queueing any initial events in it."""
+        """Handle the daemon's reply (`value`) to the request that started this subscription.
+
+        The reply may describe the current state, such as the membership. That state is queued as the first events.
+        """
         for event in self.begin.decode(value) or ():
             self.put(event, EVENT_COST_BYTES)
 
@@ -136,8 +139,10 @@ class Subscription(Generic[E]):
         return event  # type: ignore[no-any-return]
 
     def _on_event_taken(self, event: object) -> None:
-        """Hook called with each event that the application takes from the queue, so that subclasses can update their
-        state."""
+        """A hook that is called with each event as the application reads it from this subscription.
+
+        It does nothing here. Subclasses override it to track state, such as a process group's current members.
+        """
 
     def __aiter__(self) -> Self:
         return self
@@ -201,7 +206,10 @@ class Group(Subscription[GroupEvent]):
 
 
 class MergedSubscription(Subscription[E]):
-    """A subscription that forwards its events to `other`, so that the application reads both as one ordered stream."""
+    """A subscription to daemon events that puts them into another subscription's queue instead of its own.
+
+    The application then reads the events of both as one ordered stream.
+    """
 
     def __init__(self, backlog: Backlog, begin: Request[Any], other: Subscription[Any]) -> None:
         super().__init__(backlog, begin)
@@ -230,8 +238,10 @@ class BaseClient:
         self._backlog = Backlog()
         self._connection: Connection | None = None
         self._posted_on: Connection | None = None
-        """The connection that `settle` must check: the one used for the oldest unconfirmed `post`. None if there is
-        none.
+        """The connection that carried the oldest multicast that the daemon has not confirmed; None if there is none.
+
+        `post` multicasts without waiting for a reply. `settle` later checks this connection, because such messages may
+        have been lost if it has failed.
         """
         self._connection_changed = anyio.Event()
         self._failure: TotemdClientError | None = None

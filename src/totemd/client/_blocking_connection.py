@@ -78,20 +78,24 @@ class Subscription(Closing, Generic[E]):
         end: Request[None] | None = None,
         first: Callable[[object], Iterable[E]] | None = None,
     ) -> None:
-        """Create a subscription on the connection `client`.
+        """Create an empty queue for a stream of events that the daemon sends over the connection `client`.
 
-        `end` is the request that unsubscribes. `first` extracts the initial events from the reply to subscribing.
+        `end` is the request to send in order to unsubscribe. `first` is a function that turns the daemon's reply to the
+        subscribe request into initial events, such as the current membership.
         """
         self._client = client
         self._first = first
         self._end = end
         self._queue: deque[tuple[Any, int, int]] = deque()
-        """The events that the application has not read yet, as (event, size in bytes, client-wide sequence number)."""
+        """The received events that the application has not read yet, as (event, size in bytes, arrival number).
+
+        Arrival numbers count across all of a client's subscriptions, so that their events can be read in order.
+        """
         self._refusal: Refused | None = None
         """The daemon's error, if resubscribing after a reconnect failed. It is raised once the queue is empty."""
         self.id = 0
         self.begin: Request[Any] | None = None
-        """The subscribe request; None until the connection has sent it."""
+        """The request that asked the daemon for these events, kept for resending after a reconnect; None until sent."""
 
     def _queue_initial_events(self, value: object) -> None:
         for event in self._first(value) if self._first else ():
@@ -167,9 +171,16 @@ class BlockingConnection(Closing):
         """The number of events that this client has received, over all its subscriptions."""
         self._ready = False
         self._refused: Refused | None = None
-        """The daemon's error for a rejected fire-and-forget multicast, kept until it is raised to the application."""
+        """The error with which the daemon rejected a multicast whose sender did not wait for a reply, or None.
+
+        The error arrives after the sending call has returned, so it is kept here and raised by a later call.
+        """
         self._posted_on: ClientProtocol | None = None
-        """The connection that has carried unacknowledged fire-and-forget multicasts; None if there are none."""
+        """The connection that carried the oldest multicast that the daemon has not confirmed; None if there is none.
+
+        `post` multicasts without waiting for a reply. `settle` later checks this connection, because such messages may
+        have been lost if it has failed.
+        """
         self._poll: select.epoll | None = None
         """An epoll object that watches the current socket, for callers that use `select`."""
         self._use(connection, protocol)
@@ -179,7 +190,7 @@ class BlockingConnection(Closing):
         self.welcome: Welcome = protocol.welcome
 
     def _use(self, connection: socket.socket, protocol: ClientProtocol) -> None:
-        """Adopt a newly connected socket and send the client's handshake message on it."""
+        """Make a newly connected socket this client's connection to the server, and send the handshake on it."""
         self._socket = connection
         self._protocol = protocol
         self._failure: TotemdClientError | None = None

@@ -67,14 +67,18 @@ class Backlog:
             self.ring()
 
     def ring(self) -> None:
-        """Wake the task that reads the socket, if it has paused because the application had too many unread events."""
+        """Wake the client's background task that reads from the daemon's socket, if it is paused.
+
+        That task pauses, as flow control, while too many received events are waiting for the application.
+        """
         if self._wakeup is not None:
             self._wakeup.set()
             self._wakeup = None
 
     async def wait(self) -> None:
-        """Pause the task that reads the socket until the application takes queued events or needs a reply. Only one
-        task may wait at a time.
+        """Suspend reading from the daemon's socket, because too many received events are waiting for the application.
+
+        Return when the application consumes events or needs the reply to a request. Only one task may wait at a time.
         """
         self._wakeup = anyio.Event()
         await self._wakeup.wait()
@@ -116,14 +120,17 @@ class Connection:
         # The event object is replaced after each signal. A caller must take its reference before sending the request,
         # or it could miss a signal that arrives right after the rejection.
         self.ready = anyio.Event()
-        """An event that is set when the daemon signals that requests rejected as busy may be retried."""
+        """An anyio event that is set when the daemon announces that it is no longer busy.
+
+        A busy daemon rejects requests with try_again. Their senders wait on this event before they retry.
+        """
         self._stream = stream
         self._protocol = protocol
         self._backlog = backlog
         self.refused: Refused | None = None
-        """The error with which the daemon rejected a multicast, or None.
+        """The error with which the daemon rejected a multicast whose sender did not wait for a reply, or None.
 
-        The sender did not wait for a reply, so the error is kept here and raised by a later call.
+        The error arrives after the sending call has returned, so it is kept here and raised by a later call.
         """
         self._waiters: dict[int, _Waiter] = {}
         self._reads_required = 0
@@ -245,7 +252,10 @@ class Connection:
 
     @contextmanager
     def reading(self) -> Iterator[None]:
-        """Keep reading the socket during a `with` block. Normally, reading pauses while too many events are queued."""
+        """Keep reading from the daemon's socket throughout a `with` block, overriding the client's flow control.
+
+        Normally, reading pauses while too many received events are waiting for the application.
+        """
         self._reads_required += 1
         self._backlog.ring()
         try:

@@ -43,9 +43,10 @@ class IfEmpty:
 
 
 def decode(kind: type[T], value: object, /, **decoded: object) -> T:
-    """Build a record of class `kind` from a map that the daemon sent. Raise ProtocolError if the map does not fit.
+    """Convert a dict received from the daemon into an instance of the dataclass `kind`.
 
-    `decoded` holds the fields that the caller has decoded itself.
+    Keyword arguments supply fields that the caller has already converted. Raise ProtocolError if a required field is
+    missing or a value has the wrong type.
     """
     sent = expect_map(value, kind.__name__)
     record_class: type = kind
@@ -71,7 +72,10 @@ def expect_map(value: object, where: str) -> dict[str, Any]:
 
 @cache
 def _field_decoders(kind: type, skipped: tuple[str, ...]) -> list[tuple[str, object, _Decoder]]:
-    """Return the name, default and decoder of each field of a record class, except for the `skipped` fields."""
+    """Return (name, default value, decoder) for each field of the dataclass `kind` that is not named in `skipped`.
+
+    A decoder is a function that checks a value received from the daemon and converts it to the field's type.
+    """
     hints = get_type_hints(kind, include_extras=True)
     return [
         (field.name, field.default, _decoder(hints[field.name], f"{kind.__name__}.{field.name}"))

@@ -198,8 +198,10 @@ class Files(Closing):
 
 
 def _find_path(ident: int, found: Mapping[int, tuple[FileEntry, int]], paths: dict[int, str]) -> None:
-    """Compute the full paths of the file with the id `ident` and of its parent directories, and store them in
-    `paths`.
+    """Compute the absolute path of the file with the id `ident`, by following its chain of parent directories.
+
+    `found` maps each file id to (metadata, parent directory's id). The paths of the file and of its parents are stored
+    in `paths`, by id.
     """
     ancestors = []
     while ident in found and ident not in paths:
@@ -221,7 +223,7 @@ class Watch(Closing):
 
     def __init__(self, connect: Open, path: str, since: int | None) -> None:
         self.version = since
-        """How far this watch has read, as a value of the file system's change counter.
+        """The sequence number of the file system change up to which this stream of changes has been read.
 
         To resume from here later, pass it as `since` to `Files.watch`.
         """
@@ -280,7 +282,7 @@ class Lock:
 
     @property
     def lease(self) -> Lease:
-        """The record of this client's hold on the lock: its fencing token, and when it expires unless renewed."""
+        """This client's time-limited ownership of the cluster lock: its expiry time and its fencing token."""
         assert self._lease is not None, "the lock is held only inside its `with` block"
         return self._lease
 
@@ -330,4 +332,4 @@ class Lock:
 
 
 class _Ended(Exception):
-    """Raised inside the thread that renews a lock's lease, to stop it when the application releases the lock."""
+    """An internal exception that stops the background thread renewing a cluster lock, once the lock is released."""

@@ -126,9 +126,10 @@ def _names(document: Document) -> dict[int, str]:
 
 
 def _await(arguments: Namespace, cluster_id: str | None, enough: Callable[[Status], bool]) -> Status | None:
-    """Poll the local daemon until it belongs to the cluster `cluster_id` and `enough(status)` is true.
+    """Poll the local daemon until its status shows the cluster `cluster_id` and satisfies the predicate `enough`.
 
-    Return that status. On timeout, return the last status that showed this cluster, or None if none did.
+    Return that status. If the command's --timeout expires first, return the last status that showed this cluster, or
+    None if none did.
     """
     deadline = time.monotonic() + arguments.timeout
     found = None

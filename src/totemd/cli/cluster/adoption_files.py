@@ -62,8 +62,9 @@ class AdoptionFiles:
 
     @property
     def agreed(self) -> bool:
-        """Whether the nodes have agreed to switch to their staged files, and this node has yet to complete the
-        switch.
+        """Whether `totemctl cluster adopt` has been committed by the cluster but is unfinished on this node.
+
+        The nodes have then agreed to switch to a new corosync.conf and keys, which each of them saved in advance.
         """
         return self.prepared and self._agreed.exists()
 
@@ -84,10 +85,11 @@ class AdoptionFiles:
         return self._read_paths(self._before)[2]
 
     def prepare(self, config: Path, key: Path, nodeid: NodeId, text: str, key_ring: bytes, identity: Identity) -> None:
-        """Back up the files `config` and `key`, and stage their new contents, `text` and `key_ring`, along with
-        `identity`.
+        """Save this node's future configuration in a staging directory, and back up the current one.
 
-        The daemon does not use the staged files until `install` copies them into place.
+        `config` and `key` are the paths of corosync.conf and the key file; `text` and `key_ring` are their new
+        contents. `identity` is the node's new UUID and key pair. The daemon uses none of these until `install` copies
+        them into place.
         """
         remove(self.state_dir / DIRECTORY)
         paths = json.dumps([str(config), str(key), str(nodeid)]).encode()
@@ -107,15 +109,17 @@ class AdoptionFiles:
         remove(self.state_dir / DIRECTORY)
 
     def agree(self) -> None:
-        """Record on disk that the nodes have agreed to use their staged files, so that an interrupted command can
-        resume.
+        """Record on disk that all nodes have agreed to switch to the corosync.conf made by `totemctl cluster adopt`.
+
+        If the command is interrupted after this, running it again completes the switch.
         """
         write_file(self._agreed, b"", PUBLIC)
 
     def install(self) -> None:
-        """Copy the staged configuration, keys and identity to where the daemon reads them at its next start.
+        """Copy the files that `totemctl cluster adopt` has prepared to where the daemon reads them at its next start.
 
-        Calling this again has no further effect.
+        They hold the new corosync.conf, the encryption keys, and the node's UUID and key pair. Calling this again has
+        no further effect.
         """
         if self._installed.exists():
             # The daemon may have run since then and received a newer configuration.

@@ -48,11 +48,18 @@ FOLLOWERS_TIMEOUT_S: Final = 1800.0
 """How long the first `totemctl cluster adopt` waits for the command to be run on all other nodes."""
 
 SETTLE_S: Final = 0.1
-"""After the user confirms, the leader waits for this much silence, in case a node has dropped out meanwhile."""
+"""Seconds that `totemctl cluster adopt` waits for further cpg events after the user answers its confirmation prompt.
+
+This reveals any node that dropped out while the prompt was open. Each event restarts the wait.
+"""
 
 
 class _Participant:
-    """The common base of the leader and follower roles in `totemctl cluster adopt`, which runs on all nodes at once."""
+    """Base class for one node's instance of `totemctl cluster adopt`, which puts corosync.conf under totemd's control.
+
+    The command runs on all nodes at once. One instance (the leader) creates the new configuration, and the others (the
+    followers) receive it.
+    """
 
     def __init__(
         self, arguments: Namespace, machine: AdoptedHost, files: AdoptionFiles, group: BlockingGroup, secret: bytes
@@ -63,7 +70,10 @@ class _Participant:
         self.group = group
         self.secret = secret
         self.stored = b""
-        """The id of the leader's `Offer` once this node has saved it to disk; empty until then."""
+        """The id of the proposed corosync.conf and keys that this node has saved to disk; empty until it has.
+
+        The proposal (an `Offer`) comes from the node that coordinates `totemctl cluster adopt`.
+        """
 
     def send(self, message: Message) -> None:
         # Use safe delivery, so that no node acts on a message before all nodes have it.
@@ -82,7 +92,10 @@ class _Participant:
             return None
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Save the corosync.conf and keys that the leader offers. Multicast `Ready`, or `OfferRejected` on failure."""
+        """Save the corosync.conf and keys proposed by the node that coordinates `totemctl cluster adopt`.
+
+        Multicast the result to all nodes: a `Ready` message on success, or `OfferRejected` on failure.
+        """
         try:
             self.machine.store(offer, same_file=same_file)
         except (BadPacket, OperatorError, MachineError, CommandError) as error:
@@ -93,7 +106,11 @@ class _Participant:
         self.send(Ready(offer.ident))
 
     def goes(self, message: Message | None) -> bool:
-        """Return whether `message` is the `Go` order for the corosync.conf saved here. If so, record that on disk."""
+        """Return whether `message` tells this node to start using the new corosync.conf that it saved earlier.
+
+        The node that coordinates `totemctl cluster adopt` sends this order (`Go`) once all nodes are ready. A matching
+        order is also recorded on disk.
+        """
         if isinstance(message, Go) and message.ident == self.stored:
             # With the order on disk, an interrupted `totemctl cluster adopt` can finish the switch later.
             self.files.agree()
@@ -105,9 +122,9 @@ class AdoptionFollower(_Participant):
     """`totemctl cluster adopt CODE`, which receives the new corosync.conf from the node that printed CODE."""
 
     def run(self) -> None:
-        """Save the new configuration from the leading node, and wait until that node says to start using it.
+        """Receive and save a new configuration from the node on which `totemctl cluster adopt` was started first.
 
-        Raise CommandError on failure.
+        Return when that node says to start using it. Raise CommandError on failure.
         """
         deadline = time.monotonic() + LEADER_TIMEOUT_S
         leader, digest = self._wait_for_leader(deadline)
@@ -136,9 +153,9 @@ class AdoptionFollower(_Participant):
                 )
 
     def _wait_for_leader(self, deadline: float) -> tuple[NodeId, bytes]:
-        """Wait for the leader to announce itself, and reply with this node's name and public key.
+        """Wait to hear from the leader, the node on which `totemctl cluster adopt` was started first.
 
-        Return the leader's node id and the hash of its corosync.conf.
+        Reply with this node's name and public key. Return the leader's node id and the hash of its corosync.conf.
         """
         while (event := self.group.next_event(max(0.0, deadline - time.monotonic()))) is not None:
             if not isinstance(event, Delivered):
@@ -175,9 +192,9 @@ class AdoptionLeader(_Participant):
         )
 
     def run(self) -> None:
-        """Distribute the new configuration and keys, and return once all nodes are ordered to switch to them.
+        """Coordinate `totemctl cluster adopt`: send all nodes a new corosync.conf and keys, then order the switch.
 
-        Raise CommandError on failure.
+        Return once that order has been delivered. Raise CommandError on failure.
         """
         if not self.arguments.yes and not sys.stdin.isatty():
             raise CommandError("cannot ask for confirmation without a terminal: use --yes")
@@ -204,7 +221,10 @@ class AdoptionLeader(_Participant):
             pass
 
     def _begin(self) -> None:
-        """Ask the user to confirm. Then, if every node is still ready, tell all to use the new corosync.conf."""
+        """Ask the user to confirm `totemctl cluster adopt`, then tell all nodes to use the new corosync.conf.
+
+        Nothing is sent if a node has dropped out while the user was deciding.
+        """
         self._confirm()
         while (event := self.group.next_event(SETTLE_S)) is not None:
             self._handle_event(event)
@@ -228,7 +248,10 @@ class AdoptionLeader(_Participant):
             self.send(offer)
 
     def _handle_event(self, event: Delivered | MembersChanged | None) -> bool:
-        """Handle one cpg event. Return True when the order to use the new corosync.conf (`Go`) is delivered."""
+        """Handle one event of the cpg group through which the nodes' `totemctl cluster adopt` commands communicate.
+
+        Return True if it is the final message (`Go`), which tells all nodes to use the new corosync.conf.
+        """
         if event is None:
             return False
         if isinstance(event, MembersChanged):

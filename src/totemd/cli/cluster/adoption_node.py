@@ -67,10 +67,11 @@ class AdoptedHost:
         return self.names.get(nodeid, f"node {nodeid}")
 
     def store(self, offer: Offer, *, same_file: bool) -> None:
-        """Validate and stage the new corosync.conf and keys in `offer`, sent by the node that leads the conversion.
+        """Validate a proposed corosync.conf and keys (`offer`), and save them on this node for later installation.
 
-        `same_file` means that both nodes' existing corosync.conf files are equivalent, so the offered paths can be
-        trusted. Raises BadPacket, OperatorError or MachineError if this node cannot use the offer.
+        They come from the node that coordinates `totemctl cluster adopt`. Pass `same_file=True` if that node's current
+        corosync.conf is equivalent to this node's; the file paths in the proposal are then trusted. Raises BadPacket,
+        OperatorError or MachineError if this node cannot use the proposal.
         """
         key_ring = KeyRing.parse(keys_in(offer, self.nodeid, self.identity)).to_bytes()
         keyfile = None if self._arguments.keyfile is None else str(Path(self._arguments.keyfile).absolute())
@@ -130,9 +131,10 @@ def _check_nodes(client: BlockingClient, *, prepared: bool) -> None:
 
 
 def _check_quorum(status: Status, votes: int, quorum: QuorumSettings) -> None:
-    """Raise CommandError if converted and unconverted nodes could both have quorum during `totemctl cluster adopt`.
+    """Raise CommandError if the quorum settings would allow a split brain during `totemctl cluster adopt`.
 
-    A missing quorum provider is an error too.
+    That command restarts each node into a new ring. The old and the new ring coexist for a while, and must not both
+    have quorum. A missing quorum provider is an error too.
     """
     if quorum.provider is None:
         raise CommandError("no quorum provider is configured: set provider: corosync_votequorum in the quorum section")

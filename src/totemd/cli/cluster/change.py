@@ -36,7 +36,10 @@ from totemd.managed.text import difference, digest
 
 POLL_S: Final = 0.1
 CONFIRM_EXTRA_S: Final = 10.0
-"""Seconds that totemctl waits for the outcome of a configuration change, on top of the change's rollback timeout."""
+"""The margin, in seconds, that totemctl adds to --rollback-after when it waits to see if a new corosync.conf works.
+
+--rollback-after is how long the nodes may lack quorum after a change before they undo it.
+"""
 
 ROLLBACK_AFTER_S: Final = 30
 
@@ -296,9 +299,10 @@ class _Change:
             await trio.sleep(POLL_S)
 
     async def _confirmed(self, client: Client, version: int) -> bool:
-        """Wait until configuration `version` is confirmed, meaning that the cluster has had quorum with it.
+        """Wait until the cluster has had quorum with the given `version` of corosync.conf, which shows that it works.
 
-        Return True once it is confirmed or a newer one replaces it. Return False after a rollback or a timeout.
+        Return True once it has, or if a newer version is already active. Return False if this node reverts to an older
+        version, or if the wait times out.
         """
         with trio.move_on_after(getattr(self._arguments, "rollback_after", ROLLBACK_AFTER_S) + CONFIRM_EXTRA_S):
             while True:

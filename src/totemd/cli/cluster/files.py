@@ -68,9 +68,9 @@ class NodeFiles:
         """
         # A failed join moves these files back.
         self._moved: list[Path] = []
-        """The original paths of the files that `put_aside` has moved to the backup directory."""
+        """The original paths of a previous cluster's files, which this command has moved to a backup directory."""
         self._joins = False
-        """Whether `begin_joining` has been called, so that a failed join has files to clean up."""
+        """Whether `totemctl cluster join` has started writing files on this host, which need cleanup if it fails."""
 
     @staticmethod
     def of(arguments: Namespace) -> "NodeFiles":

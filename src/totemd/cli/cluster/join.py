@@ -214,7 +214,10 @@ def _join_in_time(attempt: "_Attempt", deadline: float) -> Finish:
 
 
 class _Attempt:
-    """The first phase of a join: contact the inviting member, probe the network, and store the configuration."""
+    """The part of `totemctl cluster join` that runs before the daemon is started on the new host.
+
+    It contacts the cluster member that invited this host, tests the network, and saves the cluster's configuration.
+    """
 
     def __init__(self, arguments: Namespace, ticket: Ticket, identity: Identity, name: str, files: NodeFiles) -> None:
         self._arguments = arguments
@@ -223,9 +226,9 @@ class _Attempt:
         self._name = name
         self.files = files
         self.reported = False
-        """Whether the cluster may already list this host as a node.
+        """Whether `totemctl cluster join` has got so far that the cluster may have added this host to its nodelist.
 
-        True once this host has reported a successful network test, or has received corosync.conf.
+        That is so once this host has told the cluster that it can reach the members, or has received corosync.conf.
         """
         self._last_failure = ""
         self._connecting: set[str] = set()
@@ -297,10 +300,13 @@ class _Attempt:
         return None
 
     def _probe(self, order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs, Links]:
-        """Exchange test packets with the cluster's members on every link, and return (problems, proofs, addresses).
+        """Test on every link that this host can exchange packets with the members of the cluster that it is joining.
 
-        The proofs show the cluster that this host received the members' replies. The addresses are this host's own, on
-        the additional links.
+        Return a tuple of:
+
+        - descriptions of the problems found
+        - secret values from the members' replies, with which this host proves to the cluster that it received them
+        - this host's own addresses on the links after the first
         """
         try:
             links = choose_links(order, given_addresses(self._arguments)[1:], machine_subnets())
@@ -342,7 +348,10 @@ def _failure(fail: Fail) -> JoinFailed:
 
 
 def _connect(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
-    """Connect to the member that issued the ticket and verify its certificate. Raise JoinFailed on failure."""
+    """Open a TLS connection to the cluster member that invited this host to join. Raise JoinFailed on failure.
+
+    `ticket` is the invitation. It holds the member's addresses, and the fingerprint that its certificate must match.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     # The certificate is pinned by the fingerprint in the ticket, which is checked below.

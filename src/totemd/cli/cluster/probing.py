@@ -18,9 +18,10 @@ BATCH_MAX = 1000
 
 
 def probe(order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs]:
-    """Test the network between this host's `address` and the cluster's nodes, before this host joins.
+    """Test the network between this host's `address` and the nodes of a cluster that it is about to join.
 
-    Return (problems found, proofs). The proofs are values from the nodes' replies, which show that the replies arrived.
+    `order` lists the nodes to send test packets to. Return the problems found, and the secret values contained in the
+    nodes' replies. This host presents those values to the cluster as proof that the replies arrived.
     """
     settings = TransportSettings(
         kind=TransportKind.UDPU if order.mcast_address is None else TransportKind.UDP,

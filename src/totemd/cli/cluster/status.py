@@ -95,8 +95,10 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
 
 
 def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iterable[tuple[str, str]]:
-    """Yield status lines about corosync.conf: a change in progress or on trial, a rollback, a local edit or an
-    error.
+    """Yield the lines of `totemctl cluster status` that point out anything unusual about the replicated corosync.conf.
+
+    They report a change in progress, a new version with which the ring has not had quorum yet, a rollback, a manual
+    edit of the local file, or an error.
     """
     if version is None:
         return

@@ -263,7 +263,10 @@ def _check_peer(peer: Peer, name: str, *, multicast: bool, port: int) -> Iterato
 
 
 def _check_size(found: Echo, name: str) -> Finding:
-    """Report on the path MTU to a node, based on whether it answered pings as large as the ring's largest packet."""
+    """Report whether the path MTU to the node `name` is large enough for ring traffic.
+
+    `found` says whether that node answered ICMP pings as large as the ring's largest packet.
+    """
     # Pings are the fallback for nodes that are not running `totemctl cluster doctor` at the same time.
     if found.full:
         return ok("mtu", f"full-size packets pass to {name} and back")

@@ -37,9 +37,10 @@ def each_link(
 
 
 def _as_udpu(configuration: Configuration, mtu_bytes: int) -> Configuration:
-    """Present one knet link as a udpu configuration, so that the checks written for udpu can run on it.
+    """Return a copy of a single knet link's configuration, with the transport changed to udpu.
 
-    `mtu_bytes` is the link's configured MTU. For 0 (automatic discovery), the minimum MTU is assumed.
+    This lets `totemctl cluster doctor` reuse its udpu checks for knet. `mtu_bytes` is the link's configured MTU. For 0
+    (automatic discovery), the minimum MTU is assumed.
     """
     transport = replace(configuration.transport, kind=TransportKind.UDPU, knet=None)
     netmtu_bytes = mtu_bytes or MTU_MIN[transport.ipv6]

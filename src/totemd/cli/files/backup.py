@@ -102,7 +102,10 @@ def _why_not_current(files: Files) -> str:
 
 
 def _check_replica(files: Files, status: Mapping[str, Any], outdated: str, file: str) -> None:
-    """Raise CommandError if this node's copy of the shared files is unfit to be backed up to `file`."""
+    """Raise CommandError if backing up this node's replica of the shared files is useless or would destroy a backup.
+
+    `file` is the archive to write. `outdated` says why the replica may lack recent writes, or is "" if it is current.
+    """
     # A replica that is both empty and outdated is never worth a backup. One that is empty, damaged or from another
     # cluster may be saved to a new file, but must not overwrite an existing non-empty archive.
     is_empty = status["entries"] <= 2 and all(entry.path == f"/{PRIVATE}" for entry in files.list(whole=True))

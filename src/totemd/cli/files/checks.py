@@ -83,7 +83,10 @@ class Usage:
         return Usage(self.entries - other.entries, self.size - other.size)
 
     def fits(self, status: Mapping[str, Any]) -> bool:
-        """Return whether adding this usage keeps the shared files within the entry and size limits in `status`."""
+        """Return whether the replicated file system has room for this many more entries and bytes.
+
+        `status` is the file system's status report, which gives its limits and the space already used.
+        """
         limits = status["limits"]
         has_entries = status["entries"] + self.entries <= limits["entries"]
         return bool(has_entries and status["bytes"] + self.size <= limits["total_bytes"])

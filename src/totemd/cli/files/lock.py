@@ -39,7 +39,10 @@ NOT_FOUND: Final = 127
 
 # With a long lease, the check still runs at least once per second.
 LOOK_SHARE: Final = 0.05
-"""The interval between checks that the lock was renewed, as a fraction of --lease. It is capped at one second."""
+"""How often `totemctl lock` checks that its cluster lock has been renewed.
+
+The interval is this fraction of the time for which one renewal is valid (--lease), but at most one second.
+"""
 
 TOKEN: Final = "TOTEMD_LOCK_TOKEN"
 """The environment variable that passes the fencing token to the command run by `totemctl lock`.
@@ -111,7 +114,7 @@ def _wait_for_holder(holder: int) -> int:
 
 
 def _kill_leftovers() -> None:
-    """Kill all remaining processes of the command run by `totemctl lock`."""
+    """Kill any processes that the COMMAND of `totemctl lock NAME -- COMMAND` has left running."""
     # The supervisor normally does this, but it may have died first.
     descendants.kill_all()
     cgroups.destroy_abandoned()
@@ -134,10 +137,10 @@ def _hold_lock(arguments: Namespace, command: list[str], parent: int) -> int:
 
 
 class _SupervisorHandle:
-    """Starts and controls the supervisor: the child process that runs the user's command.
+    """A handle on the supervisor, a child process through which `totemctl lock` runs a command under a cluster lock.
 
-    The supervisor starts at once, but gets the command only after the lock is acquired. It stops the command if the
-    lock is about to expire.
+    Creating the handle starts the supervisor, but it is given the command only after the lock is acquired. It stops the
+    command if the lock is about to expire.
     """
 
     def __init__(self, command: list[str], parent: int, *, pid_namespace: bool) -> None:
@@ -155,7 +158,10 @@ class _SupervisorHandle:
         os.close(failures)
 
     def run_command(self, lease: Lease) -> int:
-        """Run the command and return its exit status. Raise LockLost if it was stopped because the lease ran out."""
+        """Run the command given to `totemctl lock` while a cluster lock (`lease`) is held, and return its exit status.
+
+        Raise LockLost if the command had to be stopped because the lock could not be renewed in time.
+        """
         for number in TERMINALS:
             signal.signal(number, signal.SIG_IGN)
         signal.pthread_sigmask(signal.SIG_BLOCK, supervisor.WAITED)
@@ -172,10 +178,10 @@ class _SupervisorHandle:
         return status
 
     def _wait(self, lease: Lease) -> int | None:
-        """Have the supervisor process run the user's command, and tell it about each lock renewal until it exits.
+        """Send the command given to `totemctl lock` to the child process that runs it, and wait for that child to exit.
 
-        Return the supervisor's exit status. Return None if the lock is about to expire and the supervisor has not
-        exited.
+        Meanwhile, tell the child the new expiry time whenever the cluster lock (`lease`) is renewed. Return the child's
+        exit status, or None if the lock is about to expire and the child is still running.
         """
         until = lease.until
         self._send(

@@ -19,7 +19,10 @@ def add_lock(lock: argparse.ArgumentParser) -> None:
 
 
 def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
-    """Add --lease, --wait and --pid-namespace to a parser. With `default=False`, omitted options stay unset."""
+    """Add the options of `totemctl lock` (--lease, --wait and --pid-namespace) to an argument parser.
+
+    With `default=False`, an option that the user omits is left out of the parsed result instead of getting its default.
+    """
     # Options after the lock's name are read by a second parser. That parser must have no defaults, because they would
     # overwrite the options given before the name.
     lock.add_argument(

@@ -50,7 +50,7 @@ class Past:
     read: Callable[[], bytes] = bytes
     # A restore does not need to rewrite such a file.
     content_in: int = 0
-    """The id of an existing file that still has this content; 0 if none is known."""
+    """The id (like an inode number) of a current file whose content equals this old version's; 0 if unknown."""
 
 
 class PastTree:
@@ -62,15 +62,24 @@ class PastTree:
         self.then: Final[dict[str, Past]] = {}
         # A directory is included if it may have held files that the log does not show.
         self.uncertain: Final[dict[str, HistoryGap]] = {}
-        """The paths that may have changed during a gap in the undo log, each with that gap."""
+        """The paths whose earlier state is uncertain, because this node's history of file changes is incomplete.
+
+        Each path maps to the unrecorded period during which it may have changed.
+        """
         self._files = files
         self._path = path
         self._time_ns = time_ns
         self._recorded: list[PastEntry] = []
-        """The undo log records that hold the old contents of files and symlinks, in reverse path order."""
+        """The old versions of files and symlinks whose contents a restore may need to fetch, in reverse path order.
+
+        Each is an entry of this node's undo log, which saves a file's state before every change.
+        """
         # The index shows which contents will be read next, so that they can be prefetched.
         self._record_index: dict[int, int] = {}
-        """The position of each undo log record in `_recorded`, by record number."""
+        """An index into `_recorded`, the list of old file versions that a restore may need to fetch.
+
+        It maps a version's sequence number in this node's history of file changes to its position in that list.
+        """
         self._contents: dict[int, bytes | None] = {}
         # Take the snapshot first, so that the log covers every change up to the snapshot.
         self._current = _snapshot(files)
@@ -100,7 +109,10 @@ class PastTree:
     def _walk(
         self, root: EntryState, children: Mapping[int, Mapping[str, EntryState]]
     ) -> Iterator[tuple[str, EntryState]]:
-        """Yield (path, state) for the path being restored, everything below it, and its parent directories."""
+        """Walk the directory tree as it was at an earlier time, and yield (path, metadata) for each entry.
+
+        Only the path given to `totemctl files restore`, its parent directories and everything below it are visited.
+        """
         waiting = [("/", root)]
         while waiting:
             path, image = waiting.pop()
@@ -131,7 +143,11 @@ class PastTree:
                 self.uncertain[path] = gap
 
     def _gap_affecting(self, image: EntryState) -> HistoryGap | None:
-        """Return the gap in this node's undo log during which a file may have changed unrecorded, or None."""
+        """Return a period in which the file `image` may have changed without this node recording it, or None.
+
+        A restore relies on this node's history of file changes, so such a period makes the file's earlier state
+        uncertain.
+        """
         for gap in self._gaps:
             if self._version < image.version <= gap.version:
                 return gap
@@ -149,7 +165,10 @@ class PastTree:
         return Past(image.kind, image.mode, image.owner, image.group, image.mtime_ns, read, content_in)
 
     def _old_content(self, entry: PastEntry) -> bytes:
-        """Return a file's past content from the undo log, prefetching the contents that are likely to be read next."""
+        """Fetch the content of an old version of a file from this node's history of file changes.
+
+        The same request prefetches the files that `totemctl files restore` is likely to need next.
+        """
         if entry.number not in self._contents:
             place = self._record_index[entry.number]
             wanted = self._recorded[place : place + CONTENTS_MAX]
@@ -161,7 +180,10 @@ class PastTree:
         return data
 
     def _add_older_versions(self) -> None:
-        """Fill in the reconstructed tree from file copies saved by older totemd releases, which had no undo log."""
+        """Add file versions saved by older totemd releases to this reconstruction of a directory tree's earlier state.
+
+        Those releases kept copies of old files, but not the full log of changes from which the rest is reconstructed.
+        """
         # Earlier releases saved a file on replacement or removal, but did not record the time of
         # creation. Such a file may not have existed yet at the requested time, so its path is marked as uncertain.
         gaps = [gap for gap in self._gaps if gap.reason == UNRECORDED]
@@ -174,7 +196,10 @@ class PastTree:
             self.uncertain[old.path] = gap
 
     def _repair(self) -> None:
-        """Make the reconstructed tree valid: add missing parent directories, and drop entries below a non-directory."""
+        """Fix inconsistencies that arise when a directory tree's earlier state is rebuilt from an incomplete history.
+
+        Add missing parent directories, and drop entries that lie below something other than a directory.
+        """
         # Such defects come from the incomplete history that older totemd releases kept. The affected paths are marked
         # as uncertain.
         for path in sorted(self.then):
@@ -198,7 +223,10 @@ class PastTree:
 
 
 def current_content(files: Files, entry: FileEntry) -> bytes:
-    """Return a file's content or a link's target. Raise Refused if the file has changed since it was listed."""
+    """Return the current content of a file, or the target of a symlink, in the replicated file system.
+
+    `entry` comes from an earlier directory listing. Raise Refused if the file has changed since that listing.
+    """
     if entry.kind != "file":
         return (entry.to or "").encode()
     found = files.get(entry.ident)
@@ -218,10 +246,12 @@ def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
 
 
 def _read_log(files: Files, time_ns: int) -> tuple[int, Sequence[HistoryGap], dict[int, PastEntry]]:
-    """Read from this node's undo log what has changed since `time_ns`. Return a tuple of:
+    """Read this node's history of changes to the replicated file system, from the time `time_ns` until now.
 
-    - the value of the file system's change counter at that time
-    - the periods that the log does not cover
+    Return a tuple of:
+
+    - the sequence number of the last known change before that time
+    - the periods for which the history is missing
     - the state at that time of each file that has changed since, by file id
     """
     try:

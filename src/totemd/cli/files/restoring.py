@@ -159,9 +159,9 @@ class _Plan:
         return False
 
     def execute(self, path: str) -> None:
-        """Restore `path` by performing the planned writes.
+        """Perform the writes that return `path` in the replicated file system to its state at an earlier time.
 
-        If `path` was deleted, recreate it with everything below it, atomically where possible.
+        If `path` has been deleted since, recreate it with everything below it, atomically where possible.
         """
         above, uploader = parent(path), Uploader(self._files, self._progress)
         if kind_of(self._files, above) != "directory":

@@ -25,11 +25,11 @@ def prefix_for(destinations: Iterable[str]) -> str:
 
 
 def new_name(prefix: str) -> str:
-    """Return a unique name for a staging directory."""
+    """Return a unique name for a temporary directory in which an upload to the replicated file system is assembled."""
     name = prefix + os.urandom(4).hex()
     return name + _short_hash(name.removeprefix(PREFIX))
 
 
 def is_staged(path: str) -> bool:
-    """Return whether `path` is a staging directory or is inside one."""
+    """Return whether `path` is, or lies inside, a temporary directory that holds an unfinished upload."""
     return any(_short_hash(found[1]) == found[2] for found in _NAME.finditer(path))

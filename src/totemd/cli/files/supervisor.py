@@ -21,10 +21,16 @@ from typing import Final, TypedDict
 from totemd.cli.files import cgroups, descendants
 
 TERM_SHARE: Final = 0.25
-"""The command gets SIGTERM when the lock's remaining lifetime falls to this fraction of --lease."""
+"""How long before its cluster lock expires `totemctl lock` sends SIGTERM to the command that it runs.
+
+The value is a fraction of --lease, the time for which the lock stays valid without renewal.
+"""
 
 KILL_SHARE: Final = 0.05
-"""The command gets SIGKILL when the lock's remaining lifetime falls to this fraction of --lease."""
+"""How long before its cluster lock expires `totemctl lock` sends SIGKILL to the command that it runs.
+
+The value is a fraction of --lease, the time for which the lock stays valid without renewal.
+"""
 
 # If the lock is about to expire, KILL_SHARE determines the time of SIGKILL instead.
 GRACE_S: Final = 5.0
@@ -69,9 +75,10 @@ class Failure(TypedDict):
     """The supervisor process's report of why the command of `totemctl lock` could not start or had to be stopped."""
 
     step: str
-    """What failed: "namespace" (creating a PID namespace), "exec" (starting the command) or "lease" (lock renewal).
+    """The step at which `totemctl lock` failed to run the user's command under a cluster lock.
 
-    `errno` applies only to the first two.
+    It is "namespace" (creating a PID namespace), "exec" (starting the command) or "lease" (renewing the lock). The
+    `errno` field applies only to the first two.
     """
     errno: int
 
@@ -86,7 +93,10 @@ class Supervisor:
         self._job: Job | None = None
         self._until = 0.0
         self._stop_by = inf
-        """The time at which the user's command will get SIGKILL, or infinity if no stop has been requested."""
+        """The deadline by which the command run by `totemctl lock` must exit, or else be killed with SIGKILL.
+
+        It is infinity until there is a request to stop the command.
+        """
         self._init = 0
 
     def run(self) -> int:
@@ -130,9 +140,9 @@ class Supervisor:
                 self._until = message
 
     def _left_s(self, job: Job, share: float) -> float:
-        """Return the seconds until the lock expires, minus a safety margin.
+        """Return the seconds until the cluster lock held by `totemctl lock` expires, minus a safety margin.
 
-        `share` is the margin, as a fraction of the lock's lease time.
+        `share` is the margin, as a fraction of the time for which the lock stays valid without renewal (--lease).
         """
         # A renewal of the lock may be waiting in the pipe.
         self._read()

@@ -112,9 +112,10 @@ class _TreeUpload:
         return found
 
     def check_names(self, replaces: bool | None) -> None:
-        """Raise CommandError if the upload would replace anything in the destination directory.
+        """Raise CommandError if uploading this directory tree would overwrite entries in the replicated file system.
 
-        Replacing is allowed if `replaces` is true, or if an interrupted run of the same upload wrote those entries.
+        Overwriting is allowed if `replaces` is true, or if the entries were left by an earlier, interrupted attempt to
+        upload the same tree.
         """
         self._replaces = bool(replaces)
         if self._conflicts and not replaces and not (self._leftovers and self._matches_source()):
@@ -162,9 +163,10 @@ class _TreeUpload:
         return False
 
     def _staged(self, staging_paths: Mapping[str, str]) -> dict[str, Item]:
-        """Map each temporary path to the item that is uploaded there.
+        """Return the files, links and directories to upload, keyed by their temporary paths.
 
-        `staging_paths` gives the temporary directory for each destination directory.
+        An upload is assembled in temporary directories and then renamed into place. `staging_paths` maps each
+        destination directory to its temporary one.
         """
         staged = {}
         for path, item in self._wanted.items():
@@ -211,7 +213,10 @@ class _TreeUpload:
         )
 
     def _begin(self, staging_paths: Collection[str]) -> None:
-        """Create the staging directories, and remove those left by an interrupted run of the same upload."""
+        """Create the temporary directories in which uploaded files are collected before they are renamed into place.
+
+        Also remove any such directories left by an earlier, interrupted attempt at the same upload.
+        """
         steps = [_remove(one) for one in self._leftovers]
         if any(parent(one) == PRIVATE_PATH for one in staging_paths) and PRIVATE_PATH not in self._listing:
             steps.append({"do": "directory", "path": PRIVATE_PATH, "may_exist": True})
@@ -219,8 +224,10 @@ class _TreeUpload:
         self._uploader.commit([Group(steps)])
 
     def _last_steps(self, staging_paths: Iterable[str]) -> Group:
-        """Return the operations that remove the temporary directories and set the destination's mode, owner and
-        mtime.
+        """Return the file system operations that finish the upload of a directory tree.
+
+        They remove the temporary directories in which the tree was assembled (`staging_paths`), and set the destination
+        directory's mode, owner and mtime.
         """
         steps: list[Step] = [{"do": "remove", "path": one} for one in staging_paths]
         optional: list[tuple[Item, Step]] = []
@@ -235,9 +242,10 @@ class _TreeUpload:
 
 
 def _has_other_entries(present: Iterable[str], wanted: Collection[str]) -> bool:
-    """Return whether the root directory of the shared files holds entries that are not part of this upload.
+    """Return whether the replicated file system's root directory holds anything besides the paths being uploaded.
 
-    /private and temporary upload directories are ignored.
+    `present` are the existing paths, and `wanted` those being uploaded. /private (the directory for secrets) and the
+    temporary directories of unfinished uploads are ignored.
     """
     # If there are such entries, the upload must keep the root's mode and owner. A change could lock out the users of
     # those entries.

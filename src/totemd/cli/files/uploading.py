@@ -15,7 +15,7 @@ BATCH_BYTES: Final = 512 * 1024
 """The maximum number of bytes that an upload sends in one atomic change, unless a single file is larger."""
 
 STEP_BYTES: Final = 100
-"""The maximum encoding overhead of one file operation (step) in bytes, not counting names and content."""
+"""The most bytes that one operation, such as creating a file, adds to an upload request besides names and content."""
 
 # Long, because one transaction may have to delete a whole directory tree.
 TIMEOUT_S: Final = 120.0
@@ -32,9 +32,10 @@ Step = dict[str, object]
 
 @record
 class Group:
-    """A set of operations on the shared files that an upload must not split across transactions.
+    """Operations on the replicated file system that must go into the same transaction when a large upload is split up.
 
-    The `optional` operations set a file's mode, owner or time. They are left out if totemd-files does not permit them.
+    `steps` holds the required operations. `optional` holds those that set a file's mode, owner or time; they are left
+    out if the user lacks permission for them.
     """
 
     steps: Sequence[Step] = ()
@@ -163,9 +164,9 @@ def _is_root(files: Files) -> bool:
 
 
 def batches(groups: Iterable[Group]) -> Iterator[list[Group]]:
-    """Split `groups` into batches that each fit in one transaction, by bytes and by number of operations.
+    """Split an upload's operations into batches that each fit in one transaction of the replicated file system.
 
-    The operations of one `Group` always stay together.
+    A batch is limited in bytes and in number of operations. Each of `groups` holds operations that must stay together.
     """
     batch: list[Group] = []
     count = size = 0

@@ -23,7 +23,10 @@ DEBOUNCE_S: Final = 0.5
 DELAY_FACTOR: Final = 10
 # The actual time is DELAY_FACTOR times --debounce, if that is longer.
 DELAY_MIN_S: Final = 1.0
-"""Seconds for which a steady stream of file changes can postpone the --exec command, given a short --debounce."""
+"""Seconds after which `totemctl files watch --exec` runs its command even though files are still changing.
+
+Normally it waits for a pause in the changes (--debounce). A long --debounce extends this limit.
+"""
 
 # Linux guarantees only 128 KiB for the arguments and the environment together.
 ARGUMENT_BYTES_MAX: Final = 64 * 1024
@@ -117,7 +120,10 @@ def _run_after_changes(arguments: Namespace, files: Files, changes: Watch) -> in
 
 
 def _collect(changes: Watch, changed: _Changed, debounce_s: float) -> None:
-    """Add incoming file changes to `changed` until none arrives for `debounce_s`, or the maximum delay has passed."""
+    """Gather a burst of file changes into `changed`, and return once none has arrived for `debounce_s` seconds.
+
+    If changes keep coming, return anyway after DELAY_FACTOR times `debounce_s`, or DELAY_MIN_S if that is longer.
+    """
     deadline = time.monotonic() + max(DELAY_MIN_S, DELAY_FACTOR * debounce_s)
     while (left_s := deadline - time.monotonic()) > 0 and (change := changes.next_change(min(debounce_s, left_s))):
         changed.add(change)
