@@ -36,12 +36,19 @@ class Watch(Subscription[FileChange]):
         self._path = path
 
     def begun(self, value: object) -> None:
-        """Handle the reply that confirms the watch. It gives the point from which to resume after a reconnect."""
+        """Handle the server's reply to a request to watch for file changes.
+
+        The reply holds the sequence number of the latest change. It is saved so that watching can resume from there
+        after a reconnect.
+        """
         # Any missed changes arrived before this reply.
         self._resume_from(self.begin.decode(value))
 
     def put(self, event: Any, cost_bytes: int) -> None:
-        """Queue a file change, and record its version to resume from after a reconnect. Called by the connection."""
+        """Queue a file change received from the server, for the application to read. Called by the connection.
+
+        The change's sequence number is saved so that watching can resume from there after a reconnect.
+        """
         if not isinstance(event, DaemonRestarted):
             super().put(event, cost_bytes)
             self._resume_from(event.version)

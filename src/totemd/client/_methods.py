@@ -42,9 +42,9 @@ def answered(make: Callable[P, Request[T]], *, timeout_s: float | None = None) -
 
 
 def _describe(method: Callable[..., Any], make: Callable[..., Request[Any]]) -> None:
-    """Copy the name, docstring and parameters of the request builder `make` to the client method that wraps it.
+    """Give a generated client `method` the name, docstring and parameters of the function `make`, which it wraps.
 
-    The method's return type becomes the type of the request's reply.
+    `make` only builds a request, whereas the method also sends it. So the method's return type is set to the reply's.
     """
     update_wrapper(method, make)
     made = signature(make)

@@ -145,10 +145,10 @@ class ReconnectingConnection(BlockingConnection):
         return True
 
     def _resubscribe(self, ident: int, subscription: Subscription[Any]) -> bool:
-        """Renew a subscription after a reconnect. Return False if the daemon is busy and the caller must retry.
+        """After a reconnect, ask the daemon again for a stream of events that the application had subscribed to.
 
-        `ident` is the subscription's id on the old connection. If the daemon rejects the subscription, the error is
-        stored for the application.
+        `ident` is the subscription's id on the old connection. Return False if the daemon is busy and the caller must
+        retry. If the daemon rejects the request, the error is raised later, when the application reads the stream.
         """
         assert subscription.begin is not None
         self._ready = False

@@ -47,9 +47,10 @@ class ConfigurationVersion:
     digest: str
     """The digest of the configuration text, as 32 hex digits. Equivalent texts have the same digest."""
     committed_version: int
-    """The number of the latest configuration version that the cluster has agreed on.
+    """The config_version of the latest corosync.conf that the cluster has agreed on.
 
-    This node may be running an older one, because it can undo a change locally if the change costs it quorum.
+    This node may be running an older version: a node that loses quorum after a configuration change can revert to the
+    previous version on its own.
     """
     confirmed: bool
     """Whether the cluster has had quorum with its latest configuration, which shows that this configuration works."""

@@ -176,10 +176,10 @@ class HistoryGap:
 
 @record
 class HistoryPart:
-    """One page of the reply to `history`.
+    """One page of the reply to `history`, the request that lists how files have changed since a given time.
 
-    Pass `after` to `history` to get the next page; it is 0 on the last page. On page one, `version` is the last known
-    value of the file system's change counter at the requested time.
+    Pass `after` to `history` to get the next page; it is 0 on the last page. On the first page, `version` is the
+    sequence number of the last known change before the given time.
     """
 
     entries: tuple[PastEntry, ...]
@@ -249,8 +249,9 @@ class LockPart:
 
 
 def _record(record_class: type[T], value: object) -> T:
-    """Build a `record_class` instance from a map that totemd-files sent. Raise ProtocolError if a required field is
-    missing.
+    """Convert a dict received from the file server (totemd-files) into an instance of the dataclass `record_class`.
+
+    Raise ProtocolError if a required field is missing.
     """
     fields = records.as_map(value)
     names: Any = record_class
@@ -332,10 +333,11 @@ def entries(path: str | int = "/", *, whole: bool = False, after: str = "") -> R
 
 
 def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], ...], bool]]:
-    """List one page of a snapshot of the whole file system, for making a consistent copy. Return (items, more pages).
+    """List a snapshot of the whole replicated file system, one page per call, for making a consistent copy.
 
-    `begin` takes a new snapshot; later calls continue in it. Each item is (entry without content, id of its directory).
-    The entry's `path` is only the base name.
+    `begin=True` takes a new snapshot and returns its first page; `begin=False` returns the next page. The result is
+    (items, whether more pages follow). Each item is (a file's metadata, the id of its directory). The `path` in the
+    metadata is only the base name.
     """
 
     def decode(value: object) -> tuple[tuple[tuple[FileEntry, int], ...], bool]:
@@ -346,7 +348,10 @@ def copy_entries(*, begin: bool) -> Request[tuple[tuple[tuple[FileEntry, int], .
 
 
 def copy_contents(*, begin: bool) -> Request[Contents]:
-    """Read one page of file contents from the snapshot that `copy_entries` took. `begin` selects page one."""
+    """Read the file contents in a snapshot of the replicated file system, one page per call.
+
+    First take the snapshot with `copy_entries`. Then pass `begin=True` for the first page and False for each later one.
+    """
 
     def decode(value: object) -> Contents:
         found = {int(_field(one, "ident")): bytes(_field(one, "data")) for one in _field(value, "entries")}
@@ -433,9 +438,9 @@ def outcome(change: str, *, timeout_s: float = TIMEOUT_S) -> Request[ChangeState
 
 
 def watch(path: str = "/", *, since: int | None = None) -> Request[int]:
-    """Subscribe to changes at or below `path` and return the current version.
+    """Subscribe to file changes at or below `path`, and return the sequence number of the file system's latest change.
 
-    With `since`, first replay the changes after that version.
+    Pass such a number (a version) as `since` to first receive the changes that were made after it.
     """
     return Request("files_watch", {"path": path, "since": since}, _version)
 
@@ -468,9 +473,10 @@ def old_content(path: str, version: int) -> Request[bytes]:
 
 
 def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Request[HistoryPart]:
-    """Return one page of the history since `time_ns`, by this node's clock.
+    """Return one page of this node's log of the file changes made since `time_ns`, by this node's clock.
 
-    Each record shows a file just before a change. So a file's oldest record shows it as it was at `time_ns`.
+    Each log entry describes a file as it was just before a change. So the oldest entry for a file shows its state at
+    `time_ns`.
     """
 
     def decode(value: object) -> HistoryPart:
@@ -481,9 +487,10 @@ def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Re
 
 
 def history_contents(wanted: Sequence[PastEntry]) -> Request[tuple[bytes | None, ...]]:
-    """Fetch the file content or symlink target for each record in `wanted`: at most 1000 records from `history`.
+    """Fetch the contents of old versions of files, or the targets of old versions of symlinks.
 
-    The result has the same order, but stops early if the reply is full. None stands for content that is no longer kept.
+    `wanted` lists at most 1000 versions, as returned by `history`. The result has the same order, but is cut short if
+    it does not fit in one reply. None stands for content that is no longer kept.
     """
     pairs = [[entry.number, entry.version] for entry in wanted]
     return Request("files_history_get", {"records": pairs}, lambda value: tuple(_field(value, "contents")))

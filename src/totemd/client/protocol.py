@@ -22,10 +22,13 @@ POST: Final = 0
 """The request id of every fire-and-forget request ("post"). The daemon replies to those only on error."""
 
 QUIET: Final = "quiet"
-"""A feature in the daemon's handshake reply: it can accept multicasts without acknowledging each one."""
+"""The feature name by which the daemon tells a new client that it can accept multicasts without acknowledging each."""
 
 WHISPER: Final = "whisper"
-"""A feature in the daemon's handshake reply: it can unicast a cpg message to one node, outside the total order."""
+"""The feature name by which the daemon tells a new client that it can send a cpg message to a single node.
+
+Such a message is a unicast, outside the total order.
+"""
 
 
 @record
@@ -109,7 +112,10 @@ class ClientProtocol:
         self._name = client_name
         self._decoder = FrameDecoder(REPLY_BOUNDS)
         self.first_id = self._next_id = first_id
-        """The request id at which this connection starts counting. Lower ids were used before a reconnect."""
+        """The id of the first request sent on this connection.
+
+        A client keeps numbering its requests across reconnects, so any lower id belongs to an earlier connection.
+        """
         self._closing_reason: str | None = None
         self.welcome: Welcome | None = None
 

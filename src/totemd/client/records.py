@@ -160,7 +160,10 @@ class ConfigurationInForce:
     after_restart: tuple[str, ...] = ()
     """The settings that were changed in corosync.conf but take effect only when the daemon is restarted."""
     all_at_once: tuple[str, ...] = ()
-    """The settings in `after_restart` that need a full cluster restart: stop every daemon, then start them all."""
+    """The changed corosync.conf settings that need a full cluster restart: stop every daemon, then start them all.
+
+    They are also listed in `after_restart`, with the settings for which a rolling restart is enough.
+    """
 
 
 @record
@@ -205,7 +208,8 @@ class FailureTimeout:
     seconds: float
     """Seconds that a node may be unreachable before it is declared failed, as configured on the local node.
 
-    0 turns off totemd's failure detector. Quorum votes then need no periodic renewal (see `QuorumLease`).
+    0 turns off totemd's own failure detector, leaving only the token and consensus timeouts. It also turns off quorum
+    leases, the rule that a member's vote counts only while the member keeps renewing it (see `QuorumLease`).
     """
     source: str
     """Where this node's failure timeout comes from. More values may be added.
@@ -215,16 +219,18 @@ class FailureTimeout:
     - "managed_guest": the default for such a cluster when this node is a virtual machine.
     """
     ring_seconds: float | None
-    """The failure timeout that the ring actually uses: the longest that any member has configured.
+    """Seconds after which the ring declares an unreachable node failed: the longest timeout that any member has set.
 
-    None if the ring runs without time-limited quorum votes (see `QuorumLease`).
+    None if the ring does not use quorum leases, the rule that a member's vote counts only while the member keeps
+    renewing it (see `QuorumLease`).
     """
     failover_seconds: float
     """The time from a host failure until the other nodes start to install a ring without that host."""
     without_lease: tuple[NodeId, ...]
-    """The members whose quorum votes have no time limit (see `QuorumLease`).
+    """The members that do not use quorum leases, under which a vote counts only while its node keeps renewing it.
 
-    They run corosync or an older totemd, or have `silence: 0` in corosync.conf.
+    They run corosync or an older totemd, or have turned off totemd's failure detector with `silence: 0` in
+    corosync.conf. See `QuorumLease`.
     """
 
 
@@ -239,20 +245,22 @@ class QuorumLease:
 
     granted_by: tuple[NodeId, ...]
     withheld_by: tuple[NodeId, ...]
-    """The members that are still withholding their quorum votes from this ring.
+    """The members of this ring whose votes do not count for quorum yet, because another partition may still count them.
 
-    Nodes that were cut off from a member may count its vote a little longer. The member waits that time out, so that
-    its vote never counts in two partitions at once.
+    A member grants its vote to the other nodes for a short time (a lease). After a split, it waits for its grants to
+    the unreachable nodes to expire, so that its vote never counts in two partitions at once.
     """
     own_vote_in_s: float
     """Seconds until this node's vote counts for quorum in the current ring, or 0 if there is no wait.
 
-    Nodes that were cut off from this node may count its vote until then. It must never count in two partitions at once.
+    A node grants its vote to the other nodes for a short time (a lease). After a split, it waits for its grants to the
+    unreachable nodes to expire, so that its vote never counts in two partitions at once.
     """
     blocks_quorum: str = ""
-    """A message that explains why a ring with enough votes is inquorate, or "".
+    """A message that explains why this node is inquorate although its ring has enough votes, or "".
 
-    It is set only if quorum leases are the cause: members withhold their votes, or have not renewed them in time.
+    A member's vote counts only while the member keeps renewing a short-lived grant (a lease). The message is set only
+    if missing grants are the cause: members are withholding them, or have not renewed them in time.
     """
 
 
@@ -334,7 +342,10 @@ class Status:
     failure_timeout: FailureTimeout | None = None
     """How long a host may be unreachable before it is declared failed. None if the daemon is too old to report this."""
     lease: QuorumLease | None = None
-    """Which members' votes this node may count for quorum right now. None if votes in this ring have no time limit."""
+    """The state of the quorum leases: short, renewable grants by which members let this node count their votes.
+
+    None if this ring does not use leases, so that votes count without a time limit, as in corosync.
+    """
     quarantined: tuple[QuarantinedNode, ...] = ()
     excluded_by: tuple[NodeId, ...] = ()
     """Nodes that have quarantined this node, that is, temporarily refuse to let it rejoin their ring."""
@@ -548,7 +559,7 @@ class _TrackReply:
 
 
 def items(value: object, name: str) -> list[dict[str, Any]]:
-    """Return the list of maps stored under `name` in a reply."""
+    """Return `value[name]` from a reply of the daemon, after checking that it is a list of dicts."""
     return list(decode_list(dict, value, name))
 
 

@@ -230,13 +230,14 @@ def presence_watch(timeout_s: float) -> Request[None]:
 
 
 def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]]:
-    """Ask whether nodes with a majority of the votes still count this node as a member.
+    """Ask whether nodes with a majority of the votes still count this node as a member. Return (term, nodes).
 
-    The request is also the heartbeat that restarts the timeout of `presence_watch`; totemd-files uses it that way.
+    `nodes` are the nodes that do so now. `term` is a number that identifies an unbroken period with such a majority: if
+    two calls return the same term, the majority never lapsed in between. It is 0 if the daemon cannot confirm that the
+    calling process is part of a majority now.
 
-    Returns (term, nodes). `nodes` are the nodes that confirm the membership now. `term` is a number that changes after
-    every lapse of the majority's confirmation. It is 0 if the daemon cannot confirm that the calling process is present
-    in a majority now.
+    The request is also a heartbeat. A client that has called `presence_watch`, as totemd-files does, must send it
+    regularly or be disconnected.
     """
     # A node confirms the membership by granting this node a quorum lease.
 

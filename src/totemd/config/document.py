@@ -103,7 +103,7 @@ class Document:
 
     @property
     def all_tables(self) -> list[Table]:
-        """All sections of the file whose settings are published in the cmap."""
+        """The parsed sections of corosync.conf whose settings are published in the cmap, as one `Table` per section."""
         return [*self.tables.values(), *self.nodes, *self.removed]
 
     def warn(self, warning: ConfigWarning) -> None:
@@ -114,9 +114,10 @@ class Document:
             self.warnings.append(ConfigWarning(self.file, 0, warning.key, "further warnings are omitted"))
 
     def refuse_start(self, error: ConfigError) -> None:
-        """Raise `error` if the daemon is starting, but only warn if it is reloading.
+        """Report a mistake in corosync.conf that is fatal when the daemon starts, but tolerated on a reload.
 
-        A reload then accepts the rest of the file, as in corosync.
+        At startup, raise `error`. On a reload, record it as a warning and accept the rest of the file, as corosync
+        does.
         """
         if not self._running:
             raise error

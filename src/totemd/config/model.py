@@ -269,7 +269,10 @@ class QuorumSettings:
     device_model: str | None = None
     device_votes: int = 0
     uncast_votes: int = 0
-    """The votes of a misconfigured quorum device. They are never cast, but expected votes still include them."""
+    """The votes of a quorum device (qdevice) that cannot be used because its settings are invalid; normally 0.
+
+    The device never casts these votes, but they still count towards the expected votes.
+    """
     device_timeout_s: float = 10.0
     device_sync_timeout_s: float = 30.0
 
@@ -384,14 +387,20 @@ class Configuration:
     after_restart: tuple[str, ...] = ()
     """The configuration keys that a reload changed, but whose new values take effect only when the daemon restarts."""
     all_at_once: tuple[str, ...] = ()
-    """The changed keys in `after_restart` whose new values require restarting all nodes together."""
+    """The keys that a reload changed, but whose new values take effect only when all nodes are restarted together.
+
+    They are also listed in `after_restart`, with the keys for which restarting this node is enough.
+    """
     join_port: int = JOIN_PORT_DEFAULT
     """The TCP port to which a new host connects to join the cluster (`totemctl cluster join`)."""
     token_node_count: int = 0
     """The `nodes` in the formula for the effective token timeout: token + (nodes - 2) * token_coefficient."""
     # They apply only to proposals. A configuration that the cluster has already committed is used regardless.
     objections: tuple[str, ...] = ()
-    """Local reasons to vote against adopting this configuration, such as a path that this host does not allow."""
+    """The reasons why this host rejects this configuration when it is proposed as the cluster's new corosync.conf.
+
+    An example is a log file at a path to which this host does not allow writing.
+    """
 
     def node(self, nodeid: NodeId) -> NodeEntry | None:
         """Return the nodelist entry for `nodeid`, or None."""

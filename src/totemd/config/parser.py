@@ -104,7 +104,10 @@ def remark(value: str) -> str:
 
 
 def _swallowed_brace(text: str, begin: int) -> str:
-    """Explain an unclosed section by finding a `key: value }` after line `begin`. Return the hint, or "" if none."""
+    """Return a hint for an "unclosed section" error if a closing brace shares a line with a setting, or else "".
+
+    Such a line looks like `key: value }`. The file's `text` is searched from after line number `begin`.
+    """
     # The brace on such a line is read as part of the value, so the section is never closed.
     for number, line in enumerate(text.split("\n")[begin:], begin + 1):
         line = line.strip(_BLANKS)

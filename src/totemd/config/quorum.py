@@ -173,9 +173,9 @@ def _last_man_standing(document: Document, nodes: Sequence[NodeEntry]) -> bool:
 def _odd_votes(
     document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBreaker, wait_for_all: bool
 ) -> TieBreaker:
-    """Return the auto_tie_breaker mode to use: `tie_breaker`, or NONE if that would be unsafe.
+    """Return the configured auto_tie_breaker mode (`tie_breaker`), or NONE (off) if it could cause a split brain.
 
-    It is unsafe if the nodes' votes add up to an odd number and wait_for_all is off.
+    That risk exists if the nodes' votes add up to an odd number and wait_for_all is off.
     """
     # Half of an odd total is rounded down, so a minority partition could mistake a split for a tie and claim quorum.
     if tie_breaker is TieBreaker.NONE or wait_for_all or sum(node.quorum_votes for node in nodes) % 2 == 0:

@@ -142,10 +142,10 @@ def _reload(key: str) -> Reload:
 
 
 def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportSettings:
-    """Return the transport settings to use after a reload, given the running (`old`) and reloaded (`new`) ones.
+    """Merge the knet settings of a reloaded corosync.conf (`new`) into the running transport settings (`old`).
 
-    With knet, the reloaded links and encryption key take effect, but existing links keep their ports. The transport's
-    own address and port become those of the new first link. With other transports, the result is `old`.
+    The result has the new links and encryption key, but links that already exist keep their UDP ports. Its top-level
+    address and port are those of its first link. Unless both settings use knet, the result is `old`.
     """
     if old.knet is None or new.knet is None:
         return old
@@ -156,15 +156,20 @@ def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportS
 
 
 def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[LinkSettings, ...]:
-    """Return the udp or udpu links of the reloaded settings (`new`), with ports based on the running ones (`old`)."""
+    """Return the settings of the redundant udp or udpu links to use after corosync.conf is reloaded.
+
+    The links come from the reloaded file (`new`). Their UDP ports still derive from the mcastport with which the daemon
+    is running (`old`).
+    """
     # Each link's port derives from mcastport. A new mcastport needs a restart, so the old one is used here.
     return tuple(replace(link, port=link.port - new.port + old.port) for link in new.links)
 
 
 def _reloadable_prefixes(old: Configuration, new: Configuration) -> tuple[str, ...]:
-    """Return the prefixes of the cmap keys that normally need a restart, but that this reload may change.
+    """Return the prefixes of cmap keys that normally need a restart, but that a reload from `old` to `new` may change.
 
-    These are the keys of links that are being added or removed and, with knet, the encryption settings.
+    There are two such exceptions: the totem.interface keys of a link that is being added or removed and, if both
+    configurations use knet, the encryption settings.
     """
     numbers = {number for number, _ in old.local.links} ^ {number for number, _ in new.local.links}
     protection = KNET_PROTECTION if old.transport.knet is not None and new.transport.knet is not None else ()
@@ -275,7 +280,10 @@ def evaluate_quorum(
 
 
 def _new_warnings(warnings: Iterable[ConfigWarning], configuration: Configuration) -> list[ConfigWarning]:
-    """Return the warnings that `configuration` does not already have, ignoring line numbers."""
+    """Return the `warnings` about corosync.conf that are not in `configuration.warnings`, to avoid repeating any.
+
+    Warnings that differ only in their line number count as the same.
+    """
     reported = {(warning.key, warning.text) for warning in configuration.warnings}
     return [warning for warning in warnings if (warning.key, warning.text) not in reported]
 

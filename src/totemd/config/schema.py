@@ -47,12 +47,16 @@ class Directive:
     choices: tuple[str, ...] = ()
     """The values allowed for a string directive, or () if any text is allowed."""
     otherwise: str = ""
-    """The value to use when the configured one is not in `choices`, as corosync does. If empty, that is an error."""
+    """The fallback to use, as corosync does, if corosync.conf gives this setting a value that is not allowed.
+
+    The allowed values are in `choices`. If the fallback is empty, any other value is an error.
+    """
     transports: tuple[str, ...] = ("udp", "udpu", "knet")
     status: Status = Status.OBEYED
     harmless: tuple[str, ...] = ()
-    """The values that need no warning although totemd does not support this directive. They match what it does
-    anyway.
+    """For a corosync.conf setting that totemd does not support, the values that it accepts without a warning.
+
+    These values ask for behaviour that totemd has anyway.
     """
     note: str = ""
     """The text that tells the operator why totemd ignores or refuses the directive, and what to do."""

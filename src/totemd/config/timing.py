@@ -48,10 +48,10 @@ _MESSAGES_BYTES_MAX = 256000
 
 
 def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
-    """Return the effective timeouts and constants of the ring by key, given the values `raw` from the section totem.
+    """Compute the effective totem timeouts and constants (token, consensus and so on), keyed by option name.
 
-    Defaults are filled in, token_coefficient is applied to token, and unknown keys are ignored. This never raises; use
-    `problems` to validate the result.
+    `raw` holds the values set in corosync.conf. Defaults are filled in, token_coefficient is applied to token, and
+    unknown keys are ignored. This never raises; validate the result with the function `problems`.
     """
     values = {key: _given(raw, key) or (0 if key in ZERO_IS_ZERO and key in raw else DEFAULTS[key]) for key in DEFAULTS}
     if node_count > 2:
@@ -67,9 +67,9 @@ def derive(raw: Mapping[str, int], node_count: int) -> dict[str, int]:
 def failure_timeout(
     values: Mapping[str, int], raw: Mapping[str, int], default: TimeoutSource
 ) -> tuple[float, TimeoutSource]:
-    """Return (seconds, origin) for the default timeout after which a silent node is declared failed.
+    """Return how long a node may be unreachable before it is declared failed, if totem.silence does not set that time.
 
-    The origin is either totem.token or a built-in default.
+    The result is (seconds, source), where the source says whether the value is totem.token or a built-in default.
     """
     # Used if totem.silence is unset. The default is normally the token timeout, as in corosync. A managed cluster that
     # does not set totem.token gets the built-in timeout that `default` selects.

@@ -26,10 +26,11 @@ class Batching:
     """The policy that decides when the event loop reads ring messages in batches instead of waking up for each one."""
 
     def __init__(self, waited_s: Callable[[], float], wake_for_messages: Callable[[bool], bool]) -> None:
-        """Start with batching turned off.
+        """Create the policy that saves CPU time on a loaded host by reading ring messages in batches.
 
-        `waited_s` returns the total time that this process has waited for a CPU. `wake_for_messages` turns wake-ups for
-        incoming messages on or off, and returns whether the transport supports that.
+        Batching is initially off. `waited_s()` returns the total time that this process has waited for a CPU.
+        `wake_for_messages(on)` sets whether each incoming message wakes the event loop, and returns whether the
+        transport supports that choice.
         """
         self._waited_s = waited_s
         self._wake_for_messages = wake_for_messages
@@ -37,12 +38,15 @@ class Batching:
         self._waited_before_s = 0.0
         self._contended_until = -inf
         self.read_at = inf
-        """The time at which the next batch of messages must be read from the socket; inf while batching is off."""
+        """The time at which the daemon must next read the ring messages that it lets accumulate to save CPU time.
+
+        It is infinity while the daemon reads each message on arrival.
+        """
 
     def look(self, now: float, *, busy: bool) -> None:
-        """Turn batching on or off. It is on while the host is short of CPU time and the ring is `busy`.
+        """Decide whether the daemon reads ring messages in periodic batches, or wakes up for each one.
 
-        `busy` means that several members are sending.
+        Batches are used while the host is short of CPU time and several members are sending, which `busy` indicates.
         """
         if busy and now >= self._sampled_at + SAMPLE_INTERVAL_S:
             waited_s = self._waited_s()

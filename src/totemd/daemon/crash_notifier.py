@@ -37,9 +37,10 @@ PORT_S = 0.1
 
 
 def wait(channel: socket) -> bytes:
-    """Block until the daemon exits, and return the last message that it wrote to `channel` (empty if none).
+    """Block this helper process until the daemon exits, and return the data for announcing that to the other nodes.
 
-    The message holds a ready-made crash notice and the addresses to send it to.
+    While it runs, the daemon writes ready-made packets and their destinations to the socket `channel`. The result is
+    the last such message, or empty if there was none.
     """
     will = b""
     while message := channel.recv(MESSAGE_MAX):
@@ -48,9 +49,10 @@ def wait(channel: socket) -> bytes:
 
 
 def send_last_will(will: bytes) -> bool:
-    """Send the last will (the crash notice) to the other nodes, from the dead daemon's addresses.
+    """Tell the other nodes that the local daemon has died, by sending the packets that it prepared for this (`will`).
 
-    Returns False if nothing was sent, for example because a new daemon is already using the ring's port.
+    They are sent from the dead daemon's addresses. Returns False if nothing was sent, for example because a new daemon
+    is already using the ring's port.
     """
     parts, repeat = loads(will)
     started_at = time.monotonic()

@@ -33,7 +33,10 @@ _SOCKET_OPTIONS: Final = {
 }
 # The order matters because setting IP_TOS overwrites SO_PRIORITY.
 _SOCKET_OPTIONS_LAST: Final = ((socket.SOL_SOCKET, socket.SO_BROADCAST), (socket.SOL_SOCKET, socket.SO_PRIORITY))
-"""The socket options that are set last when the crash notifier duplicates the setup of a totem socket."""
+"""Socket-level options to copy from the ring's UDP socket to the socket that announces a crash of the daemon.
+
+A helper process opens that socket after the crash. It sets these options last, after those for IPv4 or IPv6.
+"""
 
 
 @record
@@ -86,9 +89,9 @@ class CrashNotifier:
                 )
 
     def respawn(self) -> None:
-        """Start a new crash notifier process after the old one has exited.
+        """Restart the helper process that tells the other nodes if the daemon crashes, after that helper has exited.
 
-        The caller must then give it the crash announcement again, with `hand_over`.
+        The new helper does not know which packets to send, so the caller must supply them again with `hand_over`.
         """
         self.channel.close()
         if self._pid:
@@ -114,7 +117,10 @@ def _packed(words: CrashNotice) -> tuple[object, ...]:
 
 
 def _exec_in_parent(command: list[str]) -> None:
-    """Fork, exec `command` in the parent, and return in the child."""
+    """Run `command` under this process's pid, while the caller continues in a forked child.
+
+    In a container, this hands PID 1 to the helper that reports a daemon crash, so that it can outlive the daemon.
+    """
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     child = os.fork()
     if child:

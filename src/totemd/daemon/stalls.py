@@ -48,7 +48,10 @@ class Stalls:
         self.on_stall(length_s, what)
 
     def look(self, now: float) -> None:
-        """Take the periodic sample of host load through the `on_sample` callback, and schedule the next one."""
+        """Measure how long the daemon has waited for CPU, memory and disk, and schedule the next measurement.
+
+        The `on_sample` callback does the measuring. The figures help to explain why the event loop stalled.
+        """
         self.sample_at = now + SAMPLE_INTERVAL_S
         self.on_sample()
 

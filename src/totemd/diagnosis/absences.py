@@ -21,10 +21,10 @@ OVERLOAD_PERCENT: Final = 40.0
 
 @record
 class AbsenceTexts:
-    """What to tell the operator about nodes that are absent for a given cause.
+    """The messages that `totemctl why` shows for one possible cause of nodes missing from the ring, such as a crash.
 
-    `of_one` and `of_several` describe it in the singular and plural. `remedy` says what to do. `undecided` says what
-    the diagnosis cannot tell.
+    `of_one` describes the cause for a single node, and `of_several` for more. `remedy` says what to do. `undecided`
+    says what remains uncertain about the cause.
     """
 
     of_one: str
@@ -94,13 +94,17 @@ _CAUSES: Final = {
     "cut_off": "cut",
     "quarantined": "quarantined",
 }
-"""Translates the recorded reason why a node left into a diagnosis: "no_daemon" becomes "crash", for example.
+"""A map from the reason code that the daemon records when a node leaves the ring to the cause shown to the operator.
 
-The reasons are defined in protocol/, chapter "History".
+For example, "no_daemon" (the host is up but its daemon is gone) becomes "crash". The reason codes are defined in
+protocol/, chapter "History".
 """
 
 _OWN_EVENT_KINDS: Final = {"left": "stopped", "crash": "crashed", "silence": "crashed"}
-"""Suspected cause of an absence -> the kind of event in the absent node's own log that would confirm it."""
+"""For each suspected reason why a node left the ring, the kind of event in that node's own log that would confirm it.
+
+For example, a node that seemed to leave cleanly ("left") should have recorded a "stopped" event.
+"""
 
 _OTHER_KEY: Final = "neighbour"
 _BROKEN_LINK_KINDS: Final = ("deaf", "unheard")
@@ -111,9 +115,10 @@ ABSENCE_WARNING_KINDS: Final = (_OTHER_KEY, QUARANTINE, *_BROKEN_LINK_KINDS, *_M
 
 @record
 class Absence:
-    """The diagnosis of why one node is absent from the ring.
+    """The diagnosis of why one node is missing from the ring.
 
-    If `sentence` or `remedy` is empty, the default text for the cause applies.
+    `cause` is a code such as "crash", and each code has a standard description and advice for the operator. `sentence`
+    and `remedy` replace those two texts unless they are empty.
     """
 
     nodeid: NodeId
@@ -176,10 +181,10 @@ def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple
 def return_of(
     nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]
 ) -> tuple[str, tuple[HistoryEvent, ...]] | None:
-    """Explain the absence of a node that came back in the membership event `joined`.
+    """Explain why a node that has rejoined the ring was away, using the cluster's event history (`events`).
 
-    Return a sentence and the supporting events, including the node's own. Return None if `events` does not show the
-    node leaving.
+    `joined` is the membership change in which it came back. Return a sentence and the events that support it, including
+    those that the node itself recorded. Return None if the history does not show the node leaving.
     """
     # A node that returns before it is missed leaves and joins in the same membership change.
     until = events[: events.index(joined) + 1]
@@ -195,10 +200,10 @@ def return_of(
 
 
 def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[HistoryEvent, ...]]:
-    """Explain why a node was absent. Return the text and the events that support it.
+    """Explain why a node that has rejoined the ring was away. Return the text and the logged events that support it.
 
-    `own` is what the node itself recorded. `cause` is what the other nodes suspected. A recorded stop or crash
-    overrides the suspicion.
+    `own` holds the events that the node itself logged while it was away. `cause` is the reason that the other nodes
+    assumed when it left. If the node logged a stop or a crash, that takes precedence over `cause`.
     """
     # The node may have been started and stopped several times since.
     ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]

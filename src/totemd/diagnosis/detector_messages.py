@@ -35,7 +35,11 @@ def exclusion_text(status: Status) -> str:
 
 
 def lease_text(status: Status) -> str:
-    """Explain why the quorum lease keeps this node inquorate although its ring has enough votes, or return ""."""
+    """Return a message that explains why this node is inquorate although its ring has enough votes, or "".
+
+    A member's vote counts only while the member keeps renewing a short-lived grant, called a quorum lease. There is a
+    message only if missing grants are the cause.
+    """
     # Enough votes are present then, but the quorum lease has expired: members must keep confirming their votes.
     return "" if status.lease is None else status.lease.blocks_quorum
 

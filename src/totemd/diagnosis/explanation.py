@@ -157,7 +157,10 @@ def _excluded(status: Status) -> Explanation:
 
 
 def _grouped(absences: Sequence[Absence]) -> Iterator[Explanation]:
-    """Yield explanations for absent nodes. Nodes that left in the same event, for the same reason, share one."""
+    """Turn the per-node diagnoses of why nodes are missing from the ring into explanations for the operator.
+
+    Nodes that left at the same time and for the same reason are combined into one explanation.
+    """
     groups: dict[object, list[Absence]] = {}
     for absence in absences:
         event = absence.event
@@ -190,9 +193,10 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
 
 
 def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanation]:
-    """Return the problems in `found`, headed by an explanation of why there is no quorum.
+    """Return the list of diagnosed cluster problems (`found`) with an explanation of the lack of quorum at its head.
 
-    If votes are missing, `found[0]` is taken to be the cause and is merged into that explanation.
+    The list is ordered by importance. If too few votes are present, its first problem, such as a crashed node, is
+    assumed to be the cause and is merged into that explanation.
     """
     votes = status.votes
     if lease := lease_text(status):
@@ -237,9 +241,10 @@ def _refused_files(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
 def _latest_of_each(
     events: Sequence[HistoryEvent], kinds: Collection[str], wanted: Collection[str]
 ) -> Iterator[HistoryEvent]:
-    """Take each node's latest event of one of the `kinds`, and yield it if its kind is in `wanted`.
+    """Yield the events in the cluster's history that report a condition which still holds, such as a failed disk.
 
-    This finds conditions that still hold, such as a disk failure with no recovery after it.
+    `kinds` are the event types that start or end the condition, and `wanted` are those that start it. For each node,
+    only its latest event among `kinds` is considered.
     """
     latest = {event.node: event for event in events if event.kind in kinds}
     yield from (event for event in latest.values() if event.kind in wanted)
@@ -266,9 +271,10 @@ def _links(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]
 
 
 def _down_links_in_history(events: Sequence[HistoryEvent]) -> Iterator[tuple[int, HistoryEvent, set[NodeId]]]:
-    """Yield (link number, "link_down" event, unreachable nodes) for each reported link failure that has not ended.
+    """Search the cluster's event history for network links that went down and have not come back up.
 
-    The nodes are unreachable over that link from the node that recorded the event.
+    Yield (link number, the "link_down" event, node ids) for each. The ids are those of the nodes that the reporting
+    node still cannot reach over that link.
     """
     down: dict[tuple[NodeId, int, NodeId], HistoryEvent] = {}
     for event in events:
@@ -302,7 +308,10 @@ def _losses(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explanat
 
 
 def _warning_evidence(warning: ClusterWarning, events: Sequence[HistoryEvent]) -> tuple[HistoryEvent, ...]:
-    """Return the history event that recorded the start of this warning, if any."""
+    """Find the entry in the cluster's event history that records when a warning in the daemon's status was raised.
+
+    Return it as a one-item tuple, or () if there is none.
+    """
     for event in reversed(events):
         if event.details.get("warning") == warning.kind and set(event.nodes) == set(warning.nodes):
             return (event,) if event.kind == "warning" else ()
@@ -320,8 +329,9 @@ def host_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanat
 
 
 def _lost_token(stall: HistoryEvent, events: Sequence[HistoryEvent]) -> bool:
-    """Return whether a token was lost near the time of `stall`. The sign of this is a new ring with the same
-    members.
+    """Return whether the ring lost its token within LOST_TOKEN_S seconds of `stall`, a logged freeze of a daemon.
+
+    In the cluster's event history (`events`), a token loss appears as a new ring with unchanged members.
     """
     return any(
         event.kind == "membership" and not event.nodes and abs(event.time - stall.time) < LOST_TOKEN_S
@@ -366,7 +376,10 @@ def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explana
 
 
 def times(event: HistoryEvent) -> int:
-    """Return how many times `event` occurred, at most 1000. The history merges identical occurrences into one event."""
+    """Return how many occurrences one entry of the cluster's event history stands for, capped at 1000.
+
+    The daemon merges repeats of the same event into a single entry with a count.
+    """
     count = event.details.get("times", 1)
     return min(count, 1000) if isinstance(count, int) else 1
 

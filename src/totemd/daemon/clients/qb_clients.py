@@ -60,11 +60,13 @@ class QbClients:
     """The server for all clients of corosync's libraries (libqb)."""
 
     def __init__(self, node: Node, sockets: QbSockets | None, pump: Callable[[], None], epoll: select.epoll) -> None:
-        """Create the server for libqb clients, or a disabled server if `sockets` is None.
+        """Create the server for clients of corosync's libraries (libqb). It is disabled if `sockets` is None.
 
-        Client sockets are added to `epoll`. The event loop must pass their events to `dispatcher.ready`.
+        Client sockets are registered with `epoll`. Requests on them are handled by this object's `dispatcher`
+        attribute, so the event loop must pass their epoll events to `dispatcher.ready`.
 
-        `pump` is the callback that sends pending output after a client's request. It must call `dispatcher.flush`.
+        `pump` is a callback that sends the daemon's pending output after a client's request. It must call
+        `dispatcher.flush`, which writes the output for these clients.
         """
         self._node = node
         self._sockets = sockets

@@ -47,8 +47,11 @@ class QbSockets:
             self._opened = opened.pop_all()
 
     def make_files(self, directories: Iterable[Path]) -> Iterator[str]:
-        """Create a listening socket file for each service in each of `directories`, in addition to the abstract
-        sockets. Yield an error message for each directory that fails."""
+        """Listen on a Unix socket file for each corosync service (cpg, cmap and so on) in each of `directories`.
+
+        The files serve libqb clients that connect by path; the usual sockets in Linux's abstract namespace stay open.
+        Yield an error message for each directory that fails.
+        """
         for directory in directories:
             try:
                 for name in self.by_name:

@@ -56,7 +56,10 @@ class FileBuffers:
             os.close(directory)
 
     def forget(self, buffer: "FileBuffer") -> None:
-        """Stop counting a closed buffer towards the limit on open buffers."""
+        """Unregister a libcpg client's zero-copy buffer once it is closed.
+
+        The daemon keeps only a limited number of these buffers open, so this makes room for another.
+        """
         self._open.discard(buffer)
 
     def _name(self, path: bytes) -> bytes:

@@ -242,7 +242,10 @@ class ClusterFront:
         return [self._name_of(nodeid) for nodeid in self._listed_members() if not reaches(nodeid, numbers)]
 
     async def _leave_ring(self) -> None:
-        """Take this node out of the ring, so that the other members can remove it from the configuration."""
+        """Take this node out of the ring for `totemctl cluster leave`, so the others can drop it from the nodelist.
+
+        A short delay first lets the command receive its reply.
+        """
         await trio.sleep(LEAVE_PAUSE_S)
         self._node.leave(trio.current_time(), "this node has left the cluster")
         self._pump()
@@ -269,7 +272,10 @@ class ClusterFront:
         return self._removal_reply(plan, outcome)
 
     async def _lower_votes(self, kind: Kind, plan: Removal, who: str) -> None:
-        """Reduce a node's quorum votes to one, in preparation for removing the node."""
+        """Lower the quorum_votes of a node that is about to be removed from the cluster, until it has only one vote.
+
+        `plan` identifies the node. Each vote is taken away by a separate cluster-wide change of corosync.conf.
+        """
         # Each configuration change takes away a single vote, so that a majority before the change always overlaps a
         # majority after it.
         while (node := self.configuration.node(plan.nodeid)) is not None and node.quorum_votes > 1:
@@ -344,10 +350,11 @@ class ClusterFront:
         return self._node.envelope.keys.file_for_joiner()
 
     def probe_order(self, address: str) -> tuple[ProbeOrder, Proofs]:
-        """Return instructions for a new node's connectivity test, and the results expected on link 0.
+        """Prepare the network test that a new host at `address` must pass before it may join the cluster.
 
-        The new node, at `address`, must probe each online member. Each reply contains a secret. The node passes by
-        presenting those secrets, which proves that the replies reached it.
+        The host sends test packets to each online member, and each reply contains a secret value. The host passes by
+        presenting those values, which proves that the replies reached it. Return the instructions for the host, and the
+        values that it must present for link 0.
         """
         further = tuple(self._order_for(link.number, link.port) for link in self.configuration.transport.links[1:])
         order = self._order_for(0, self.configuration.transport.port, further)
@@ -376,9 +383,9 @@ class ClusterFront:
         )
 
     def proofs(self, order: ProbeOrder, address: str) -> Proofs:
-        """Return the secrets that the members will send to a new node during the connectivity test `order`.
+        """Compute the secret values that a joining host must present to prove that it can receive packets at `address`.
 
-        The node must present them as proof that it can receive packets at `address`.
+        The host learns them by sending test packets to the members listed in `order`: each reply contains one value.
         """
         # Members whose totemd is too old to send such a secret are skipped.
         of_order = (
@@ -391,9 +398,9 @@ class ClusterFront:
         return tuple((*way, proof) for way, proof in zip(ways, wanted, strict=True))
 
     def _proves(self, nodeid: NodeId) -> bool:
-        """Return whether member `nodeid` supports proof of receipt in a new node's connectivity test.
+        """Return whether member `nodeid` includes a secret value when it answers a test packet from a joining host.
 
-        Such a member puts a secret in each reply, which the new node must present. Older totemd releases do not.
+        The host must present that value to prove that the answer reached it. Older totemd releases send none.
         """
         assert self._node.sealing is not None, "else nobody is probed"
         shown = self._node.sealing.seal.shown_by(nodeid)
@@ -405,10 +412,10 @@ class ClusterFront:
         )
 
     async def _propose_join_change(self, sponsor: Sponsor, kind: str) -> list[SponsorAction]:
-        """Propose a corosync.conf change that adds a new node (`kind` is "join") or undoes that addition.
+        """Ask the cluster to add a joining host to corosync.conf, or to take it out again after its join has failed.
 
-        `sponsor` is the state machine that admits the node. Report the outcome to it, and return the actions that it
-        requests next.
+        `kind` is "join" for the former. `sponsor` is the state machine that conducts the dialogue with the host. It is
+        told whether the cluster accepted the change; return its next actions, such as messages to send to the host.
         """
         who = f"ticket {sponsor.ticket} of node {self._node.nodeid}"
         change_kind: Kind = "join" if kind == "join" else "abort-join"

@@ -137,7 +137,11 @@ class ConfigurationWriter:
             return str(error)
 
     async def _store(self, effect: StoreChange) -> None:
-        """Write one of the replicated configuration's state files, and report success or failure to the node."""
+        """Write one of the files in which this node persists pending and committed changes of corosync.conf.
+
+        `effect` gives the file's name and content. Success or failure is reported to the protocol state machine
+        (`Node`) that requested the write.
+        """
         # A failed write of corosync.conf or the key file must be repeated successfully first. The stored version may
         # hold keys that are not in the key file yet, and replacing it with a newer version would lose them.
         error = "" if self._failed_write is None else await self._write(None)
@@ -154,9 +158,10 @@ class ConfigurationWriter:
         self._pump()
 
     async def _write(self, effect: WriteConfiguration | None) -> str:
-        """Write corosync.conf and the key file, and return an error message, or "" on success.
+        """Write the cluster's agreed configuration and encryption keys to the local corosync.conf and key file.
 
-        `effect` is the write request, or None to repeat the last failed one. A failure schedules a retry.
+        `effect` holds the text and keys. Return "" on success, or else an error message. A failed write is remembered
+        and scheduled for a retry, which calls this method with `effect=None`.
         """
         failed = self._failed_write
         wanted = effect or failed

@@ -138,10 +138,11 @@ class ConfigurationFiles:
         """
 
     def open(self, configuration: Configuration) -> dict[str, bytes]:
-        """Prepare the configuration files at startup, and return the contents of STATE_DIR/changes by file name.
+        """At daemon startup, load the files in which this node persists the cluster's changes of corosync.conf.
 
-        On the first start, import corosync.conf as the first version. Otherwise complete any interrupted writes. Raises
-        MachineError or OperatorError.
+        They are in STATE_DIR/changes; return their contents by file name. On the very first start, the existing
+        corosync.conf is imported as the first version. Later starts complete any writes that a crash interrupted.
+        Raises MachineError or OperatorError.
         """
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -180,9 +181,9 @@ class ConfigurationFiles:
             self.committed = Change.decode(data)
 
     def write(self, text: str, key_ring: bytes | None) -> str | None:
-        """Write the committed text and keys to corosync.conf and the key file. Raises MachineError.
+        """Write the cluster's agreed configuration `text` to corosync.conf, and any new keys to the key file.
 
-        If this replaces a hand-edited file, return the path of its backup.
+        If corosync.conf had been edited by hand, back it up and return the backup's path. Raises MachineError.
         """
         if key_ring is not None:
             self.write_keys(key_ring)
@@ -265,9 +266,10 @@ class ConfigurationFiles:
         return FileState(path, edited=True, problem=problem)
 
     def _restore_version(self, data: bytes, version: int) -> str:
-        """Undo a manual edit of config_version in corosync.conf, by setting it back to `version`.
+        """Reset a hand-edited config_version in the local corosync.conf to `version`, the number that the cluster uses.
 
-        Call this only if no other setting was edited. Comments are kept. Returns a message for the log, or "".
+        `data` is the file's current content; comments in it are kept. Call this only if no other setting was edited.
+        Returns a message for the log, or "".
         """
         text = _text(data)
         corrected = with_version(text, version)
@@ -312,9 +314,10 @@ class ConfigurationFiles:
                 self._write_error = str(error)
 
     def _keys_of(self, change: Change, configuration: Configuration) -> bytes | None:
-        """Return the new encryption keys that a configuration change distributes.
+        """Decrypt and return the new ring encryption keys that are attached to a cluster-wide configuration change.
 
-        The keys are encrypted separately for each node. Returns None if this node's copy is missing or unreadable.
+        A change that rotates the keys carries one copy per node, encrypted with that node's public key. Returns None if
+        this node's copy is missing or unreadable.
         """
         box = change.boxes.get(configuration.local.nodeid)
         data = read_file(self._state_dir / IDENTITY_FILE, FILE_SIZE_MAX)
@@ -364,7 +367,7 @@ class ConfigurationFiles:
 
 
 def _is_free(place: Path, data: bytes) -> bool:
-    """Return whether the backup path `place` is unused or already contains `data`."""
+    """Return whether writing `data` to the path `place` would lose nothing: no file is there, or an identical one."""
     try:
         return read_file(place, FILE_SIZE_MAX) in (None, data)
     except MachineError:

@@ -20,7 +20,10 @@ from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
 
 NOBODY: Final[NodeId] = 0
-"""The value of `new_key_without` that gives a new encryption key to every node. No node has this id."""
+"""An id that no node has, used to rotate the cluster's encryption key without locking any node out.
+
+A rotation is requested by naming the node that must not get the new key, in the argument `new_key_without`.
+"""
 
 ACTIVATED_OUTCOMES: Final = ("committed", "superseded", "reverted", "rolled-back")
 """The outcomes of a configuration change which mean that it took effect, even if it was later replaced or undone."""
@@ -38,9 +41,10 @@ class _StaleBase(OperatorError):
 
 
 def _based_on(base: int, text: str) -> Compose:
-    """Return a callback that proposes `text` as corosync.conf, provided that config_version is still `base`.
+    """Return a callback that guards a user's edit of corosync.conf against overwriting a concurrent change.
 
-    Otherwise the callback raises an error, so that a concurrent edit is not overwritten.
+    `text` is the edited file, and `base` is the config_version that the user started from. The callback receives the
+    cluster's current configuration. It returns `text` if the version is still `base`, and raises an error otherwise.
     """
 
     def compose(current: Change) -> str:

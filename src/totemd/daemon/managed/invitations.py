@@ -46,13 +46,14 @@ class Invitations:
         log: Callable[[str, str], None],
         unix_now: Callable[[], int] = lambda: int(time.time()),
     ) -> None:
-        """Load the join tickets (one-time credentials for new nodes) from the state directory.
+        """Load the join tickets (one-time credentials for new nodes) that this node saved in its state directory.
 
-        An unreadable ticket file is logged and treated as empty. The callbacks are:
+        An unreadable ticket file is logged and treated as empty. New nodes present their tickets to a TLS server on
+        this node, which uses these callbacks:
 
-        - `where`: returns the address and TCP port to listen on.
-        - `new_sponsor(tickets, TLS fingerprint)`: creates the state machine that handles one new node.
-        - `carry`: proposes the configuration change that adds the new node or aborts its join.
+        - `where()` returns the address and TCP port to listen on.
+        - `new_sponsor(tickets, certificate fingerprint)` creates a state machine for the dialogue with one new node.
+        - `carry` asks the cluster to add that node to corosync.conf, or to take it out again if its join fails.
         """
         self._state_dir = state_dir
         self._listen_address = where

@@ -140,9 +140,10 @@ class JoinServer:
     async def _perform(
         self, sponsor: Sponsor, stream: "trio.SSLStream[trio.SocketStream] | None", actions: list[SponsorAction]
     ) -> bool:
-        """Perform `actions` for a node that is being added. Return False if one of them ends the connection.
+        """Carry out the next steps in the dialogue with a host that is joining the cluster.
 
-        The actions come from `sponsor`, the state machine for the cluster's side of the join protocol.
+        The state machine for that dialogue (`sponsor`) does no I/O and returns `actions` instead: send a message,
+        propose a corosync.conf change, or close the connection. Return False if the connection is to be closed.
         """
         while actions:
             action = actions.pop(0)

@@ -33,15 +33,21 @@ class KeyFile:
         """The reason why the cluster's keys could not be copied to a newly configured key file, or ""."""
         self._digest_file = state_dir / WRITTEN
         self._known_digests: set[bytes] = set()
-        """The SHA-256 digests of key files that this node has written or used. Such files are safe to overwrite."""
+        """The SHA-256 digests of the encryption key files that this node has written or used.
+
+        A key rotation may overwrite a file with one of these digests. The check protects unrelated files in case
+        totem.keyfile points at one.
+        """
         self._next_path = path
         """The key file path in the active configuration, which the daemon will use after its next start."""
         self._path_overridden = False
 
     def open(self, text: str) -> None:
-        """At startup, load the saved SHA-256 that identifies the key file as safe to overwrite. Raises MachineError.
+        """At startup, load the saved SHA-256 of the encryption key file that this node last wrote or used.
 
-        `text` is the content of corosync.conf. If it names a different key file, --keyfile is taken to override it.
+        The digest lets a key rotation verify that it is not overwriting an unrelated file. `text` is the content of
+        corosync.conf. If it names a key file other than the one in use, the daemon is assumed to have been started with
+        --keyfile. Raises MachineError.
         """
         # A daemon started with its own key file ignores the path in the configuration.
         self._path_overridden = _configured_path(text) != self.path
@@ -50,9 +56,10 @@ class KeyFile:
             self._known_digests.add(noted)
 
     def finish(self, key_ring: bytes) -> None:
-        """Complete a key rotation that a crash interrupted, by writing the new key from `key_ring` to the key file.
+        """Update the key file at startup, in case the daemon crashed while the cluster was rotating its encryption key.
 
-        Call this before the key file is read. Raises MachineError.
+        `key_ring` is the serialized set of keys that the cluster agreed on. Call this before the key file is read.
+        Raises MachineError.
         """
         found = self._read(self.path)
         if self.path is None or (found is not None and _sending_key_id(found) == _sending_key_id(key_ring)):
@@ -61,8 +68,9 @@ class KeyFile:
         self.write(key_ring if found is None else _rotated(found, key_ring))
 
     def use(self) -> None:
-        """Mark the current key file as safe to overwrite in a key rotation, by saving its SHA-256 digest.
+        """Save the SHA-256 of the encryption key file in use, so that the daemon can recognize the file later.
 
+        A key rotation overwrites only a file that it recognizes, in case totem.keyfile points at an unrelated one.
         Raises MachineError.
         """
         found = self._read(self.path)
@@ -149,10 +157,10 @@ class KeyFile:
 
 
 def _rotated(found: bytes, key_ring: bytes) -> bytes:
-    """Return the content that the key file should have after a key rotation.
+    """Return the content of a key file, updated so that outgoing packets are encrypted with the cluster's new key.
 
-    `found` is its content now. The key for outgoing packets is taken from `key_ring`, a serialized set of keys. If
-    either does not parse, return `key_ring` unchanged.
+    A key file holds several keys, one of which is used for sending. `found` is the file's current content. `key_ring`
+    has the same format and supplies the new sending key. If either does not parse, return `key_ring` unchanged.
     """
     # The older keys in `key_ring` are ignored, because a node keeps only the old keys that it has used itself.
     with suppress(OperatorError):

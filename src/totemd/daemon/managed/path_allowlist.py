@@ -49,10 +49,10 @@ class PathAllowlist:
         self._state_dir: str | None = None
 
     def open(self, configuration: Configuration) -> None:
-        """Initialize the allowlist from the configuration with which the daemon starts.
+        """At startup, set the paths that later cluster-wide changes of corosync.conf may make this host write to.
 
-        Later changes to corosync.conf must keep the same state directory. If no allowlist has been saved yet, save one
-        that allows the log files configured now.
+        The state directory must stay the one in `configuration`. Log files outside /var/log must be on a list saved on
+        this host. If that list does not exist yet, create it from the log files configured now.
         """
         self._state_dir = configuration.system.state_dir
         if self._allowed is None:
@@ -73,7 +73,10 @@ class PathAllowlist:
         return found
 
     def permitted(self, settings: LoggingSettings) -> LoggingSettings:
-        """Return the logging settings, with logging turned off for files that this host's allowlist forbids."""
+        """Return a copy of the logging settings, with logging turned off for files at paths that this host forbids.
+
+        Other nodes can change corosync.conf, so a log file must be below /var/log or on a list kept on this host.
+        """
         places = tuple(
             (name, replace(place, to_logfile=place.to_logfile and self._may_log_to(place.logfile or "")))
             for name, place in settings.places

@@ -49,7 +49,10 @@ class Managed:
         self._writer: ConfigurationWriter | None = None
         self._warnings: list[str] = []
         self._early: list[ConfigurationEffect] = []
-        """Requests to store or validate corosync.conf, queued during startup until `attach` is called."""
+        """Requests to store or validate corosync.conf that arrived during startup, before a worker existed to run them.
+
+        The `attach` method creates the worker and passes them on.
+        """
 
     def open(self, configuration: Configuration) -> Mapping[str, bytes]:
         """Open the replicated configuration's files, completing any writes that a crash interrupted.
@@ -94,9 +97,10 @@ class Managed:
         return records
 
     def open_box(self, change: Change) -> bytes | None:
-        """Return the new cluster keys in `change`, or None if it has none for this node.
+        """Decrypt and return the new ring encryption keys that are attached to a cluster-wide configuration change.
 
-        Each node's copy (its "box") is encrypted with that node's public key. Raise BadPacket if decryption fails.
+        A change that rotates the keys carries one copy (a "box") per node, encrypted with that node's public key.
+        Return None if there is no copy for this node. Raise BadPacket if decryption fails.
         """
         configuration = self._configuration
         box = change.boxes.get(configuration.local.nodeid)
@@ -111,9 +115,10 @@ class Managed:
         return open_box(self.identity, sender.public_key, box, box_context(configuration.cluster_id, change))
 
     def attach(self, node: Node, logger: Logger, changed: Callable[[], None], pump: Callable[[], None]) -> None:
-        """Create the handlers for configuration and cluster administration requests, and connect them to `node`.
+        """Create the handlers for requests that change corosync.conf or administer the cluster.
 
-        `changed` is called when a new configuration becomes active.
+        They are registered with `node`, the daemon's protocol state machine. The callback `changed` is called whenever
+        a new configuration becomes active.
         """
         assert node.changes is not None
         for warning in self._warnings:
@@ -155,7 +160,10 @@ class Managed:
             )
 
     def _end_joining(self, logger: Logger) -> None:
-        """Remove the "join in progress" marker file once this node is a full voting member."""
+        """Delete the file that marks this host's `totemctl cluster join` as unfinished, if the join is now complete.
+
+        A join is complete once the configuration gives the new node its quorum votes.
+        """
         # While the marker exists, another `totemctl cluster join` is allowed to overwrite this node's files.
         if joining_votes(self._configuration, self._configuration.local) is not None:
             return

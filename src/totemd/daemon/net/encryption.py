@@ -65,7 +65,7 @@ def read_keys(path: Path) -> tuple[KeyRing, str | None]:
 
 
 def seal_maker(settings: SealSettings, keys: KeyRing) -> SealMaker:
-    """Return a factory for the layer that encrypts and decrypts this node's ring packets."""
+    """Return a function that creates a `Seal`, which encrypts and decrypts this node's udp or udpu packets."""
     # The layer gets a new random session id, so that no packet counter is ever reused under one key. The id is replaced
     # whenever the hypervisor reports a snapshot restore or a clone.
     session = new_session()

@@ -93,9 +93,10 @@ class HostProber:
         self._socket.close()
 
     def ask(self, places: Mapping[NodeId, Sequence[tuple[str, int]]], packets: Mapping[NodeId, bytes]) -> None:
-        """Test whether hosts are up, by sending a datagram to an unused port at each address in `places`.
+        """Test whether other nodes' hosts are up, by provoking an ICMP "port unreachable" from an unused UDP port.
 
-        To test a node's daemon too, put a packet for that node in `packets`. It is sent to the daemon's port.
+        `places` maps each node id to the (address, port) pairs of its daemon. If `packets` has a packet for a node,
+        that is also sent to the daemon's port, where the same ICMP error shows that the daemon is not running.
         """
         self._nodes = {address: nodeid for nodeid, found in places.items() for address, _ in found}
         for nodeid, found in places.items():

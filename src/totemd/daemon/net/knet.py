@@ -102,7 +102,7 @@ def _check_compression(configuration: Configuration, model: str) -> None:
 
 
 def knet_maker(settings: KnetSettings) -> KnetMaker:
-    """Return a factory for the node's knet instance, using the key in `settings`."""
+    """Return a function that creates this node's knet transport, with the cipher, hash and key given in `settings`."""
     protection = Protection(settings.cipher, settings.hash, settings.key)
     # Load the slow crypto library now, not later when the daemon is visible but does not handle signals yet.
     make_cipher(protection, os.urandom)

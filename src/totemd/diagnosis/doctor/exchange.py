@@ -28,9 +28,10 @@ _TIME_MAX: Final = 1e12
 
 @record
 class Offset:
-    """The estimated offset of another node's clock: how many seconds it is ahead of this node's clock.
+    """An estimate of how many seconds another node's clock is ahead of this node's.
 
-    The estimate comes from the probe exchange with the shortest round trip time, `round_trip_s`.
+    As in NTP, it is computed from timestamped packets sent in both directions. The fastest round trip is used, and
+    `round_trip_s` is its duration.
     """
 
     ahead_s: float
@@ -60,7 +61,7 @@ class Peer:
 
     @property
     def here(self) -> bool:
-        """Whether any probe from the peer has been received."""
+        """Whether any network test packet has arrived from the `totemctl cluster doctor` command on this peer node."""
         return bool(self.heard)
 
 

@@ -21,7 +21,10 @@ PERIOD_S: Final = 0.2
 BRIEF_S: Final = 60.0
 """If a network test is set to last at most this many seconds, it stops early once its results are complete."""
 LINGER_S: Final = 4 * PERIOD_S
-"""How long to keep sending probes after the local results are complete, so that other nodes can complete theirs."""
+"""Seconds for which `totemctl cluster doctor` keeps sending test packets after its own network test is complete.
+
+The same command on the other nodes may still need those packets to complete its test.
+"""
 # The ring uses mcastport and mcastport - 1. Likewise, the test also uses the port just below its own.
 PORT_DISTANCE: Final = 10
 """The offset from the ring's UDP port to the port that `totemctl cluster doctor` uses for its network test."""
