@@ -35,14 +35,15 @@ HOT: Final = (
     "totem/*.py",
     "totem/{detector,lending,membership,ordering}/*.py",
     "groups/*.py",
+    "sync/engine.py",
     "knet/*.py",
     "seal/{datagram,handshake,seal,window}.py",
     "services/base.py",
     "services/cpg/*.py",
     "ipc/native/{arguments,backlog,client,events,frames,group_requests,outbox,ports,services,session,subscriptions}.py",
     "ipc/libqb/{api,codec,cpg,cpg_messages,handling,ring,session,sessions}.py",
-    "daemon/{batching,clock,driver,emitter,stalls}.py",
-    "daemon/net/{knet_transport,receiver,segments,sender,transport}.py",
+    "daemon/{batching,clock,driver,emitter,stalls,syscalls}.py",
+    "daemon/net/{knet,knet_transport,receiver,segments,sender,transport}.py",
     "daemon/clients/{native,output,qb_connection,qb_datagrams,qb_dispatcher,qb_memory}.py",
     "node/{context,held_effects,host,keys,node,registry,timers,unicast,upcalls}.py",
     "node/links/{arrival,encryption,envelope,gate,knet_links,networks}.py",
@@ -210,6 +211,8 @@ def _leading_includes(source: Path) -> str:
 def _compiler_for(extension: "Extension") -> tuple[str, ...]:
     wanted = [*shlex.split(sysconfig.get_config_var("CFLAGS")), *shlex.split(sysconfig.get_config_var("CCSHARED"))]
     wanted += [*extension.extra_compile_args, *(f"-I{directory}" for directory in extension.include_dirs)]
+    # Direct calls skip the linker's tables. After a sleep, every memory page that a message touches costs time.
+    wanted += ["-fvisibility=hidden", "-fno-plt"]
     # The user's CFLAGS come last, to override the other flags. -w disables warnings, as the code is generated.
     wanted += ["-w", *shlex.split(os.environ.get("CFLAGS", ""))]
     return (*c_compiler(), *wanted)

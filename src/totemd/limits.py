@@ -1,178 +1,180 @@
 """All size and count limits, each with its reason. Some are fixed by what corosync peers accept."""
 
-PROCESSOR_COUNT_MAX = 384
+from typing import Final
+
+PROCESSOR_COUNT_MAX: Final = 384
 """Maximum number of members in one ring. corosync accepts no longer list in a join or commit token."""
 
-LINKS_MAX = 8
+LINKS_MAX: Final = 8
 """Maximum number of redundant network links of one ring, as in knet."""
 
-RETRANSMIT_ENTRIES_MAX = 30
+RETRANSMIT_ENTRIES_MAX: Final = 30
 """Maximum number of retransmit requests in one token, which must fit corosync's 1500-byte receive buffer."""
 
-SEQUENCE_WINDOW = 16384
+SEQUENCE_WINDOW: Final = 16384
 """Maximum number of messages that a ring may have sent but not yet confirmed as received by all members.
 
 corosync fails an assertion if the token's seq is further ahead of its aru.
 """
 
-MESSAGE_SIZE_MAX = 1024 * 1024
+MESSAGE_SIZE_MAX: Final = 1024 * 1024
 """Maximum size of an application message in bytes. corosync's reassembly buffer is only 64 KiB larger."""
 
-REASSEMBLY_SIZE_MAX = MESSAGE_SIZE_MAX + 65536
+REASSEMBLY_SIZE_MAX: Final = MESSAGE_SIZE_MAX + 65536
 """Maximum size of one sender's partly reassembled message, in bytes."""
 
-NET_MTU_DEFAULT = 1500
+NET_MTU_DEFAULT: Final = 1500
 """Default totem.netmtu for udp and udpu, in bytes."""
 
-NET_MTU_DEFAULT_IPV6 = 1497
+NET_MTU_DEFAULT_IPV6: Final = 1497
 """Default totem.netmtu over IPv6, whose headers are larger: a full packet still fits a link with an MTU of 1500."""
 
-NET_MTU_DEFAULT_KNET = 65536
+NET_MTU_DEFAULT_KNET: Final = 65536
 """Default totem.netmtu for knet, which fragments packets itself."""
 
-IP_UDP_HEADERS = {False: 28, True: 48}
+IP_UDP_HEADERS: Final = {False: 28, True: 48}
 """Size of the IP and UDP headers in bytes, keyed by whether the datagram is IPv6."""
 
-MCAST_HEADER_SIZE = 45
+MCAST_HEADER_SIZE: Final = 45
 """Size in bytes of a multicast message's header. A message that is encapsulated for recovery carries two of them."""
 
-SEND_QUEUE_BYTES = 4 * 1024 * 1024
+SEND_QUEUE_BYTES: Final = 4 * 1024 * 1024
 """Capacity in bytes of a queue of outgoing packets that wait for the Totem token.
 
 There are two such queues: one for ordinary messages, and one for service synchronization after a membership change.
 Every queued packet counts as a full-sized one.
 """
 
-DATAGRAM_SIZE_MAX = 65536
+DATAGRAM_SIZE_MAX: Final = 65536
 """Largest datagram that is read; UDP cannot carry more."""
 
-CPG_NAME_MAX = 128
+CPG_NAME_MAX: Final = 128
 """Maximum length of a process group name, in bytes."""
 
-SERVICE_ID_MAX = 63
+SERVICE_ID_MAX: Final = 63
 """The highest allowed service id. corosync uses the id to index a table of 64 entries without a bounds check."""
 
-STATE_FILE_BYTES_MAX = 16 * 1024 * 1024
+STATE_FILE_BYTES_MAX: Final = 16 * 1024 * 1024
 """Maximum size of a file that a service keeps in the state directory."""
 
-TRANSFER_BYTES_MAX = 64 * 1024 * 1024
+TRANSFER_BYTES_MAX: Final = 64 * 1024 * 1024
 """Maximum size in bytes of the state that one of the daemon's services may multicast, in chunks, to other members."""
 
-SYNC_SERVICES_MAX = 128
+SYNC_SERVICES_MAX: Final = 128
 """Maximum number of services (cpg, cmap and so on) that can be synchronized after a membership change.
 
 It is the length of the list in SERVICE_BUILD, the message in which each node announces its services.
 """
 
-CMAP_KEY_MIN = 3
+CMAP_KEY_MIN: Final = 3
 """Minimum length of a cmap key, in characters."""
-CMAP_KEY_MAX = 255
+CMAP_KEY_MAX: Final = 255
 """Maximum length of a cmap key, in characters."""
 
-CMAP_VALUE_MAX = 16384
+CMAP_VALUE_MAX: Final = 16384
 """Maximum size of a cmap value, in bytes."""
 
-CMAP_KEYS_MAX = 100_000
+CMAP_KEYS_MAX: Final = 100_000
 """Maximum number of cmap keys. Without a limit, clients could exhaust the daemon's memory."""
 
-FRAME_SIZE_MAX = MESSAGE_SIZE_MAX + 65536
+FRAME_SIZE_MAX: Final = MESSAGE_SIZE_MAX + 65536
 """Maximum size in bytes of one message on totemd's own (non-libqb) client socket."""
 
-FILES_STEPS_MAX = 1000
+FILES_STEPS_MAX: Final = 1000
 """Maximum number of operations in one transaction on the replicated file system."""
 
 # The kernel doubles this value. A large file can then pass in a single write, which saves wakeups of the sending and
 # the receiving process.
-FILES_BUFFER_BYTES = MESSAGE_SIZE_MAX // 2
+FILES_BUFFER_BYTES: Final = MESSAGE_SIZE_MAX // 2
 """The buffer size requested for the replicated file system's sockets, in bytes."""
 
-CLIENT_BACKLOG_BYTES_MAX = 32 * 1024 * 1024
+CLIENT_BACKLOG_BYTES_MAX: Final = 32 * 1024 * 1024
 """Maximum number of bytes queued for a client that has stopped reading. Beyond that, it is disconnected and told
 why.
 """
 
 # Far longer than any pause of a working client.
-CLIENT_SILENCE_MAX_S = 30.0
+CLIENT_SILENCE_MAX_S: Final = 30.0
 """Seconds for which a client with too much queued output may read nothing before the daemon disconnects it."""
 
 # A last resort: clients that merely send faster than they read are throttled long before.
-CLIENTS_BACKLOG_BYTES_MAX = 1024 * 1024 * 1024
+CLIENTS_BACKLOG_BYTES_MAX: Final = 1024 * 1024 * 1024
 """Maximum bytes queued for all clients together. Beyond that, the daemon disconnects clients of the user with the
 most queued output.
 """
 
-QB_UNREAD_BYTES = 16 * 1024 * 1024
+QB_UNREAD_BYTES: Final = 16 * 1024 * 1024
 """The bytes of output that may be queued for one libqb client before the daemon throttles that client's multicasts.
 
 Beyond this, the client may send only as fast as it reads its output.
 """
 
-QB_UNREAD_TOGETHER_BYTES = CLIENTS_BACKLOG_BYTES_MAX // 4
+QB_UNREAD_TOGETHER_BYTES: Final = CLIENTS_BACKLOG_BYTES_MAX // 4
 """The bytes of unread output that may be queued for all clients together before libqb clients are throttled.
 
 Beyond this, the daemon pauses a client that multicasts, to let it read some of its own output first.
 """
 
-CLIENTS_MAX = 1000
+CLIENTS_MAX: Final = 1000
 """Maximum number of concurrent connections on totemd's own (non-libqb) client socket."""
 
-SUBSCRIPTIONS_MAX = 1000
+SUBSCRIPTIONS_MAX: Final = 1000
 """Maximum number of event subscriptions and joined groups per connection on totemd's own (non-libqb) client socket."""
 
-READERS_MAX = 100
+READERS_MAX: Final = 100
 """Maximum read-only connections on all sockets together, so that read-only users cannot lock others out."""
 
-READER_SUBSCRIPTIONS_MAX = 20
+READER_SUBSCRIPTIONS_MAX: Final = 20
 """Maximum subscriptions of one read-only connection."""
 
-CPG_DATA_MAX = MESSAGE_SIZE_MAX - 1024
+CPG_DATA_MAX: Final = MESSAGE_SIZE_MAX - 1024
 """Maximum payload of a cpg message in bytes, as in libcpg. With all headers it stays below MESSAGE_SIZE_MAX."""
 
-CPG_PROCESSES_PER_NODE_MAX = 16384
+CPG_PROCESSES_PER_NODE_MAX: Final = 16384
 """Maximum (process, group) pairs of one node. Without a limit, a peer could exhaust our memory with joins."""
 
-CPG_PROCESSES_MAX = 131_072
+CPG_PROCESSES_MAX: Final = 131_072
 """Maximum (process, group) pairs in the whole cluster, which also limits the number of groups."""
 
-CPG_JOIN_LIST_ENTRIES_MAX = 4096
+CPG_JOIN_LIST_ENTRIES_MAX: Final = 4096
 """Maximum entries (144 bytes each) in one CPG joinlist message. A longer list is sent as several messages."""
 
-CMAP_BYTES_MAX = 64 * 1024 * 1024
+CMAP_BYTES_MAX: Final = 64 * 1024 * 1024
 """Total size of all cmap keys and values, beyond which clients cannot add more."""
 
-CMAP_TRACKERS_MAX = 10_000
+CMAP_TRACKERS_MAX: Final = 10_000
 """Maximum concurrent cmap trackers. Every change is checked against all of them."""
 
-QB_ITERATORS_MAX = 256
+QB_ITERATORS_MAX: Final = 256
 """Maximum number of open iterators per libcmap connection. Each may hold a copy of all statistics keys."""
 
-QB_TRACKERS_MAX = 1000
+QB_TRACKERS_MAX: Final = 1000
 """Maximum trackers of one libcmap connection."""
 
-QB_REPLY_VALUE_MAX = MESSAGE_SIZE_MAX - 40
+QB_REPLY_VALUE_MAX: Final = MESSAGE_SIZE_MAX - 40
 """Maximum size in bytes of the value field, including padding, in a reply to libcmap. No client has a larger buffer."""
 
-ITERATIONS_MAX = 32
+ITERATIONS_MAX: Final = 32
 """Maximum open group iterations of one libcpg connection. Each holds a list of all groups."""
 
-ZERO_COPY_BUFFERS_MAX = 16
+ZERO_COPY_BUFFERS_MAX: Final = 16
 """Maximum zero-copy buffers of one libcpg connection. Each holds a file descriptor."""
 
-QB_CLIENTS_MAX = 1000
+QB_CLIENTS_MAX: Final = 1000
 """Maximum concurrent libqb connections. Each takes seven file descriptors and 3 MiB of shared memory."""
 
-REMOVED_NODES_MAX = 1000
+REMOVED_NODES_MAX: Final = 1000
 """Maximum number of removed nodes that the cluster configuration remembers. The oldest entries are dropped first."""
 
-VOTES_MAX = 0x7FFFFFFF
+VOTES_MAX: Final = 0x7FFFFFFF
 """Maximum number of quorum votes of one node in a managed cluster (one that replicates its own configuration)."""
 
-TICKET_TTL_MAX_S = 7 * 86400
+TICKET_TTL_MAX_S: Final = 7 * 86400
 """Maximum lifetime of a join ticket in seconds. While it is valid, a ticket gives as much access as the cluster key."""
 
 # Every node stores all nodes' logs, and they must fit into one state file even in the largest ring.
-HISTORY_BYTES_PER_NODE_MAX = 40 * 1024
+HISTORY_BYTES_PER_NODE_MAX: Final = 40 * 1024
 """Maximum size in bytes of one node's log of cluster events: enough for a few hundred events."""
 
-HISTORY_EVENT_BYTES_MAX = 12 * 1024
+HISTORY_EVENT_BYTES_MAX: Final = 12 * 1024
 """Maximum size in bytes of one entry in the log of cluster events. It leaves room to list hundreds of nodes."""

@@ -1,67 +1,78 @@
-"""Batched reading of ring messages, used when several members send and the host is short of CPU time.
+"""Batched reading of ring messages on a host that is short of CPU time, like a network card's interrupt moderation.
 
-Waking the daemon costs several times as much as delivering a message. Waking for every message would take CPU time from
-the clients, and delay them far more than batching does.
+Waking the daemon costs several times as much as delivering a message. The daemon outranks its clients, so waking for
+every message would starve them, and delay them far more than batching does. After each small batch the daemon therefore
+ignores new messages for a few milliseconds. That interval grows while the daemon has to wait for a CPU, and shrinks to
+zero when it does not.
 """
 
 from collections.abc import Callable
 from math import inf
 from typing import Final
 
-# The token never waits: it is handled at once, together with the messages that arrived before it.
-BATCH_S: Final = 0.05
+BATCH_MIN_S: Final = 0.001
+"""The shortest interval between batches of ring messages, which is the resolution of epoll's timeout."""
+BATCH_S: Final = 0.008
 """The longest time that received ring messages may wait in the socket while the daemon reads them in batches."""
+BATCH_BYTES: Final = 16 * 1024
+"""A batch of this size is already worth a wake-up, so the next one is not delayed."""
 
-SAMPLE_INTERVAL_S: Final = 0.01
+SAMPLE_INTERVAL_S: Final = 0.02
 """The shortest period over which the daemon's CPU wait time is measured."""
-CONTENTION_THRESHOLD: Final = 0.25
-"""The fraction of time spent waiting for a CPU above which the daemon starts reading ring messages in batches."""
+SAMPLE_DATAGRAMS: Final = 32
+"""The fewest datagrams between two measurements of the CPU wait time. Each measurement reads a file in /proc."""
+BATCHING_DURATION_S: Final = 0.1
+"""Batching ends unless SAMPLE_DATAGRAMS arrive within this time. At a lower rate it would save few wake-ups."""
 
-# Batching reduces the daemon's waits for a CPU. Whether the shortage persists can be measured only with batching off.
-BATCHING_DURATION_S: Final = 2.0
-"""How long the daemon reads ring messages in batches after it has detected a shortage of CPU time."""
+CONTENTION_THRESHOLD: Final = 0.2
+"""The fraction of time spent waiting for a CPU above which the interval between batches grows."""
+RELIEF_THRESHOLD: Final = 0.08
+"""The fraction of time spent waiting for a CPU below which the interval between batches shrinks."""
 
 
 class Batching:
     """The policy that decides when the event loop reads ring messages in batches instead of waking up for each one."""
 
-    def __init__(self, waited_s: Callable[[], float], wake_for_messages: Callable[[bool], bool]) -> None:
-        """Create the policy that saves CPU time on a loaded host by reading ring messages in batches.
+    def __init__(self, waited_s: Callable[[], float], wake_for_messages: Callable[[bool], object]) -> None:
+        """Start with batching turned off.
 
-        Batching is initially off. `waited_s()` returns the total time that this process has waited for a CPU.
-        `wake_for_messages(on)` sets whether each incoming message wakes the event loop, and returns whether the
-        transport supports that choice.
+        `waited_s` returns the total time that this process has waited for a CPU. `wake_for_messages` turns wake-ups for
+        incoming messages on or off.
         """
         self._waited_s = waited_s
         self._wake_for_messages = wake_for_messages
         self._sampled_at = -inf
         self._waited_before_s = 0.0
-        self._contended_until = -inf
+        self._datagrams = 0
+        self._interval_s = 0.0
         self.read_at = inf
-        """The time at which the daemon must next read the ring messages that it lets accumulate to save CPU time.
+        """The time at which the next batch must be read from the sockets; inf while each message wakes the daemon."""
 
-        It is infinity while the daemon reads each message on arrival.
-        """
-
-    def look(self, now: float, *, busy: bool) -> None:
-        """Decide whether the daemon reads ring messages in periodic batches, or wakes up for each one.
-
-        Batches are used while the host is short of CPU time and several members are sending, which `busy` indicates.
-        """
-        if busy and now >= self._sampled_at + SAMPLE_INTERVAL_S:
+    def was_read(self, now: float, datagrams: int, size_bytes: int) -> None:
+        """Record a batch that was read from the sockets, and decide when to read the next one."""
+        self._datagrams += datagrams
+        elapsed_s = now - self._sampled_at
+        if self._datagrams >= SAMPLE_DATAGRAMS and elapsed_s >= SAMPLE_INTERVAL_S:
             waited_s = self._waited_s()
-            if waited_s - self._waited_before_s > CONTENTION_THRESHOLD * (now - self._sampled_at):
-                self._contended_until = now + BATCHING_DURATION_S
-            self._sampled_at, self._waited_before_s = now, waited_s
-        wanted = busy and now < self._contended_until
-        if wanted and self.read_at == inf:
-            if self._wake_for_messages(False):
-                self.read_at = now + BATCH_S
-        elif not wanted and self.read_at != inf:
+            self._adapt((waited_s - self._waited_before_s) / elapsed_s)
+            self._sampled_at, self._waited_before_s, self._datagrams = now, waited_s, 0
+        if elapsed_s > BATCHING_DURATION_S:
+            self._interval_s = 0.0
+        if self._interval_s and 0 < size_bytes < BATCH_BYTES:
+            if self.read_at == inf:
+                self._wake_for_messages(False)
+            self.read_at = now + self._interval_s
+        else:
+            self.wake_for_next()
+
+    def wake_for_next(self) -> None:
+        """Let the next message wake the daemon at once."""
+        if self.read_at != inf:
             self._wake_for_messages(True)
             self.read_at = inf
 
-    def all_read(self, now: float) -> None:
-        """Schedule the next batched read of ring messages. Call this after reading the socket until it is empty."""
-        if self.read_at != inf:
-            self.read_at = now + BATCH_S
+    def _adapt(self, contention: float) -> None:
+        if contention > CONTENTION_THRESHOLD:
+            self._interval_s = min(BATCH_S, max(2 * BATCH_MIN_S, 1.5 * self._interval_s))
+        elif contention < RELIEF_THRESHOLD:
+            self._interval_s = 0.9 * self._interval_s if self._interval_s > BATCH_MIN_S else 0.0

@@ -9,13 +9,13 @@ from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from totemd.daemon.batching import Batching
+from totemd.daemon.batching import BATCH_S, Batching
 from totemd.daemon.clients.native import Clients
 from totemd.daemon.clients.qb_dispatcher import QbDispatcher
 from totemd.daemon.net.transport import Transport
 from totemd.daemon.stalls import Stalls
 from totemd.node import Node
-from totemd.totem.lending.resting import is_busy
+from totemd.totem.lending.resting import in_force
 
 if TYPE_CHECKING:
     from totemd.daemon.net.knet_transport import KnetTransport
@@ -63,10 +63,11 @@ class Driver:
         self._output, self._resumable = node.api.with_output, node.api.resumable
         self._busy_poll_s = busy_poll_s
         self._spin_until = 0.0
+        clients.pump = qb.pump = self.pump
         self._has_all_up_to = node.has_all_up_to
         self._served_last = -1
         """The file descriptor of the client that was served last, from which round-robin serving resumes."""
-        self._batching = Batching(waited_s, transport.wake_for_messages) if isinstance(transport, Transport) else None
+        self._batching = Batching(waited_s, transport.wake_for_messages)
         self._yielded_at = inf
         self.trio_wanted = False
         """Whether a trio task has become runnable, so that `serve` must return control to trio."""
@@ -80,7 +81,7 @@ class Driver:
         seconds.
         """
         clock, poll, stalls = self._clock, self._epoll.poll, self._stalls
-        node, qb, clients = self._node, self._qb, self._clients
+        node, qb, clients, batching = self._node, self._qb, self._clients, self._batching
         self.trio_wanted = False
         now = clock()
         if now - self._yielded_at > stalls.bound_s:
@@ -89,9 +90,10 @@ class Driver:
         while True:
             if qb.listen_at <= now:
                 qb.listen()
-            read_at = min(self._read_batch(now), qb.listen_at)
+            if batching.read_at != inf and not self._may_delay_messages():
+                batching.wake_for_next()
             deadline = node.next_deadline()
-            until = min(min(deadline, yield_at), read_at)
+            until = min(min(deadline, yield_at), min(batching.read_at, qb.listen_at))
             sleeps = now < until and now >= self._spin_until and not (self.trio_wanted or qb.busy or clients.busy)
             ready = poll(until - now if sleeps else 0.0, EVENTS_MAX)
             now = clock()
@@ -127,18 +129,15 @@ class Driver:
             self._qb.flush()
             self._clients.flush()
 
-    def _read_batch(self, now: float) -> float:
-        """Read the waiting multicasts if the batch timer has expired. Return when it next expires, or inf.
-
-        The timer runs only while the daemon reads in batches, instead of waking up for each datagram.
-        """
-        batching = self._batching
-        if batching is None:
-            return inf
-        if batching.read_at <= now:
-            self._receive(tokens=False, data=True)
-        batching.look(now, busy=is_busy(self._node.ring.core))
-        return batching.read_at
+    def _may_delay_messages(self) -> bool:
+        """Return whether messages may wait in the sockets for a few milliseconds without holding up the ring."""
+        core = self._node.ring.core
+        if not in_force(core):
+            return False
+        if self._transport.has_token_socket:
+            return True
+        # The token shares the sockets, so it waits too, possibly at every member.
+        return not core.lending.is_involved and len(core.membership.memb) * BATCH_S <= 2 * core.rest_s
 
     def _handle(self, ready: list[tuple[int, int]], *, timer_due: bool) -> bool:
         """Run one iteration of the event loop: handle received packets, expired timers and client requests.
@@ -146,7 +145,9 @@ class Driver:
         `ready` holds the epoll events. Returns whether trio has IO to handle.
         """
         transport = self._transport
-        tokens = data = trio_ready = False
+        tokens = trio_ready = False
+        # Messages may be waiting without an event. Whatever woke the daemon, it acts on current state.
+        data = self._batching.read_at != inf
         ready_clients: list[tuple[int, int]] = []
         for entry in ready:
             descriptor = entry[0]
@@ -173,11 +174,11 @@ class Driver:
         datagrams, exhausted = self._transport.receive(self._has_all_up_to, tokens=tokens, data=data)
         # Read the clock only now: a lease grant must count from a time after its packet arrived.
         now = self._clock()
-        if exhausted and self._batching is not None:
-            self._batching.all_read(now)
         if datagrams:
             self._node.receive_datagrams(datagrams, now, exhausted=exhausted)
             self.pump()
+        if data:
+            self._batching.was_read(now, len(datagrams), sum(len(datagram[0]) for datagram in datagrams))
 
     def _serve_clients(self, ready: list[tuple[int, int]]) -> None:
         """Serve clients for one short time slice, so that many busy clients cannot delay the token."""

@@ -287,12 +287,13 @@ class Daemon:
             boot=read_boot_id(),
         )
         self._emitter.node = self._node
+        clock = trio.lowlevel.current_clock().current_time
         if self._node.knet is not None:
             assert not isinstance(self._transport, Transport)
-            self._transport.use_links(self._node.knet, trio.current_time)
+            self._transport.use_links(self._node.knet, clock)
         if self._node.sealing is not None:
             assert isinstance(self._transport, Transport)
-            self._transport.use_envelope(self._node.sealing, trio.current_time, self._node.sealing.networks)
+            self._transport.use_envelope(self._node.sealing, clock, self._node.sealing.networks)
             self._node.api.renew_session = self._renew_session
         if self._managed is not None:
             self._managed.attach(self._node, self._logger, self._take_configuration, self._pump)
@@ -313,7 +314,7 @@ class Daemon:
             self._qb.dispatcher,
             self._epoll,
             self._stalls,
-            trio.lowlevel.current_clock().current_time,
+            clock,
             busy_poll_s=self._configuration.system.busy_poll_us / 1e6,
             waited_s=self._pressure.cpu_wait_s,
         )

@@ -14,7 +14,7 @@ performed, the driver calls `effects_performed`.
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from totemd import __version__
 from totemd.config.model import Configuration, KnetSettings, TotemParameters
@@ -84,6 +84,9 @@ if TYPE_CHECKING:
 
 SBD_GROUP = b"sbd:cluster\0"
 """The process group that sbd joins on a node with watchdog fencing."""
+
+_CPG: Final = int(ServiceId.CPG)
+_CPG_MCAST: Final = int(CpgFunction.MCAST)
 
 _NOTHING_STORED: Mapping[str, bytes] = {}
 
@@ -819,7 +822,7 @@ class Node:
     def messages_delivered(self, sender: NodeId, bodies: list[bytes]) -> bool:
         if not self.cpg.receive_mcasts(sender, bodies):
             return False
-        self.traffic.received(ServiceId.CPG, CpgFunction.MCAST, len(bodies))
+        self.traffic.received(_CPG, _CPG_MCAST, len(bodies))
         return True
 
     def configuration_changed(self, change: RingMembership) -> None:

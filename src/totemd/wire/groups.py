@@ -133,6 +133,8 @@ def encode_part(fragmented: int, continuation: int, piece: Buffer) -> bytes:
 def encode_group_packet(fragmented: int, continuation: int, pieces: Sequence[Buffer]) -> bytes:
     """Encode a packet payload from `pieces`: whole messages or fragments, each at most 65535 bytes long."""
     count = len(pieces)
+    if count == 1:
+        return encode_part(fragmented, continuation, pieces[0])
     header = _PACKET[count] if count < len(_PACKET) else Struct(f"<hhBBH{count}H")
     return b"".join((header.pack(0, 0, fragmented, continuation, count, *map(len, pieces)), *pieces))
 

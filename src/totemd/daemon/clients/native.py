@@ -102,7 +102,7 @@ class Clients:
         self._unfinished: dict[Connection, None] = {}
         """The connections with buffered requests that have not been handled yet."""
         self._by_session: dict[object, Connection] = {}
-        self._pump = pump
+        self.pump = pump
         self._clock = trio.lowlevel.current_clock().current_time
         self._connections: set[Connection] = set()
         self._connections_max = connections_max(CLIENTS_MAX)
@@ -182,7 +182,7 @@ class Clients:
             self._unfinished[connection] = None
         elif session.closing is not None:
             connection.reading.cancel()
-        self._pump()
+        self.pump()
 
     def _watch(self, connection: Connection, *, on: bool) -> None:
         """Add a client's socket to the epoll or remove it, to resume or pause reading.
@@ -236,7 +236,7 @@ class Clients:
             self._log_disconnect(session)
             self._node.session_closed(session, trio.current_time())
             sock.close()
-            self._pump()
+            self.pump()
 
     def _log_disconnect(self, session: Session) -> None:
         """Log why the daemon disconnected a client, except during shutdown."""

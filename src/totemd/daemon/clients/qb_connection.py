@@ -117,7 +117,7 @@ class QbConnection(ABC):
                 if handled < len(messages):
                     self.put_back(messages[handled:])
                     break
-                if self.announced and not session.accepts:
+                if not self.announced or not session.accepts:
                     break
                 left -= handled + sum(map(len, messages)) // LARGE_BYTES
         except BadRing as error:

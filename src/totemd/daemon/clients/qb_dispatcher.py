@@ -38,7 +38,7 @@ class QbDispatcher:
         """
         self._node = node
         self._clock = clock
-        self._pump = pump
+        self.pump = pump
         self._close = close
         self._wake = wake
         self._with_work = node.qb.with_work
@@ -76,7 +76,7 @@ class QbDispatcher:
         if connection not in self._unfinished:
             # A client that exceeds its turn continues after the other clients and the token.
             self._serve(connection)
-        self._pump()
+        self.pump()
 
     def listen(self) -> None:
         """Resume reading from the clients that were paused briefly to let their requests accumulate."""
@@ -90,7 +90,7 @@ class QbDispatcher:
         connection = next(iter(self._unfinished))
         del self._unfinished[connection]
         self._serve(connection)
-        self._pump()
+        self.pump()
 
     def flush(self) -> None:
         """Notify clients of new events and flow control changes, resume unblocked clients, and close failed
@@ -103,7 +103,7 @@ class QbDispatcher:
             self.announce()
         if self._served is not None:
             self._release_buffer(self._served)
-        self._node.qb.update_flow_control()
+        self._node.qb.set_flow_control(self._node.synchronizing, self._node.queue_critical)
         if self._with_work:
             for session in list(self._with_work):
                 if session.closing is None and session.holds:

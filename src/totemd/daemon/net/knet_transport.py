@@ -44,7 +44,7 @@ class KnetTransport:
         self.receive_errors: Counter[str] = Counter()
         self.send_errors: Counter[str] = Counter()
         self.unsent: list[bytes] = []
-        self.token_descriptor = -1
+        self.token_descriptor, self.has_token_socket = -1, False
         self._outlets: dict[int, SendSocket] = {}
         self._numbers: dict[int, int] = {}
         """Link numbers by socket descriptor."""
@@ -153,6 +153,11 @@ class KnetTransport:
     def close(self) -> None:
         for number in list(self._outlets):
             self._close_link(number)
+
+    def wake_for_messages(self, wake: bool) -> None:
+        """Set whether incoming datagrams wake the event loop."""
+        for descriptor in self._numbers:
+            self._epoll.modify(descriptor, select.EPOLLIN if wake else 0)
 
     def carries_messages(self, descriptor: int) -> bool:
         """Return whether `descriptor` is a link's socket. On knet, tokens arrive together with all other packets."""

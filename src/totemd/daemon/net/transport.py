@@ -122,16 +122,16 @@ class Transport:
             if descriptor >= 0:
                 self._epoll.register(descriptor, select.EPOLLIN)
 
-    def wake_for_messages(self, wake: bool) -> bool:
-        """Set whether incoming multicasts wake the event loop.
+    def wake_for_messages(self, wake: bool) -> None:
+        """Set whether incoming messages wake the event loop. This also affects tokens that share a socket with them."""
+        for descriptor in (self.data_descriptor, self.further_descriptor):
+            if descriptor >= 0:
+                self._epoll.modify(descriptor, select.EPOLLIN if wake else 0)
 
-        Return False and change nothing if tokens arrive on the same socket.
-        """
-        # Tokens must always wake the loop, so nothing can change if multicasts share their socket.
-        if self.token_descriptor < 0:
-            return False
-        self._epoll.modify(self.data_descriptor, select.EPOLLIN if wake else 0)
-        return True
+    @property
+    def has_token_socket(self) -> bool:
+        """Whether all tokens arrive on a socket of their own."""
+        return self.token_descriptor >= 0 and self._multilink is None
 
     def link_changed(self) -> None:
         """React to a change of the host's network interfaces.

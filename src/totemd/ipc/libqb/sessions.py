@@ -94,7 +94,11 @@ class QbSessions:
         Returns True if the flow control state has changed. Call this after each packet, timer or request that the node
         handles.
         """
-        state = (self._node.synchronizing, self._node.queue_critical)
+        return self.set_flow_control(self._node.synchronizing, self._node.queue_critical)
+
+    def set_flow_control(self, synchronizing: bool, queue_critical: bool) -> bool:
+        """Like `update_flow_control`, for a caller that can read the node's state faster."""
+        state = (synchronizing, queue_critical)
         if state == self._flow_state:
             return False
         self._flow_state = state

@@ -64,16 +64,13 @@ def multicast_fast_path(services: Services, client: Client, frame: Frame) -> boo
     endpoint = client.groups.get(group)
     if endpoint is None:
         return False
-    guarantee = given.get("guarantee")
-    if guarantee == "agreed" and len(given) == 3:
-        services.cpg.multicast(endpoint, data)
-        return True
-    if guarantee == "safe" and len(given) == 3:
-        services.cpg.multicast(endpoint, data, safe=True)
+    guarantee = given.get("guarantee", "agreed")
+    if guarantee in ("agreed", "safe") and len(given) == 2 + ("guarantee" in given):
+        services.cpg.multicast(endpoint, data, safe=guarantee == "safe")
         return True
     only = given.get("only")
     if guarantee == "agreed" and type(only) is int and 0 < only <= U32_MAX and given.get("quiet") is True:
-        if len(given) != 5:
+        if len(given) != 4 + ("guarantee" in given):
             return False
         services.cpg.whisper(endpoint, only, data)
         return True
@@ -116,9 +113,9 @@ def _can_batch(frame: Frame, given: Frame) -> bool:
     ident, data = frame.get("id"), given.get("data")
     return (
         len(frame) == 3
-        and len(given) == 4
+        and len(given) == 3 + ("guarantee" in given)
         and given.get("quiet") is True
-        and given.get("guarantee") == "agreed"
+        and given.get("guarantee", "agreed") == "agreed"
         and frame.get("do") == "cpg_multicast"
         and type(ident) is int
         and 0 <= ident <= U32_MAX

@@ -150,11 +150,8 @@ def _send(core: Core) -> int:
     """Multicast queued packets with the next sequence numbers, and return how many were sent."""
     ordering, lending = core.ordering, core.lending
     parameters = core.parameters
-    allowed = min(
-        visit_packets(parameters, wide=lending.in_ring),
-        lending.base + packets_max(core) - lending.seq,
-        ordering.window.released + SEQUENCE_WINDOW // 2 - lending.seq,
-    )
+    last = min(lending.base + packets_max(core), ordering.window.released + SEQUENCE_WINDOW // 2)
+    allowed = min(visit_packets(parameters, wide=lending.in_ring), last - lending.seq)
     if not lending.in_ring:
         # The other members count this visit's packets against the standard flow control limits.
         allowed = min(

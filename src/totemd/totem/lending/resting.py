@@ -81,11 +81,6 @@ def in_force(core: Core) -> bool:
     )
 
 
-def is_busy(core: Core) -> bool:
-    """Return whether the ring is too busy to hand the token straight to senders, although that mode is available."""
-    return not core.lending.called and in_force(core)
-
-
 def loans_per_rotation(core: Core) -> int:
     """Return how many times the token can be handed directly to a sender for the cost of one rotation."""
     return max(2, len(core.membership.memb) // VISITS_PER_LOAN)

@@ -141,6 +141,11 @@ class Lending:
         self.loss_seen_at = now
 
     @property
+    def is_involved(self) -> bool:
+        """Whether this node holds the idle ring's token, has just handed it over, or has asked for it."""
+        return self.parked or self.holding or self.loan_out or self.ask_deadline != inf
+
+    @property
     def ask_target(self) -> NodeId:
         """The node to ask for the token: the last one known to be waiting for it, or else its presumed holder."""
         return self.last_waiting or self.holder
