@@ -17,7 +17,8 @@
  *
  * Prints one line of key=value: sent, again (sends to be retried), delivered, first_sent and last_delivered
  * (CLOCK_MONOTONIC, ns), cpu (of the daemon, ns), order (a hash of the senders and numbers in their order), wakeups
- * (voluntary context switches of the daemon), datagrams (UDP sends in this network namespace).
+ * (voluntary context switches of the daemon), datagrams (UDP sends in this network namespace), lag (the total
+ * time by which Poisson messages were sent late, ns).
  * With a RATE, OUT gets three int64 for each message, group by group in the order of delivery: sender, sent, delivered.
  * They are kept in memory until the end, and the memory is prefaulted.
  */
@@ -70,7 +71,7 @@ struct counters {
 static struct group groups[GROUPS_MAX];
 static size_t group_count, own_index, members, senders, size_min, size;
 static long rate, capacity, sent, refused, delivered, own_delivered;
-static int64_t first_sent, last_delivered;
+static int64_t first_sent, last_delivered, lag;
 static struct counters before, after;
 static size_t complete, ended;
 static int ready, poisson;
@@ -256,6 +257,7 @@ static int measure(char **argv)
 					sending = ++markers < group_count;
 				} else if (taken) {
 					sent++, groups[to].sent++;
+					lag += now - head.sent;
 					next = start + due[rate ? sent : 0];
 					chosen = drand48() * group_count;
 				}
@@ -285,8 +287,8 @@ static int measure(char **argv)
 	read_once(&after);
 	if (rate && write_records(argv[9]))
 		fail("cannot write the records");
-	printf("sent=%ld again=%ld delivered=%ld first_sent=%lld last_delivered=%lld ", sent, refused, delivered,
-	       (long long)first_sent, (long long)last_delivered);
+	printf("sent=%ld again=%ld delivered=%ld first_sent=%lld last_delivered=%lld lag=%lld ", sent, refused, delivered,
+	       (long long)first_sent, (long long)last_delivered, (long long)lag);
 	printf("cpu=%lld order=%llu wakeups=%lld datagrams=%lld\n", (long long)(after.cpu - before.cpu),
 	       (unsigned long long)(groups[0].order + 3 * groups[1].order), (long long)(after.wakeups - before.wakeups),
 	       (long long)(after.datagrams - before.datagrams));

@@ -32,6 +32,7 @@ KINDS: Final[Mapping[str, Kind]] = {
     "far_max": Kind("longest at the farthest", "us"),
     "worst_p50": Kind("p50 at the worst node", "us"),
     "worst_p99": Kind("p99 at the worst node", "us"),
+    "send_lag": Kind("mean delay before the client sends", "us"),
     "samples": Kind("messages measured", "", lower_is_better=False),
     "datagrams": Kind("datagrams sent per message, all nodes", ""),
     "wakeups": Kind("daemon wake-ups per message, all nodes", ""),
@@ -128,6 +129,7 @@ class ClientReport:
     order: int
     wakeups: int = 0
     datagrams: int = 0
+    lag: int = 0
 
 
 def parse_client(text: str) -> ClientReport:
@@ -135,7 +137,7 @@ def parse_client(text: str) -> ClientReport:
     lines = text.strip().splitlines()
     pairs = dict(word.split("=", 1) for word in (lines[-1] if lines else "").split())
     # load_python.py does not count these.
-    pairs = {"wakeups": "0", "datagrams": "0"} | pairs
+    pairs = {"wakeups": "0", "datagrams": "0", "lag": "0"} | pairs
     try:
         return ClientReport(*(int(pairs[name]) for name in ClientReport.__dataclass_fields__))
     except KeyError:

@@ -111,6 +111,8 @@ class LoadRun:
             # A sender's number is its node's index. The rate is fixed, so it is not reported.
             latencies = worst_node_figures(records) if cell.mixed else latency_figures(records, range(len(records)))
             found = latencies | {"cpu_per_message": found["cpu_per_message"]}
+            if cell.mixed:
+                found["send_lag"] = sum(report.lag for report in reports) / reports[0].delivered / 1000
         return found | cost_figures(reports) if cell.mixed else found
 
 

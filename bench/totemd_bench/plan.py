@@ -211,7 +211,8 @@ def choose(words: Iterable[str]) -> list[Cell]:
             found.append(CELLS["idle"])
         chosen |= {cell.name: cell for cell in found}
     places = list(CELLS)
-    return sorted(chosen.values(), key=lambda cell: places.index(cell.name) if cell.name in CELLS else 1)
+    custom = places.index("idle") + 1
+    return sorted(chosen.values(), key=lambda cell: places.index(cell.name) if cell.name in CELLS else custom)
 
 
 @dataclass(frozen=True)

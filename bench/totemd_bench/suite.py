@@ -255,7 +255,7 @@ class _Life:
         for _ in range(FORM_ATTEMPTS):
             ring = self._new_ring()
             try:
-                changes.form(ring, 30.0 + len(ring.nodes))
+                changes.form(ring, 30.0 + 3 * len(ring.nodes))
                 return ring
             except (RingError, LabError) as error:
                 reason = str(error)
@@ -279,7 +279,7 @@ class _Life:
 def _progress(found: Figures) -> str:
     if "samples" not in found:
         return "  ".join(f"{name} {value:.4g}" for name, value in found.items())
-    names = {"worst_p50": "p50", "worst_p99": "p99", "far_max": "max"}
+    names = {"worst_p50": "p50", "worst_p99": "p99", "far_max": "max", "send_lag": "send lag"}
     latencies = "  ".join(f"{short} {found[name] / 1000:.2f}" for name, short in names.items() if name in found)
     return (
         f"{latencies} ms  CPU {found['cpu_per_message']:.0f} us  datagrams {found['datagrams']:.1f}  "
