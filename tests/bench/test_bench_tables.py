@@ -1,0 +1,124 @@
+"""The tables of mixed traffic: selection, figures, output, and short runs with real daemons."""
+
+import json
+import statistics
+import sys
+from array import array
+from contextlib import closing
+from itertools import pairwise
+from pathlib import Path
+
+import pytest
+
+from totemd_bench import __main__ as command
+from totemd_bench import changes, loads, record, tables
+from totemd_bench.figures import worst_node_figures
+from totemd_bench.plan import LIBCPG, MANAGED, Engine, Options, expected_s, schedule
+from totemd_bench.stage import Programs, Ring, Stage
+from totemd_bench.suite import Key, Results, Suite
+from totemd_lab.configuration import RingSettings
+from totemd_lab.nodes import TotemdNode
+
+SHORT = "--nodes 2 --work all-1000 --samples 300 --seconds 0.1 --scheduling other"
+
+
+def options(words: str) -> Options:
+    return command.options_of(command._parser().parse_args(words.split()))
+
+
+@pytest.mark.parametrize(("table", "minutes"), [("main", 17), ("udp", 5)])
+def test_a_table_starts_each_ring_once_and_fits_its_time(table: str, minutes: int) -> None:
+    chosen = options(f"--table {table}")
+    tasks = schedule(chosen)
+    assert [(t.nodes, t.engine.label) for t in tasks] == [(n, s) for n in (3, 8, 32) for s in tables.SUBJECTS[table]]
+    assert sum(expected_s(chosen, task) for task in tasks) < 60 * minutes
+
+
+def test_one_cell_can_be_selected_for_two_builds() -> None:
+    builds = "--engine a=/a --engine b=/b"
+    chosen = options(
+        f"--table main --subjects managed --nodes 32 --work all-100 --clients native --samples 900 {builds}"
+    )
+    found = [(t.engine.label, step.client, chosen.sending_s(step)) for t in schedule(chosen) for step in t.steps]
+    assert found == [("managed:a", "native", 9.0), ("managed:b", "native", 9.0)]
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("--subjects managed", "needs --table"),
+        ("--table udp --subjects managed", "invalid subjects"),
+        ("--table main --transport udpu", "cannot be combined"),
+        ("--table main --clients python", "cannot send mixed"),
+        ("--table udp --engine sealed+a=/a", "sets the encryption"),
+    ],
+)
+def test_conflicting_options_are_rejected(words: str, message: str) -> None:
+    with pytest.raises(ValueError, match=message):
+        options(words)
+
+
+@pytest.mark.parametrize(("samples", "p99"), [(1999, None), (2000, 9.0)])
+def test_each_percentile_comes_from_its_worst_node(samples: int, p99: float | None) -> None:
+    steady = array("q", [value for at in range(samples) for value in (0, at, at + 3000)])
+    spiky = array("q", [value for at in range(samples) for value in (0, at, at + (1000 if at % 10 else 9000))])
+    found = worst_node_figures([steady, spiky])
+    assert (found["worst_p50"], found.get("worst_p99")) == (3.0, p99)
+
+
+def test_a_table_replaces_only_its_own_part_of_a_document(tmp_path: Path) -> None:
+    results = Results()
+    results.add(Key("all-100", 3, "corosync", LIBCPG), {"worst_p50": 2000.0, "worst_p99": 4000.0})
+    results.add(Key("all-100", 3, MANAGED, "native"), {"worst_p50": 1000.0})
+    results.add(Key("all-100", 3, "knet", LIBCPG), "no ring")
+    host = {"processors": 2, "model": "m", "kernel": "6", "corosync": "3", "engines": {}}
+    file, document = tmp_path / "run.json", tmp_path / "performance.md"
+    document.write_text("above\n")
+    for table in ("main", "udp", "main"):
+        file.write_text(json.dumps(record.to_json(results, host, record.options_record(options(f"--table {table}")))))
+        assert command.main(["--report", str(file), "--markdown", str(document)]) == command.EXIT_OK
+    shown = " ".join(document.read_text().split())
+    assert shown.startswith("above <!-- benchmark main: begin -->")
+    assert shown.count("| 2 / 4 | 1 / - (0.50) | failed |") == 2
+
+
+@pytest.mark.root
+@pytest.mark.corosync
+@pytest.mark.slow
+def test_all_subjects_and_clients_get_the_same_poisson_traffic(monkeypatch: pytest.MonkeyPatch) -> None:
+    schedules = set()
+
+    def read(file: Path) -> "array[int]":
+        records = array("q", file.read_bytes())
+        due = sorted(at for sender, at in zip(records[0::3], records[1::3], strict=True) if sender == 0)
+        schedules.add(tuple(later - at for at, later in pairwise(due)))
+        return records
+
+    monkeypatch.setattr(loads, "read_records", read)
+    monkeypatch.setattr(changes, "WARM_UP_S", 0.0)
+    results = Suite(options(f"--table main --without-corosync {SHORT}"), lambda text: None).run()
+    assert [reason for key in results.rounds for reason in results.failures(key)] == []
+    assert len(results.rounds) == 5
+    for (found,) in map(results.figures, results.rounds):
+        assert found["samples"] == 300
+        assert min(found["worst_p50"], found["datagrams"], found["wakeups"]) > 0
+    # Timestamps are equal to the nanosecond only if they are the due times, which no daemon can delay.
+    (gaps,) = schedules
+    assert (statistics.mean(gaps), statistics.stdev(gaps)) == pytest.approx((2e6, 2e6), rel=0.25)
+
+
+@pytest.mark.root
+@pytest.mark.corosync
+@pytest.mark.slow
+def test_the_managed_subject_can_rotate_its_key(tmp_path: Path) -> None:
+    with closing(Stage(3, RingSettings())) as stage:
+        engine = Engine(MANAGED, sys.executable, setup=MANAGED)
+        ring = Ring(stage, engine, tmp_path, Programs(tmp_path, client_priority=0))
+        try:
+            changes.form(ring, 60.0)
+            node = ring.nodes[-1]
+            assert isinstance(node, TotemdNode)
+            status, output = node.control("cluster", "rotate-key")
+            assert status == 0, output
+        finally:
+            ring.stop()
