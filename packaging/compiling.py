@@ -36,6 +36,7 @@ HOT: Final = (
     "totem/{detector,lending,membership,ordering}/*.py",
     "groups/*.py",
     "sync/engine.py",
+    "host/pressure.py",
     "knet/*.py",
     "seal/{datagram,handshake,seal,window}.py",
     "services/base.py",

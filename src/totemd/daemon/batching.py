@@ -10,24 +10,24 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-BATCH_MIN_S: Final = 0.001
-"""The shortest interval between batches of ring messages, which is the resolution of epoll's timeout."""
+BATCH_MIN_S: Final = 0.002
+"""The shortest interval between batches of ring messages. A shorter one would save too little to pay for its timer."""
 BATCH_S: Final = 0.008
 """The longest time that received ring messages may wait in the socket while the daemon reads them in batches."""
 BATCH_BYTES: Final = 16 * 1024
 """A batch of this size is already worth a wake-up, so the next one is not delayed."""
 
-SAMPLE_INTERVAL_S: Final = 0.02
+SAMPLE_INTERVAL_S: Final = 0.01
 """The shortest period over which the daemon's CPU wait time is measured."""
-SAMPLE_DATAGRAMS: Final = 32
+SAMPLE_DATAGRAMS: Final = 16
 """The fewest datagrams between two measurements of the CPU wait time. Each measurement reads a file in /proc."""
-BATCHING_DURATION_S: Final = 0.1
+BATCHING_DURATION_S: Final = 0.05
 """Batching ends unless SAMPLE_DATAGRAMS arrive within this time. At a lower rate it would save few wake-ups."""
 
-CONTENTION_THRESHOLD: Final = 0.2
-"""The fraction of time spent waiting for a CPU above which the interval between batches grows."""
-RELIEF_THRESHOLD: Final = 0.08
-"""The fraction of time spent waiting for a CPU below which the interval between batches shrinks."""
+CONTENTION_THRESHOLD: Final = 0.15
+"""The fraction of time spent waiting for a CPU above which the daemon starts to read in batches."""
+CONTENTION_TARGET: Final = 0.02
+"""While it reads in batches, the daemon adjusts their interval so that it waits for a CPU this fraction of the time."""
 
 
 class Batching:
@@ -52,11 +52,12 @@ class Batching:
         """Record a batch that was read from the sockets, and decide when to read the next one."""
         self._datagrams += datagrams
         elapsed_s = now - self._sampled_at
+        is_sparse = elapsed_s * SAMPLE_DATAGRAMS > BATCHING_DURATION_S * max(SAMPLE_DATAGRAMS, self._datagrams)
         if self._datagrams >= SAMPLE_DATAGRAMS and elapsed_s >= SAMPLE_INTERVAL_S:
             waited_s = self._waited_s()
             self._adapt((waited_s - self._waited_before_s) / elapsed_s)
             self._sampled_at, self._waited_before_s, self._datagrams = now, waited_s, 0
-        if elapsed_s > BATCHING_DURATION_S:
+        if is_sparse:
             self._interval_s = 0.0
         if self._interval_s and 0 < size_bytes < BATCH_BYTES:
             if self.read_at == inf:
@@ -73,6 +74,7 @@ class Batching:
 
     def _adapt(self, contention: float) -> None:
         if contention > CONTENTION_THRESHOLD:
-            self._interval_s = min(BATCH_S, max(2 * BATCH_MIN_S, 1.5 * self._interval_s))
-        elif contention < RELIEF_THRESHOLD:
-            self._interval_s = 0.9 * self._interval_s if self._interval_s > BATCH_MIN_S else 0.0
+            interval_s = max(2 * BATCH_MIN_S, 1.5 * self._interval_s)
+        else:
+            interval_s = self._interval_s * (1.03 if contention > CONTENTION_TARGET else 0.97)
+        self._interval_s = min(BATCH_S, interval_s) if interval_s >= BATCH_MIN_S else 0.0

@@ -37,10 +37,9 @@ PORT_S = 0.1
 
 
 def wait(channel: socket) -> bytes:
-    """Block this helper process until the daemon exits, and return the data for announcing that to the other nodes.
+    """Block this helper process until the daemon exits, and return its latest crash notice, or an empty one.
 
-    While it runs, the daemon writes ready-made packets and their destinations to the socket `channel`. The result is
-    the last such message, or empty if there was none.
+    A crash notice holds ready-made packets and their destinations. The daemon sends updates over the socket `channel`.
     """
     will = b""
     while message := channel.recv(MESSAGE_MAX):

@@ -45,10 +45,10 @@ class Presence:
         """
         self._last_term = 0
         self._terms: dict[int, int] = {}
-        """The current term of each local file system daemon (totemd-files), by pid.
+        """A generation number (term) for each local file system daemon (totemd-files), by pid.
 
-        A term is a generation number that changes whenever other nodes might declare the process dead. So a process
-        that sees the same term twice knows that it counted as alive in between.
+        It changes whenever other nodes might have declared the process dead, as after a loss of quorum. An unchanged
+        number proves to the process that this has not happened.
         """
         self._evict: dict[int, Callable[[], None]] = {}
 

@@ -457,6 +457,8 @@ class Ring:
             return
         if isinstance(packet, OrfToken):
             handle_token(core, packet)
+            # Freeing hundreds of messages takes longer than forwarding the token, so it comes afterwards.
+            core.ordering.window.free()
         elif isinstance(packet, Mcast):
             self._mcast(packet)
         elif isinstance(packet, HoldCancel):

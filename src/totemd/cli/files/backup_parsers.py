@@ -7,7 +7,7 @@ from totemd.cli.files.times import parse_time
 
 
 def add_commands(commands: Commands) -> None:
-    """Add the old, restore, outcome, backup and import commands to `totemctl files`."""
+    """Add the subcommands `old`, `restore`, `outcome`, `backup` and `import` to `totemctl files`."""
     _add_history_commands(commands)
     _add_archive_commands(commands)
 

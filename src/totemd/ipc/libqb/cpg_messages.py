@@ -66,7 +66,7 @@ FLAG_INITIAL_CONFIGURATION: Final = 1
 GUARANTEE_SAFE: Final = 3
 """The value of a cpg multicast's guarantee field that asks for safe delivery."""
 
-SMALL: Final = 2048
+SMALL: Final = 448
 """The payload size in bytes up to which copying the data is cheaper than creating a memoryview."""
 
 LIST_MAX: Final = 128

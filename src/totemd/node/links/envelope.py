@@ -34,7 +34,9 @@ Datagram: TypeAlias = tuple[bytes, Sender]
 
 
 class MonitoredLinks(Protocol):
-    """The link status of a transport that pings its links: knet, or an encrypted ring with redundant networks."""
+    """The link status of a transport that pings its links: knet, or totemd's encrypted udp or udpu with several
+    links.
+    """
 
     def report(self, nodeid: NodeId) -> list[dict[str, object]]:
         """Return the status of each link to node `nodeid`. Given the local node's id, return its own address on each

@@ -47,8 +47,12 @@ HOPS_MAX: Final = 4
 
 
 def packets_max(core: Core) -> int:
-    """Return the maximum number of packets that may be multicast before the token must rotate around the ring again."""
-    return min(PACKETS_MAX, BYTES_MAX // core.payload_size)
+    """Return how many more packets may be multicast before the token must rotate around the ring again."""
+    ordering, lending = core.ordering, core.lending
+    # Packets that this node has not received, or has yet to send, may have the maximum size.
+    missing = max(0, lending.seq - ordering.aru)
+    fitting = (BYTES_MAX - ordering.window.added_bytes + lending.bytes_at_visit) // core.payload_size - missing
+    return min(lending.base + PACKETS_MAX - lending.seq, fitting)
 
 
 def want_token(core: Core) -> None:
@@ -128,7 +132,7 @@ def _use(core: Core) -> None:
     elif lending.lap_due is Lap.NONE and (
         (left and not sent)
         or core.now >= lending.rest_end
-        or lending.seq >= lending.base + packets_max(core)
+        or packets_max(core) <= 0
         or lending.safe_high > lending.base
         or not core.parameters.direct_token
         or not lending.unreached.isdisjoint(lending.asks)
@@ -150,7 +154,7 @@ def _send(core: Core) -> int:
     """Multicast queued packets with the next sequence numbers, and return how many were sent."""
     ordering, lending = core.ordering, core.lending
     parameters = core.parameters
-    last = min(lending.base + packets_max(core), ordering.window.released + SEQUENCE_WINDOW // 2)
+    last = min(lending.seq + packets_max(core), ordering.window.released + SEQUENCE_WINDOW // 2)
     allowed = min(visit_packets(parameters, wide=lending.in_ring), last - lending.seq)
     if not lending.in_ring:
         # The other members count this visit's packets against the standard flow control limits.

@@ -106,6 +106,7 @@ def note_visit(core: Core, target: int) -> int:
         return target
     lending.ask_deadline = inf
     lending.visited_at, lending.last_waiting = core.now, 0
+    lending.bytes_at_visit = core.ordering.window.added_bytes
     lending.loan_out = lending.holding = lending.lent = False
     lending.wanted = bool(core.ordering.current_queue())
     if membership.ring.rep == core.me:

@@ -64,6 +64,8 @@ class Lending:
         """When the representative began to hold the token because the ring was idle."""
         self.visited_at = inf
         """When the rotating token last arrived at this node."""
+        self.bytes_at_visit = 0
+        """The total size of this ring's messages when the rotating token last arrived at this node."""
         self.rest_end = inf
         """The time by which the token, held while the ring is idle, must start rotating again."""
         self.lap_due = Lap.NONE

@@ -196,7 +196,9 @@ class Membership:
         # Ring numbers
         self.token_ring_seq = self.ring.seq
         self.refused_ring_seq = 0
-        """The highest sequence number of a proposed ring that this node has turned down, e.g. for its members."""
+        """The highest sequence number of a proposed ring that this node has rejected, e.g. because it disagreed with
+        the member list.
+        """
         self.stored = StoredRingSeq(stored_ring_seq, ring_seq_margin)
         self.storing = False
         """Whether the current ring's number is still waiting to be written to disk."""

@@ -32,12 +32,12 @@ def deliver(core: Core) -> None:
 def note_received_by_all(core: Core, token_aru: int) -> None:
     """Mark messages as safe once two successive token visits show that all members have them.
 
-    Free the safe messages that have been delivered.
+    Move the window past the safe messages that have been delivered.
     """
     ordering = core.ordering
     stable = min(ordering.last_aru, token_aru)
     ordering.safe_up_to = max(ordering.safe_up_to, stable)
-    ordering.window.release(min(stable, ordering.high_delivered))
+    ordering.window.advance(min(stable, ordering.high_delivered))
 
 
 def advance_aru(core: Core) -> None:

@@ -35,7 +35,6 @@ def take_in_order(
     ring, window, lending, memb = membership.ring, ordering.window, core.lending, membership.memb
     rep, ring_seq = ring.rep, ring.seq
     is_rep = rep == core.me
-    items = window.items
     seq = ordering.aru
     end = min(len(datagrams), begin + window.released + SEQUENCE_WINDOW - 1 - seq)
     if ordering.high != seq:
@@ -58,7 +57,7 @@ def take_in_order(
         ):
             break
         seq = number
-        items[seq] = Mcast(sender, ORDINARY, sender, seq, this_seqno, ring, guarantee, data)
+        window.add(seq, Mcast(sender, ORDINARY, sender, seq, this_seqno, ring, guarantee, data))
         if is_rep:
             lending.note_sender(sender)
         if lending.loan_out or lending.holding:

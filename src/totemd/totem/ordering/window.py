@@ -16,14 +16,14 @@ class Window:
     It accepts numbers above `released` and below `released + SEQUENCE_WINDOW`.
     """
 
-    __slots__ = ("items", "released")
+    __slots__ = ("_freed", "added_bytes", "items", "released")
 
     def __init__(self) -> None:
         self.items: dict[int, Mcast] = {}
-        """The stored messages by sequence number. Code that inserts directly must reject duplicate and out-of-range
-        numbers.
-        """
-        self.released = 0
+        """The stored messages by sequence number. Callers must not modify it."""
+        self.released = self._freed = 0
+        self.added_bytes = 0
+        """The total size of all messages ever stored in this window."""
 
     def __len__(self) -> int:
         return len(self.items)
@@ -44,6 +44,7 @@ class Window:
         if seq in self.items or not self.released < seq < self.released + SEQUENCE_WINDOW:
             return False
         self.items[seq] = message
+        self.added_bytes += len(message.raw)
         return True
 
     def contiguous_from(self, seq: int) -> int:
@@ -72,14 +73,23 @@ class Window:
 
     def release(self, up_to: int) -> int:
         """Discard the messages up to `up_to`, and return how far the window advanced."""
-        moved = up_to - self.released
-        if moved <= 0:
-            return 0
-        if moved > len(self.items):
-            for seq in [seq for seq in self.items if seq <= up_to]:
-                del self.items[seq]
-        else:
-            for seq in range(self.released + 1, up_to + 1):
-                self.items.pop(seq, None)
-        self.released = up_to
+        moved = self.advance(up_to)
+        self.free()
         return moved
+
+    def advance(self, up_to: int) -> int:
+        """Move the window past message `up_to`, and return how far it moved. `free` discards the messages."""
+        moved = max(0, up_to - self.released)
+        self.released += moved
+        return moved
+
+    def free(self) -> None:
+        """Discard the messages that the window has moved past."""
+        items = self.items
+        if self.released - self._freed > len(items):
+            for seq in [seq for seq in items if seq <= self.released]:
+                del items[seq]
+        else:
+            for seq in range(self._freed + 1, self.released + 1):
+                items.pop(seq, None)
+        self._freed = self.released
