@@ -154,6 +154,17 @@ def test_no_plain_class_inherits_from_a_compiled_class() -> None:
     assert (done.stdout, done.stderr) == ("True\n", "")
 
 
+def test_the_compiled_build_makes_its_system_calls_in_c() -> None:
+    """A missing extension module would go unnoticed otherwise, because the Python twins take over."""
+    require_compiled()
+    check = """
+from totemd.daemon import _syscalls, syscalls
+for name in ("receive_many", "send_to_many", "futex_add"):
+    assert getattr(syscalls, name) is getattr(_syscalls, name), name
+"""
+    subprocess.run([PYTHON, "-c", check], check=True)
+
+
 @pytest.mark.slow
 def test_default_build_is_compiled_and_behaves_the_same() -> None:
     require_compiled()

@@ -10,7 +10,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 FILES = (
     "src/totemd/node/node.py",
-    "src/totemd/daemon/lone.c",
+    "src/totemd/daemon/_syscalls.c",
     "src/totemd/web/page.js",
     "protocol/totemd_protocol/ring.py",
     "packaging/systemd/totemd.service",

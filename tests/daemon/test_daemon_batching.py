@@ -1,46 +1,242 @@
-"""When messages do not wake the daemon."""
+"""When the daemon reads ring messages in batches: the policy, and the event loop's use of it."""
 
+import select
+from collections import deque
 from math import inf
+from types import SimpleNamespace
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from totemd.daemon.batching import BATCH_S, BATCHING_DURATION_S, Batching
+from totemd.daemon.batching import (
+    BATCH_BYTES,
+    BATCH_MIN_S,
+    BATCH_S,
+    BATCHING_DURATION_S,
+    CONTENTION_TARGET,
+    CONTENTION_THRESHOLD,
+    SAMPLE_DATAGRAMS,
+    SAMPLE_INTERVAL_S,
+    Batching,
+)
+from totemd.daemon.driver import Driver
+from totemd.daemon.stalls import Stalls
+from totemd.totem.core import State
+from worlds.node_world import World
+
+HIGH = (1 + CONTENTION_THRESHOLD) / 2
+MODERATE = (CONTENTION_TARGET + CONTENTION_THRESHOLD) / 2
+LOW = CONTENTION_TARGET / 2
+SPARSE_GAP_S = BATCHING_DURATION_S / SAMPLE_DATAGRAMS
+DENSE_GAP_S = min(SPARSE_GAP_S, BATCH_MIN_S) / 4.1
+ROUNDING_S = 1e-9
 
 
-class Machine:
-    def __init__(self, *, can_choose=True):
-        self.now, self.waited_s = 100.0, 50.0
+class Host:
+    """A virtual clock, and the time spent waiting for a CPU."""
+
+    def __init__(self):
+        self.now, self._waited_s = 100.0, 50.0
         self.wakes = True
-        self._can_choose = can_choose
-        self.batching = Batching(lambda: self.waited_s, self._choose)
+        self.samples = 0
 
-    def _choose(self, wakes):
-        self.wakes = wakes or not self._can_choose
-        return self._can_choose
+    def waited_s(self):
+        self.samples += 1
+        return self._waited_s
 
-    def run(self, seconds, *, waits, busy):
-        for _ in range(round(seconds * 1000)):
-            self.now += 0.001
-            self.waited_s += 0.001 * waits
-            self.batching.look(self.now, busy=busy)
-            self.batching.all_read(self.now)
-            # No message is left without either.
-            assert self.batching.read_at == (inf if self.wakes else self.now + BATCH_S)
-        return self.wakes
+    def wake_for_messages(self, wakes):
+        assert wakes != self.wakes, "a needless system call"
+        self.wakes = wakes
+
+    def advance_to(self, now, contention):
+        self._waited_s += (now - self.now) * contention
+        self.now = now
 
 
-@pytest.mark.parametrize(("waits", "busy", "wakes"), [(0.5, True, False), (0.1, True, True), (0.9, False, True)])
-def test_batching_needs_several_senders_and_cpu_contention(waits, busy, wakes):
-    assert Machine().run(0.1, waits=waits, busy=busy) == wakes
+class Reader(Host):
+    def __init__(self):
+        super().__init__()
+        self.batching = Batching(self.waited_s, self.wake_for_messages)
+
+    def read(self, contention, after_s=1.01 * SAMPLE_INTERVAL_S, datagrams=SAMPLE_DATAGRAMS, size_bytes=1):
+        """Record one read, and return the delay before the next; 0 if a message wakes the daemon."""
+        self.advance_to(self.now + after_s, contention)
+        self.batching.was_read(self.now, datagrams, size_bytes)
+        assert self.wakes == (self.batching.read_at == inf)
+        return 0 if self.wakes else round(self.batching.read_at - self.now, 9)
+
+    def run(self, contention, **reads):
+        return [self.read(contention, **reads) for _ in range(1000)]
 
 
-def test_batching_stops_at_once_when_idle_and_later_without_contention():
-    machine = Machine()
-    assert not machine.run(0.1, waits=0.5, busy=True)
-    assert machine.run(0.001, waits=0.5, busy=False)
-    assert not machine.run(BATCHING_DURATION_S - 0.1, waits=0, busy=True)
-    assert machine.run(0.2, waits=0, busy=True)
+@pytest.fixture
+def contended():
+    reader = Reader()
+    assert reader.run(HIGH)[-1] == BATCH_S
+    return reader
 
 
-def test_no_batching_when_tokens_share_the_message_socket():
-    assert Machine(can_choose=False).run(0.1, waits=0.5, busy=True)
+reads = st.tuples(
+    st.floats(0, 1),
+    st.floats(0, 2 * BATCHING_DURATION_S),
+    st.integers(0, 4 * SAMPLE_DATAGRAMS),
+    st.integers(0, 2 * BATCH_BYTES),
+)
+
+
+@given(st.lists(reads, min_size=5))
+def test_the_delay_and_the_number_of_samples_are_bounded(history):
+    reader = Reader()
+    began = reader.now
+    for read in history:
+        delay_s = reader.read(*read)
+        assert delay_s == 0 or BATCH_MIN_S <= delay_s <= BATCH_S
+    assert reader.samples <= 1 + (reader.now - began + ROUNDING_S) / SAMPLE_INTERVAL_S
+    assert reader.samples <= sum(read[2] for read in history) / SAMPLE_DATAGRAMS
+
+
+@pytest.mark.parametrize("factor", [0, 0.5, 0.99, 1.01, 2])
+def test_batching_starts_above_the_threshold(factor):
+    assert any(Reader().run(factor * CONTENTION_THRESHOLD)) == (factor > 1)
+
+
+def test_the_interval_grows_above_the_target_and_shrinks_to_zero_below_it(contended):
+    assert 0 < contended.read(LOW) < BATCH_S
+    growing, shrinking = contended.run(MODERATE), contended.run(LOW)
+    assert (growing, growing[-1]) == (sorted(growing), BATCH_S)
+    assert (shrinking, shrinking[-1]) == (sorted(shrinking, reverse=True), 0)
+
+
+@pytest.mark.parametrize("factor", [0.1, 0.9, 1.1, 10])
+def test_sparse_messages_are_not_delayed(contended, factor):
+    delays = contended.run(HIGH, after_s=factor * SPARSE_GAP_S, datagrams=1)
+    assert set(delays[SAMPLE_DATAGRAMS:]) == {BATCH_S if factor < 1 else 0}
+
+
+@pytest.mark.parametrize("size_bytes", [0, BATCH_BYTES])
+def test_an_empty_or_large_batch_suspends_batching_for_one_read(contended, size_bytes):
+    assert contended.read(HIGH, size_bytes=size_bytes) == 0
+    assert contended.read(HIGH, size_bytes=BATCH_BYTES - 1) == BATCH_S
+
+
+MESSAGES, TOKENS, CLIENT = 10, 11, 12
+
+
+class Surroundings(Host):
+    """The node, transport, epoll and clients of a real driver, in virtual time. The ring's state is real."""
+
+    token_descriptor = TOKENS
+    by_descriptor = (CLIENT,)
+    busy = False
+    listen_at = inf
+    has_all_up_to = None
+
+    def __init__(self, *, has_token_socket=True, contention=HIGH):
+        super().__init__()
+        world = World(2)
+        world.start(1)
+        world.start(2)
+        assert world.run(10.0, world.settled)
+        node = world.lives[2].node
+        self.ring, self.api, self.core = node.ring, node.api, node.ring.core
+        assert world.run(10.0, lambda: not self.core.lending.is_involved)
+        self.has_token_socket, self.contention = has_token_socket, contention
+        self.arrivals, self.events, self.deadline = deque(), [], inf
+        self.delays, self.did = [], []
+        native = SimpleNamespace(busy=False)
+        self.driver = Driver(
+            self, self, native, self, self, Stalls(print), lambda: self.now, busy_poll_s=0.0, waited_s=self.waited_s
+        )
+
+    def stream(self):
+        """Serve a dense stream of small messages, and return the longest time that one of them has waited."""
+        self.delays.clear()
+        duration_s = 30 * max(SAMPLE_INTERVAL_S, BATCH_S)
+        self.arrivals += [self.now + DENSE_GAP_S * count for count in range(round(duration_s / DENSE_GAP_S))]
+        self.driver.serve(self.arrivals[-1] - self.now + ROUNDING_S)
+        assert not self.arrivals
+        return max(self.delays)
+
+    def poll(self, timeout_s, events_max):
+        events, self.events = self.events, []
+        message_at = self.arrivals[0] if self.wakes and self.arrivals else inf
+        if not events:
+            self.advance_to(max(self.now, min(message_at, self.now + timeout_s)), self.contention)
+        return [(descriptor, select.EPOLLIN) for descriptor in events + [MESSAGES] * (message_at <= self.now)]
+
+    def carries_messages(self, descriptor):
+        return descriptor == MESSAGES
+
+    def receive(self, has_all_up_to, *, tokens, data):
+        datagrams = []
+        while data and self.arrivals and self.arrivals[0] <= self.now:
+            self.delays.append(self.now - self.arrivals.popleft())
+            datagrams.append((b"message", ""))
+        return datagrams + [(b"token", "")] * tokens, True
+
+    def receive_datagrams(self, datagrams, now, *, exhausted):
+        self.did += [data.decode() for data, _ in datagrams]
+
+    def next_deadline(self):
+        return self.deadline
+
+    def handle_timer(self, now):
+        self.did.append("timer")
+        self.deadline = inf
+
+    def ready(self, descriptor, events):
+        self.did.append("client")
+
+    def flush(self):
+        pass
+
+
+@pytest.mark.parametrize("has_token_socket", [False, True])
+@pytest.mark.parametrize(("contention", "delay_s"), [(LOW, 0), (HIGH, BATCH_S)])
+def test_the_driver_delays_messages_only_under_contention(has_token_socket, contention, delay_s):
+    around = Surroundings(has_token_socket=has_token_socket, contention=contention)
+    assert delay_s - DENSE_GAP_S <= around.stream() <= delay_s + ROUNDING_S
+
+
+def test_the_driver_reads_the_last_message_and_then_stops_polling():
+    around = Surroundings()
+    around.stream()
+    around.arrivals.append(around.now)
+    around.driver.serve(3 * BATCH_S)
+    assert around.delays[-1] == pytest.approx(BATCH_S)
+    assert around.wakes
+
+
+@pytest.mark.parametrize(("cause", "events"), [("token", [TOKENS]), ("client", [CLIENT]), ("timer", [])])
+def test_every_wake_up_reads_the_delayed_messages(cause, events):
+    around = Surroundings()
+    around.stream()
+    assert not around.wakes
+    around.arrivals.append(around.now)
+    around.did, around.events, around.deadline = [], events, inf if events else around.now
+    around.driver.serve(0.0)
+    assert around.did == ["message", cause]
+
+
+@pytest.mark.parametrize("has_token_socket", [False, True])
+@pytest.mark.parametrize(
+    ("part", "field", "value", "concerns_only_the_token"),
+    [
+        ("membership", "state", State.GATHER, False),
+        ("ordering", "waiting_trans_ack", True, False),
+        ("lending", "in_ring", False, False),
+        ("lending", "parked", True, True),
+        ("lending", "holding", True, True),
+        ("lending", "loan_out", True, True),
+        ("lending", "ask_deadline", 1e9, True),
+        ("membership", "memb", tuple(range(1, 129)), True),
+    ],
+)
+def test_batching_ends_at_once_if_it_would_delay_the_ring(
+    has_token_socket, part, field, value, concerns_only_the_token
+):
+    around = Surroundings(has_token_socket=has_token_socket)
+    assert around.stream()
+    setattr(getattr(around.core, part), field, value)
+    assert bool(around.stream()) == (has_token_socket and concerns_only_the_token)

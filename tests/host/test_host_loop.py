@@ -29,7 +29,6 @@ class Bare:
         self.did: list[object] = []
         self.epoll = select.epoll()
         self.token_descriptor, self.token = os.pipe()
-        self.data_descriptor = self.further_descriptor = -1
         self.epoll.register(self.token_descriptor, select.EPOLLIN)
         self.by_descriptor: dict[int, object] = {}
         self.unsent: list[bytes] = []
@@ -53,7 +52,7 @@ class Bare:
         self.loop = Loop(self.driver, self.epoll)
 
     def flush(self) -> None:
-        self.driver.deadline_stale = True
+        pass
 
     def next_deadline(self) -> float:
         return self.deadline
@@ -62,21 +61,21 @@ class Bare:
         self.did.append("timer")
         self.deadline = inf
 
-    def receive_token(self) -> tuple[bytes, str]:
-        return os.read(self.token_descriptor, 1), ""
+    def carries_messages(self, descriptor: int) -> bool:
+        return False
 
-    def pass_plain_token(self, data: bytes, source: str, now: float) -> bool:
-        self.did.append("token")
-        self.on_token()
-        return True
+    def wake_for_messages(self, wake: bool) -> None:
+        raise AssertionError("tokens alone must not start batching")
 
     def has_all_up_to(self, seq: int) -> bool:
         return True
 
     def receive(self, *arguments: object, **more: object) -> tuple[list[object], bool]:
+        return [(os.read(self.token_descriptor, 1), "")], True
+
+    def receive_datagrams(self, datagrams: list[object], now: float, *, exhausted: bool) -> None:
         self.did.append("token")
         self.on_token()
-        return [], True
 
     def ready(self, descriptor: int, events: int) -> None:
         self.did.append(descriptor)

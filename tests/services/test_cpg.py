@@ -25,7 +25,6 @@ from totemd.services.cpg import (
     TotemMembershipChanged,
 )
 from totemd.services.cpg import round as cpg_round
-from totemd.services.cpg import run as cpg_run
 from totemd.wire import cpg as wire
 from worlds.service_cluster import FakeHost, Recorder, ServiceCluster
 
@@ -544,23 +543,34 @@ def test_batch_and_single_delivery_are_equivalent(
         assert run.events == one_by_one.events
 
 
-def test_the_header_cache_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cpg_run, "HEADS_MAX", 10)
-    heads = cpg_run.McastHeads()
-    for size in range(100):
-        found = heads.read(1, [_mcast(1, b"g", 7, bytes(size), 0)])
-        assert found is not None
-        assert found[0].size == size
-        assert len(heads._heads) <= 10
+@given(group=st.binary(max_size=128), pid=st.integers(0, (1 << 32) - 1), data=st.binary())
+def test_head_of_decodes_only_valid_multicasts(group: bytes, pid: int, data: bytes) -> None:
+    cpg = Cpg(FakeHost(1))
+    head = cpg.head_of(2, _mcast(2, group, pid, data, 0))
+    assert head is not None
+    assert (head.group, head.pid, head.size, head.encoded, head.mapped) == (group, pid, len(data), b"", b"")
+    for spoilt in range(1, 5):
+        assert cpg.head_of(2, _mcast(2, group, pid, data, spoilt)) is None
 
 
-def test_cached_headers_are_per_sender() -> None:
-    """Two nodes may send the same bytes; what a front remembers with a head names the sender."""
-    heads = cpg_run.McastHeads()
-    message = _mcast(1, b"g", 7, b"data", 0)
-    first, second, again = (heads.read(sender, [message]) or [] for sender in (1, 2, 1))
-    assert first[0] is again[0]
-    assert first[0] is not second[0]
+@pytest.mark.parametrize("sender", [1, 2, 3])
+@pytest.mark.parametrize("group", [b"g", b"unheard"])
+def test_receive_known_delivers_to_the_clients_that_who_hears_names(sender: int, group: bytes) -> None:
+    cluster = CpgCluster(3)
+    cpg, clients = cluster.cpg(1), [Recorder(), RunRecorder()]
+    for pid, client in enumerate(clients, 20):
+        cpg.join(client, b"g", pid)
+    cluster.joined(2, b"g", 7)
+    for client in clients:
+        client.take()
+    hearers = [] if group != b"g" else None if sender == 3 else clients
+    assert cpg.who_hears(sender, group) == hearers
+    message = _mcast(sender, group, 7, b"data", 0)
+    head = cpg.head_of(sender, message)
+    assert head is not None
+    cpg.receive_known(sender, head, message)
+    for client in clients:
+        assert client.take() == ([CpgDelivered(group, sender, 7, b"data")] if hearers else [])
 
 
 def test_processes_of_a_node_that_stops_leave_first() -> None:

@@ -74,6 +74,22 @@ def free_port() -> int:
         return int(opened.getsockname()[1])
 
 
+@pytest.mark.parametrize("address", ["127.0.0.1", "127.0.0.3"])
+def test_wake_ups_can_be_turned_off_on_every_link(other: socket.socket, address: str) -> None:
+    ports = {"127.0.0.1": free_port(), "127.0.0.3": free_port()}
+    with closing(select.epoll()) as epoll, closing(KnetTransport(on_two_links(*ports.values()), epoll)) as transport:
+        other.sendto(b"message", (address, ports[address]))
+        ((descriptor, _),) = epoll.poll(5)
+        assert transport.carries_messages(descriptor)
+        for wake in (False, True):
+            transport.wake_for_messages(wake)
+            assert bool(epoll.poll(0)) == wake
+        # The crash notifier holds such a duplicate.
+        with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_DGRAM):
+            transport.close()
+            assert not epoll.poll(0)
+
+
 @pytest.fixture
 def taken() -> Iterator[socket.socket]:
     """Somebody else's, with the port of link 1."""

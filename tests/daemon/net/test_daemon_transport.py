@@ -14,6 +14,7 @@ from totemd.config import Configuration
 from totemd.daemon.net import segments, sockets
 from totemd.daemon.net import sender as outlet_module
 from totemd.daemon.net.transport import BATCH_MAX, Transport
+from totemd.daemon.syscalls import send_to_many
 from totemd.errors import MachineError
 from totemd.host.addresses import address_is_up
 from totemd.ids import RingId
@@ -99,11 +100,40 @@ def silent(transport: Transport) -> bool:
     return transport.receive(lacks_some) == ([], True)
 
 
+def intercept_gso(monkeypatch: pytest.MonkeyPatch, send: Callable[..., None]) -> None:
+    """Fail every segmented `send_to_many`, so that `send` gets the retry for each target."""
+
+    def unsegmented(sock: socket.socket, data: bytes, segment_size: int, targets: list[tuple[str, int]]) -> int:
+        return 0 if segment_size else send_to_many(sock, data, 0, targets)
+
+    monkeypatch.setattr(outlet_module, "send_to_many", unsegmented)
+    monkeypatch.setattr(outlet_module, "send_together", send)
+
+
+@pytest.mark.parametrize("count", [1, 5])
+def test_failing_targets_do_not_affect_the_others(count: int) -> None:
+    sent = [bytes([number]) * 10 for number in range(count)]
+    lost: list[tuple[str, int]] = []
+    with ExitStack() as stack:
+        sender, *receivers = (stack.enter_context(socket.socket(type=socket.SOCK_DGRAM)) for _ in range(4))
+        for receiver in receivers:
+            receiver.bind((ADDRESSES[0], 0))
+            receiver.settimeout(WAIT_S)
+        outlet = outlet_module.SendSocket(sender, lambda target, reason, number: lost.extend([target] * number))
+        good, bad = [receiver.getsockname() for receiver in receivers], (ADDRESSES[0], 0)
+        outlet.send_to_all(sent, [bad, good[0], bad, bad, *good[1:], bad])
+        outlet.send_to_all([b"end"], good)
+        for receiver in receivers:
+            assert [receiver.recv(100) for _ in range(count + 1)] == [*sent, b"end"]
+    assert lost == [bad] * 4 * count
+
+
 def test_deferred_messages_are_read_with_the_token(ends: Ends, port: int) -> None:
     first, second, _ = (ends.open(configuration) for configuration in configurations(port, "udp"))
     first.broadcast(b"to all")
     assert ends.wait(second)
-    assert second.wake_for_messages(False)
+    assert second.has_token_socket
+    second.wake_for_messages(False)
     assert not ends._epolls[second].poll(0)
     first.unicast(2, b"token")
     assert [data for data, _ in ends.receive(second, 2)] == [b"token", b"to all"]
@@ -338,7 +368,7 @@ def test_gso_is_disabled_permanently_once_rejected(
         asked.append(len(run))
         raise OSError(number, os.strerror(number))
 
-    monkeypatch.setattr(outlet_module, "send_together", refuse)
+    intercept_gso(monkeypatch, refuse)
     first, second, _ = (ends.open(configuration) for configuration in configurations(port, kind))
     for _ in range(2):
         sent = packets(10)
@@ -346,7 +376,8 @@ def test_gso_is_disabled_permanently_once_rejected(
             first.broadcast(data, more=True)
         first.flush()
         assert [data for data, _ in ends.receive(second, len(sent))] == sent
-    assert len(asked) == 1
+        # The first batch tries each target once, and the second tries none.
+        assert len(asked) == (1 if kind == "udp" else len(ADDRESSES) - 1)
     assert first.send_errors == {}
 
 
@@ -361,7 +392,7 @@ def test_one_oversized_datagram_does_not_disable_gso(ends: Ends, port: int, monk
         together.append(len(run[0]))
         send(sock, run, target)
 
-    monkeypatch.setattr(outlet_module, "send_together", segment)
+    intercept_gso(monkeypatch, segment)
     first, second, _ = (ends.open(configuration) for configuration in configurations(port, "udp"))
     for size in (1400, 1500, 1472, 1500, 1400):
         for _ in range(3):
@@ -385,7 +416,7 @@ def test_lost_datagrams_are_counted_each(ends: Ends, port: int, monkeypatch: pyt
     def refuse(sock: socket.socket, run: list[bytes], target: tuple[str, int]) -> None:
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
-    monkeypatch.setattr(outlet_module, "send_together", refuse)
+    intercept_gso(monkeypatch, refuse)
     first = ends.open(configurations(port, "udp")[0])
     for data in packets(10):
         first.broadcast(data, more=True)

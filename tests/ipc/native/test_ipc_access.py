@@ -55,7 +55,7 @@ def test_only_administrators_change_votes(world: World, do: str, given: dict[str
 
 def test_only_administrators_renew_the_session(world: World) -> None:
     code, message = world.client().refused("renew_session")
-    assert (code, message.partition(":")[0]) == ("not_supported", "this ring is unencrypted")
+    assert (code, message.partition(":")[0]) == ("not_supported", "this ring is unencrypted or uses knet")
     renewed: list[None] = []
     world.services.renew_session = lambda: renewed.append(None)
     assert world.client(LISTED).refused("renew_session")[0] == "access"

@@ -1,12 +1,15 @@
 """Every request, with the real services behind it: its reply, its errors, and the events it subscribes to."""
 
+from typing import Any
+
 import pytest
 
 from totemd.config.model import CmapEntry, CmapType
 from totemd.ipc.native.ports import Credentials
+from totemd.ipc.native.subscriptions import SENDERS_MAX
 from totemd.limits import CPG_DATA_MAX, CPG_NAME_MAX
 from totemd.wire import cpg as wire
-from totemd.wire.cpg import CpgFragment, CpgReason
+from totemd.wire.cpg import CpgFragment, CpgReason, encode_mcast_head
 from worlds.ipc_world import ROOT, Client, World
 
 PID = ROOT.pid
@@ -218,6 +221,15 @@ def test_join_is_refused_with_the_service_s_codes(world: World, client: Client) 
     assert client.refused("cpg_join", group=b"g") == ("exist", "this connection has already joined the process group")
     assert client.refused("cpg_join", group=b"g", pid=5)[0] == "exist"
     assert world.client().refused("cpg_join", group=b"g")[0] == "exist"
+
+
+def test_the_cache_of_encoded_senders_is_bounded(world: World, client: Client) -> None:
+    ident = client.joined(b"g")
+    subscription: Any = client.session.subscriptions[ident]
+    for pid in [*range(SENDERS_MAX + 2)] * 2:
+        assert world.cpg.receive_mcasts(1, [encode_mcast_head(b"g", pid, 1, 1) + b"x"])
+        assert [frame["data"] for frame in client.take()] == [{"group": b"g", "nodeid": 1, "pid": pid, "data": b"x"}]
+        assert 0 < len(subscription._sender_prefixes) <= SENDERS_MAX
 
 
 def test_a_client_may_name_the_process(world: World, client: Client) -> None:

@@ -205,6 +205,8 @@ def test_an_unlisted_node_has_no_addresses_or_status(pair):
 
 
 def test_counters_of_a_link(pair):
+    # Pings are aligned to the clock, so one has just been sent. Wait for its answer.
+    pair.run(3 * STEP_S)
     node = pair.nodes[1]
     found = values(node, "stats.knet.node2.link3.")
     assert (found["connected"], found["up_count"], found["down_count"], found["mtu"]) == (1, 1, 0, 1397)

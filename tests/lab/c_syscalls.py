@@ -1,4 +1,4 @@
-"""The library of lone messages (daemon/lone.c), compiled for a test of the plain form."""
+"""The extension module daemon/_syscalls.c, compiled on its own for tests."""
 
 import os
 import shlex
@@ -20,19 +20,19 @@ FLAGS = "TOTEMD_TEST_CFLAGS"
 
 
 @cache
-def lone_library() -> Any:
+def c_syscalls() -> Any:
     """The module; the test is skipped where there is no compiler."""
     try:
         check_compiler()
     except CannotCompile as error:
         refuse(str(error))
     with tempfile.TemporaryDirectory() as directory:
-        library = f"{directory}/lone{sysconfig.get_config_var('EXT_SUFFIX')}"
+        library = f"{directory}/_syscalls{sysconfig.get_config_var('EXT_SUFFIX')}"
         flags = ["-Wall", "-Wextra", "-Werror", "-O1", *shlex.split(os.environ.get(FLAGS, ""))]
-        source = Path(daemon.__path__[0]) / "lone.c"
+        source = Path(daemon.__path__[0]) / "_syscalls.c"
         subprocess.run([*c_compiler(), *flags, "-shared", "-fPIC", source, "-o", library], check=True)
-        loader = ExtensionFileLoader("lone", library)
-        specification = spec_from_file_location("lone", library, loader=loader)
+        loader = ExtensionFileLoader("_syscalls", library)
+        specification = spec_from_file_location("_syscalls", library, loader=loader)
         assert specification is not None
         module = module_from_spec(specification)
         loader.exec_module(module)

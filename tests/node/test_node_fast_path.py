@@ -1,0 +1,106 @@
+"""The fast path for in-order messages, and `Node.pass_plain_token`, give the same results as the general path."""
+
+from random import Random
+
+import pytest
+
+from totemd.node import Node
+from totemd.sim.run import run_seed
+from totemd.sim.schedules.faults import PRESETS
+from totemd.sim.trace import Trace
+from totemd.totem.ring import Ring
+from totemd.wire.packets import pack_plain_token
+
+
+@pytest.fixture
+def taken(monkeypatch):
+    """The datagrams, with their sources, that took the fast path."""
+    counted, usual = [], Ring.receive_plain_messages
+
+    def take(self, datagrams, begin, senders, now):
+        count = usual(self, datagrams, begin, senders, now)
+        counted.extend(datagrams[begin : begin + count])
+        return count
+
+    monkeypatch.setattr(Ring, "receive_plain_messages", take)
+    return counted
+
+
+def disable_fast_path(monkeypatch):
+    monkeypatch.setattr("totemd.totem.ring.take_in_order", lambda *_: 0)
+    monkeypatch.setattr(Node, "messages_delivered", lambda *_: False)
+
+
+def test_pass_plain_token_forwards_a_plain_token_and_declines_anything_else(formed_world):
+    world = formed_world(2)
+    world.run(0.5)
+    node = world.lives[2].node
+    ordering, ring = node.ring.core.ordering, node.ring.core.membership.ring
+    source = next(source for source, nodeid in node.gate.senders.items() if nodeid == 1)
+    seq, number = ordering.aru, ordering.my_token_seq + 2
+    token = pack_plain_token(1, 0, seq, number, seq, 0, ring.rep, ring.seq, 0, 0, 0)
+    before = node.stats()
+    for data in (*(token[:size] for size in range(len(token))), token + bytes(16), bytes(len(token))):
+        assert not node.pass_plain_token(data, source, node.now)
+    assert not node.pass_plain_token(token, "unlisted", node.now)
+    node.gate.shut = True
+    assert not node.pass_plain_token(token, source, node.now)
+    node.gate.shut = False
+    assert node.stats() == before
+    assert node.pass_plain_token(token, source, node.now)
+    assert ordering.token_copy[1] == pack_plain_token(2, 0, seq, number + 1, seq, 0, ring.rep, ring.seq, 0, 0, 0)
+
+
+def converse(world, seed):
+    """Send mostly small messages, mixed with large and safe ones, joins and leaves."""
+    random = Random(seed)
+    for _ in range(250):
+        node = random.choice((1, 1, 1, 2, 3))
+        what = random.random()
+        if what < 0.8:
+            world.send(node, 64)
+        elif what < 0.95:
+            world.send(node, random.choice((30, 64, 3000)), count=random.randint(1, 4), safe=random.random() < 0.3)
+        elif world.lives[node].process.wants_in:
+            world.lives[node].process.part()
+        else:
+            world.lives[node].process.join()
+        world.run(random.uniform(0.0002, 0.003))
+    world.check()
+    return world.history, [world.lives[node].node.stats() for node in (1, 2, 3)]
+
+
+def test_message_fast_path_and_slow_path_give_the_same_state(formed_world, taken, monkeypatch):
+    found = [converse(formed_world(3, seed=seed), seed) for seed in range(3)]
+    assert len(taken) > 150
+    disable_fast_path(monkeypatch)
+    assert [converse(formed_world(3, seed=seed), seed) for seed in range(3)] == found
+
+
+@pytest.mark.slow
+def test_fast_path_and_slow_path_agree_under_faults(taken, monkeypatch):
+    def play():
+        outcomes = [run_seed(seed, nodes=(2, 5), faults=PRESETS["all"], trace=Trace()) for seed in range(8)]
+        return [(outcome.trace_digest, outcome.violations) for outcome in outcomes]
+
+    found = play()
+    assert taken
+    disable_fast_path(monkeypatch)
+    assert play() == found
+
+
+def test_a_node_that_is_not_receiving_also_skips_the_fast_path(formed_world, taken):
+    world = formed_world(2)
+    for _ in range(5):
+        world.send(1, 64)
+        world.run(0.005)
+    node = world.lives[2].node
+    datagram, source = taken[-1]
+    heard = node.ring.core.ordering.aru
+    following = datagram[:17] + (heard + 1).to_bytes(4, "little") + datagram[21:]
+    node.gate.shut = True
+    node.receive_datagrams([(following, source)], world.now)
+    assert node.ring.core.ordering.aru == heard
+    node.gate.shut = False
+    node.receive_datagrams([(following, source)], world.now)
+    assert node.ring.core.ordering.aru == heard + 1
