@@ -14,8 +14,9 @@ from totemd.daemon.batching import (
     BATCH_MIN_S,
     BATCH_S,
     BATCHING_DURATION_S,
-    CONTENTION_TARGET,
+    CONTENTION_NEGLIGIBLE,
     CONTENTION_THRESHOLD,
+    IDLE_CPUS_TARGET,
     SAMPLE_DATAGRAMS,
     SAMPLE_INTERVAL_S,
     Batching,
@@ -26,20 +27,24 @@ from totemd.totem.core import State
 from worlds.node_world import World
 
 HIGH = (1 + CONTENTION_THRESHOLD) / 2
-MODERATE = (CONTENTION_TARGET + CONTENTION_THRESHOLD) / 2
-LOW = CONTENTION_TARGET / 2
+MODERATE = (CONTENTION_NEGLIGIBLE + CONTENTION_THRESHOLD) / 2
+LOW = CONTENTION_NEGLIGIBLE / 2
 SPARSE_GAP_S = BATCHING_DURATION_S / SAMPLE_DATAGRAMS
 DENSE_GAP_S = min(SPARSE_GAP_S, BATCH_MIN_S) / 4.1
 ROUNDING_S = 1e-9
 
 
 class Host:
-    """A virtual clock, and the time spent waiting for a CPU."""
+    """A virtual clock, the time spent waiting for a CPU, and the idle time of the CPUs."""
 
     def __init__(self):
         self.now, self._waited_s = 100.0, 50.0
         self.wakes = True
         self.samples = 0
+        self.idle_cpus = self._idle_s = 0.0
+
+    def idle_s(self):
+        return self._idle_s
 
     def waited_s(self):
         self.samples += 1
@@ -51,13 +56,14 @@ class Host:
 
     def advance_to(self, now, contention):
         self._waited_s += (now - self.now) * contention
+        self._idle_s += (now - self.now) * self.idle_cpus
         self.now = now
 
 
 class Reader(Host):
     def __init__(self):
         super().__init__()
-        self.batching = Batching(self.waited_s, self.wake_for_messages)
+        self.batching = Batching(self.waited_s, self.wake_for_messages, self.idle_s)
 
     def read(self, contention, after_s=1.01 * SAMPLE_INTERVAL_S, datagrams=SAMPLE_DATAGRAMS, size_bytes=1):
         """Record one read, and return the delay before the next; 0 if a message wakes the daemon."""
@@ -101,9 +107,13 @@ def test_batching_starts_above_the_threshold(factor):
     assert any(Reader().run(factor * CONTENTION_THRESHOLD)) == (factor > 1)
 
 
-def test_the_interval_grows_above_the_target_and_shrinks_to_zero_below_it(contended):
+@pytest.mark.parametrize(("contention", "idle_cpus"), [(LOW, 0), (HIGH, 1.1 * IDLE_CPUS_TARGET), (HIGH, 64)])
+def test_the_interval_grows_during_a_cpu_shortage_and_then_shrinks_to_zero(contended, contention, idle_cpus):
     assert 0 < contended.read(LOW) < BATCH_S
-    growing, shrinking = contended.run(MODERATE), contended.run(LOW)
+    contended.idle_cpus = 0.9 * IDLE_CPUS_TARGET
+    growing = contended.run(MODERATE)
+    contended.idle_cpus = idle_cpus
+    shrinking = contended.run(contention)
     assert (growing, growing[-1]) == (sorted(growing), BATCH_S)
     assert (shrinking, shrinking[-1]) == (sorted(shrinking, reverse=True), 0)
 
@@ -141,12 +151,23 @@ class Surroundings(Host):
         node = world.lives[2].node
         self.ring, self.api, self.core = node.ring, node.api, node.ring.core
         assert world.run(10.0, lambda: not self.core.lending.is_involved)
+        # The token is never late, unless a test changes this.
+        self.core.lending.visited_at = inf
         self.has_token_socket, self.contention = has_token_socket, contention
         self.arrivals, self.events, self.deadline = deque(), [], inf
         self.delays, self.did = [], []
         native = SimpleNamespace(busy=False)
         self.driver = Driver(
-            self, self, native, self, self, Stalls(print), lambda: self.now, busy_poll_s=0.0, waited_s=self.waited_s
+            self,
+            self,
+            native,
+            self,
+            self,
+            Stalls(print),
+            lambda: self.now,
+            busy_poll_s=0.0,
+            waited_s=self.waited_s,
+            idle_s=self.idle_s,
         )
 
     def stream(self):
@@ -199,6 +220,12 @@ def test_the_driver_delays_messages_only_under_contention(has_token_socket, cont
     assert delay_s - DENSE_GAP_S <= around.stream() <= delay_s + ROUNDING_S
 
 
+def test_the_driver_delays_nothing_while_a_cpu_is_idle():
+    around = Surroundings()
+    around.idle_cpus = 1
+    assert around.stream() == 0
+
+
 def test_the_driver_reads_the_last_message_and_then_stops_polling():
     around = Surroundings()
     around.stream()
@@ -230,7 +257,7 @@ def test_every_wake_up_reads_the_delayed_messages(cause, events):
         ("lending", "holding", True, True),
         ("lending", "loan_out", True, True),
         ("lending", "ask_deadline", 1e9, True),
-        ("membership", "memb", tuple(range(1, 129)), True),
+        ("lending", "visited_at", 0.0, True),
     ],
 )
 def test_batching_ends_at_once_if_it_would_delay_the_ring(
