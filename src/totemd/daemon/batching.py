@@ -2,8 +2,8 @@
 
 Waking the daemon costs several times as much as delivering a message. The daemon outranks its clients, so waking for
 every message would starve them, and delay them far more than batching does. After each small batch the daemon therefore
-ignores new messages for a few milliseconds. That interval grows while the daemon has to wait for a CPU, and shrinks to
-zero when it does not.
+ignores new messages for a few milliseconds. That interval grows while the daemon has to wait for a CPU and the host
+has none to spare. Otherwise it shrinks to zero.
 """
 
 from collections.abc import Callable
@@ -12,59 +12,76 @@ from typing import Final
 
 BATCH_MIN_S: Final = 0.002
 """The shortest interval between batches of ring messages. A shorter one would save too little to pay for its timer."""
-BATCH_S: Final = 0.008
+BATCH_S: Final = 0.012
 """The longest time that received ring messages may wait in the socket while the daemon reads them in batches."""
 BATCH_BYTES: Final = 16 * 1024
 """A batch of this size is already worth a wake-up, so the next one is not delayed."""
 
-SAMPLE_INTERVAL_S: Final = 0.01
+SAMPLE_INTERVAL_S: Final = 0.03
 """The shortest period over which the daemon's CPU wait time is measured."""
 SAMPLE_DATAGRAMS: Final = 16
-"""The fewest datagrams between two measurements of the CPU wait time. Each measurement reads a file in /proc."""
+"""The fewest datagrams between two measurements of the CPU wait time. Each measurement reads two files in /proc."""
 BATCHING_DURATION_S: Final = 0.05
 """Batching ends unless SAMPLE_DATAGRAMS arrive within this time. At a lower rate it would save few wake-ups."""
 
-CONTENTION_THRESHOLD: Final = 0.15
-"""The fraction of time spent waiting for a CPU above which the daemon starts to read in batches."""
-CONTENTION_TARGET: Final = 0.02
-"""While it reads in batches, the daemon adjusts their interval so that it waits for a CPU this fraction of the time."""
+CONTENTION_THRESHOLD: Final = 0.1
+"""On a fully loaded host, the daemon starts to read in batches if it waits for a CPU this fraction of the time."""
+CONTENTION_NEGLIGIBLE: Final = 0.002
+"""If the daemon waits for a CPU less than this fraction of the time, its batches shrink even on a fully loaded host."""
+IDLE_CPUS_MIN: Final = 0.1
+"""A host with fewer idle CPUs than this, on average, counts as fully loaded."""
+IDLE_CPUS_TARGET: Final = 0.7
+"""The number of CPUs that batching tries to leave idle. The aim falls to IDLE_CPUS_MIN as the delay nears BATCH_S."""
+ADJUSTMENT_GAIN: Final = 0.6
+"""The relative change of the interval between batches, per measurement and per CPU of deviation from the target."""
 
 
 class Batching:
     """The policy that decides when the event loop reads ring messages in batches instead of waking up for each one."""
 
-    def __init__(self, waited_s: Callable[[], float], wake_for_messages: Callable[[bool], object]) -> None:
+    def __init__(
+        self,
+        waited_s: Callable[[], float],
+        wake_for_messages: Callable[[bool], object],
+        idle_s: Callable[[], float] = float,
+    ) -> None:
         """Start with batching turned off.
 
         `waited_s` returns the total time that this process has waited for a CPU. `wake_for_messages` turns wake-ups for
-        incoming messages on or off.
+        incoming messages on or off. `idle_s` returns the total idle time of the host's CPUs.
         """
         self._waited_s = waited_s
+        self._idle_s = idle_s
         self._wake_for_messages = wake_for_messages
         self._sampled_at = -inf
-        self._waited_before_s = 0.0
+        self._waited_before_s = self._idle_before_s = 0.0
         self._datagrams = 0
         self._interval_s = 0.0
         self.read_at = inf
         """The time at which the next batch must be read from the sockets; inf while each message wakes the daemon."""
 
-    def was_read(self, now: float, datagrams: int, size_bytes: int) -> None:
+    def was_read(self, now: float, datagrams: int, size_bytes: int, *, may_delay: bool = True) -> None:
         """Record a batch that was read from the sockets, and decide when to read the next one."""
         self._datagrams += datagrams
         elapsed_s = now - self._sampled_at
         is_sparse = elapsed_s * SAMPLE_DATAGRAMS > BATCHING_DURATION_S * max(SAMPLE_DATAGRAMS, self._datagrams)
         if self._datagrams >= SAMPLE_DATAGRAMS and elapsed_s >= SAMPLE_INTERVAL_S:
-            waited_s = self._waited_s()
-            self._adapt((waited_s - self._waited_before_s) / elapsed_s)
-            self._sampled_at, self._waited_before_s, self._datagrams = now, waited_s, 0
+            waited_s, idle_s = self._waited_s(), self._idle_s()
+            self._adapt((waited_s - self._waited_before_s) / elapsed_s, (idle_s - self._idle_before_s) / elapsed_s)
+            self._sampled_at, self._waited_before_s, self._idle_before_s, self._datagrams = now, waited_s, idle_s, 0
         if is_sparse:
             self._interval_s = 0.0
-        if self._interval_s and 0 < size_bytes < BATCH_BYTES:
+        if may_delay and self._interval_s and 0 < size_bytes < BATCH_BYTES:
             if self.read_at == inf:
                 self._wake_for_messages(False)
             self.read_at = now + self._interval_s
         else:
             self.wake_for_next()
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the host is currently so short of CPU time that messages should be read in batches."""
+        return self._interval_s > 0
 
     def wake_for_next(self) -> None:
         """Let the next message wake the daemon at once."""
@@ -72,9 +89,11 @@ class Batching:
             self._wake_for_messages(True)
             self.read_at = inf
 
-    def _adapt(self, contention: float) -> None:
-        if contention > CONTENTION_THRESHOLD:
-            interval_s = max(2 * BATCH_MIN_S, 1.5 * self._interval_s)
-        else:
-            interval_s = self._interval_s * (1.03 if contention > CONTENTION_TARGET else 0.97)
+    def _adapt(self, contention: float, idle_cpus: float) -> None:
+        if contention < CONTENTION_NEGLIGIBLE:
+            idle_cpus = max(idle_cpus, IDLE_CPUS_TARGET)
+        target = IDLE_CPUS_TARGET - (IDLE_CPUS_TARGET - IDLE_CPUS_MIN) * self._interval_s / BATCH_S
+        interval_s = self._interval_s * (1 + ADJUSTMENT_GAIN * (target - idle_cpus))
+        if contention > CONTENTION_THRESHOLD and idle_cpus < IDLE_CPUS_MIN:
+            interval_s = max(interval_s, 2 * BATCH_MIN_S)
         self._interval_s = min(BATCH_S, interval_s) if interval_s >= BATCH_MIN_S else 0.0

@@ -48,12 +48,13 @@ class Driver:
         *,
         busy_poll_s: float,
         waited_s: Callable[[], float],
+        idle_s: Callable[[], float] = float,
     ) -> None:
         """Create the inner loop for `node`.
 
         `epoll` holds the descriptors of the transport and the clients. `clock` returns the current time for the node.
         `busy_poll_s` is how long to keep polling after an event instead of sleeping. `waited_s` returns the total time
-        that this process has waited for a CPU.
+        that this process has waited for a CPU, and `idle_s` the total idle time of the host's CPUs.
         """
         self._node = node
         self._transport = transport
@@ -71,7 +72,7 @@ class Driver:
         self._events_max = EVENTS_USUAL
         self._served_last = -1
         """The file descriptor of the client that was served last, from which round-robin serving resumes."""
-        self._batching = Batching(waited_s, transport.wake_for_messages)
+        self._batching = Batching(waited_s, transport.wake_for_messages, idle_s)
         self._yielded_at = inf
         self.trio_wanted = False
         """Whether a trio task has become runnable, so that `serve` must return control to trio."""
@@ -94,7 +95,7 @@ class Driver:
         while True:
             if qb.listen_at <= now:
                 qb.listen()
-            if batching.read_at != inf and not self._may_delay_messages():
+            if batching.read_at != inf and not self._may_delay_messages(now):
                 batching.wake_for_next()
             deadline = node.next_deadline()
             until = min(min(deadline, yield_at), min(batching.read_at, qb.listen_at))
@@ -134,15 +135,17 @@ class Driver:
             self._qb.flush()
             self._clients.flush()
 
-    def _may_delay_messages(self) -> bool:
+    def _may_delay_messages(self, now: float) -> bool:
         """Return whether messages may wait in the sockets for a few milliseconds without holding up the ring."""
         core = self._node.ring.core
         if not in_force(core):
             return False
         if self._transport.has_token_socket:
             return True
-        # The token shares the sockets, so it waits too, possibly at every member.
-        return not core.lending.is_involved and len(core.membership.memb) * BATCH_S <= 2 * core.rest_s
+        # The token shares the sockets, so it waits too, possibly at every member. Stop before that makes it late.
+        lending, timing = core.lending, core.detector.timing
+        due_at = lending.visited_at + (core.rest_s if lending.called else 0.0)
+        return not lending.is_involved and now + 2 * BATCH_S < due_at + timing.late_s - timing.rest_s
 
     def _handle(self, ready: list[tuple[int, int]], *, timer_due: bool) -> bool:
         """Run one iteration of the event loop: handle received packets, expired timers and client requests.
@@ -182,8 +185,13 @@ class Driver:
         if datagrams:
             self._node.receive_datagrams(datagrams, now, exhausted=exhausted)
             self.pump()
-        if data:
-            self._batching.was_read(now, len(datagrams), sum(len(datagram[0]) for datagram in datagrams))
+        batching = self._batching
+        # After a lone token, the message sockets are still unread.
+        if data and (exhausted or len(datagrams) != 1):
+            size_bytes = sum(len(datagram[0]) for datagram in datagrams)
+            batching.was_read(
+                now, len(datagrams), size_bytes, may_delay=batching.is_wanted and self._may_delay_messages(now)
+            )
 
     def _serve_clients(self, ready: list[tuple[int, int]]) -> None:
         """Serve clients for one short time slice, so that many busy clients cannot delay the token."""

@@ -317,6 +317,7 @@ class Daemon:
             clock,
             busy_poll_s=self._configuration.system.busy_poll_us / 1e6,
             waited_s=self._pressure.cpu_wait_s,
+            idle_s=self._pressure.host_idle_s,
         )
         self._loop = Loop(self._driver, self._epoll)
         self._set_stall_bound()

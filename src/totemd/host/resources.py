@@ -1,6 +1,7 @@
 """Host state for the node: the boot id, resource pressure and free disk space."""
 
 import os
+import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -14,6 +15,7 @@ LINES_SIZE: Final = 512
 _BOOT: Final = Path("/proc/sys/kernel/random/boot_id")
 _PRESSURE: Final = Path("/proc/pressure")
 _SCHEDSTAT: Final = Path("/proc/self/schedstat")
+_UPTIME: Final = Path("/proc/uptime")
 _CGROUP: Final = Path("/proc/self/cgroup")
 _CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
 
@@ -36,6 +38,10 @@ class Pressure:
     def __init__(self) -> None:
         group = _own_cgroup()
         self._schedstat = _open_first(_SCHEDSTAT)
+        # The systemd sandbox hides /proc/uptime. A container may mount a FUSE file there, and reading that could block.
+        usage = _CGROUP_ROOT / "cpu.stat"
+        self._host_cpu = _open_first(usage) if os.path.ismount(_UPTIME) else _open_first(_UPTIME, usage)
+        self._cpus = os.cpu_count() or 1
         self._others = {name: _open_first(group / f"{name}.pressure", _PRESSURE / name) for name in ("memory", "io")}
         waits = self._cpu_waits()
         self._last_cpu_waits = waits or (0, 0)
@@ -43,7 +49,7 @@ class Pressure:
 
     def close(self) -> None:
         """Close the statistics files."""
-        for descriptor in (self._schedstat, *self._others.values()):
+        for descriptor in (self._schedstat, self._host_cpu, *self._others.values()):
             if descriptor is not None:
                 os.close(descriptor)
 
@@ -64,6 +70,20 @@ class Pressure:
         """Return the total CPU wait time since the daemon started."""
         waits = self._cpu_waits()
         return 0.0 if waits is None else waits[0] / 1e9
+
+    def host_idle_s(self) -> float:
+        """Return a counter of the idle time of all the host's CPUs, accurate to about 10 ms.
+
+        If the kernel does not provide the figure, the host counts as always idle.
+        """
+        try:
+            words = _read(self._host_cpu).split()
+            if words[0] != b"usage_usec":
+                return float(words[1])
+            busy_s = int(words[1]) / 1e6
+        except (OSError, ValueError, IndexError):
+            busy_s = 0.0
+        return self._cpus * time.monotonic() - busy_s
 
     def during(self, length_s: float) -> dict[str, float]:
         """Explain a stall of `length_s` seconds: return the percentage of it spent waiting for CPU, memory and disk.
@@ -91,10 +111,11 @@ class Pressure:
 
     def _cpu_waits(self) -> tuple[int, int] | None:
         """Return the main thread's total CPU wait time in ns, and the number of times it was scheduled."""
-        with suppress(OSError, ValueError):
+        try:
             _, waited_ns, slices = _read(self._schedstat).split()
             return int(waited_ns), int(slices)
-        return None
+        except (OSError, ValueError):
+            return None
 
 
 def _open_first(*files: Path) -> int | None:
