@@ -36,7 +36,7 @@ HOT: Final = (
     "totem/{detector,lending,membership,ordering}/*.py",
     "groups/*.py",
     "sync/engine.py",
-    "host/pressure.py",
+    "host/resources.py",
     "knet/*.py",
     "seal/{datagram,handshake,seal,window}.py",
     "services/base.py",
@@ -55,6 +55,9 @@ HOT: Final = (
     "client/protocol.py",
 )
 """The modules to compile: those that handle each message, token or replicated file write. Others would gain nothing."""
+
+SUBCLASSABLE: Final = ("Seal", "SyncEngine")
+"""Public classes that were released uncompiled, so that plain Python must still be able to inherit from them."""
 
 IN_C: Final = ("daemon/_syscalls.c",)
 """The sources of the extension modules that are written directly in C."""
@@ -132,7 +135,9 @@ def _write_c(root: Path, scratch: Path) -> "list[Extension]":
 
     package = scratch / SOURCE / "totemd"
     shutil.copytree(root / SOURCE / "totemd", package, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
-    paths = sorted(path for pattern in HOT for each in _alternatives(pattern) for path in package.glob(each))
+    matches = {each: list(package.glob(each)) for pattern in HOT for each in _alternatives(pattern)}
+    assert all(matches.values()), f"HOT lists missing modules: {[each for each in matches if not matches[each]]}"
+    paths = sorted(path for found in matches.values() for path in found)
     for path in paths:
         path.write_text(spell_out_records(path.read_text()))
     options = ["--config-file=", "--ignore-missing-imports", "--explicit-package-bases", "--namespace-packages"]
@@ -246,10 +251,15 @@ def spell_out_records(source: str) -> str:
                 node.decorator_list = kept
                 _spell_out(node)
                 found = True
+            if node.name in SUBCLASSABLE:
+                node.decorator_list.append(ast.parse("mypyc_attr(allow_interpreted_subclasses=True)", mode="eval").body)
+                found = True
     if not found:
         return source
     # Insert the import after the module's docstring.
-    tree.body[1:1] = ast.parse("from typing import ClassVar").body
+    tree.body[1:1] = ast.parse(
+        "from typing import TYPE_CHECKING, ClassVar\nif TYPE_CHECKING: from mypy_extensions import mypyc_attr"
+    ).body
     return ast.unparse(tree)
 
 

@@ -451,7 +451,6 @@ RENAMED = {
         "MemoryConnection.give_back": "release_requests",
         "NOTICES_MAX": "WAKEUPS_WRITTEN_MAX",
         "NOTICES_PER_TURN": "WAKEUPS_READ_MAX",
-        "Place": "WritePosition",
         "QbConnection.give_back": "release_requests",
         "QbConnection.is_hasty": "is_bursting",
     },
@@ -463,7 +462,6 @@ RENAMED = {
     },
     "daemon.clients.qb_sockets": {"FILES_WANTED": "SOCKET_FILES_MARKER"},
     "daemon.crash_notifier": {"be_process_1": "act_as_init", "say": "send_last_will"},
-    "daemon.driver": {"ROW_MIN": "FAST_PATH_STREAK_MIN", "TOGETHER_S": "DRAIN_GAP_S"},
     "daemon.last_will": {"CrashNotifier.begin_anew": "respawn", "Keeper": "CrashNotifier", "Words": "CrashNotice"},
     "daemon.main": {
         "KEEPER_AGAIN_S": "NOTIFIER_RESTART_S",
@@ -495,7 +493,6 @@ RENAMED = {
     "daemon.net.sender": {"Outlet": "SendSocket"},
     "daemon.net.sockets": {"allow_away": "enable_freebind"},
     "daemon.net.transport": {
-        "TokenWay": "TokenRoute",
         "Transport.last_words": "crash_notices",
         "Transport.send_as_it_is": "send_raw",
         "Transport.way_of_token": "token_route",

@@ -10,7 +10,7 @@ increments a counter, queues a message in the outbox, or both.
 from collections import Counter
 from collections.abc import Callable, Collection
 from struct import Struct
-from typing import Final
+from typing import Final, TypeAlias
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
@@ -40,7 +40,9 @@ OWN_MAX: Final = 1024
 WILL_COUNTER: Final = 1 << 62
 """Packet counters from this value up are reserved for the daemon's "will": the leave message sent if it crashes."""
 
-Encrypt = Callable[[bytes, bytes, bytes], bytes]
+_Bytes: TypeAlias = bytes | bytearray | memoryview
+
+Encrypt = Callable[[bytes, _Bytes, bytes], bytes]
 _counter_of: Final = Struct("<Q").unpack_from
 
 
@@ -119,7 +121,7 @@ class Seal:
 
     # The ring's packets
 
-    def seal(self, data: bytes, to: NodeId | None = None) -> bytes:
+    def seal(self, data: _Bytes, to: NodeId | None = None) -> bytes:
         """Encrypt `data` for all nodes, or for node `to`, in which case no other node accepts the datagram."""
         if self.renewal is not None:
             self._check_for_clone()
@@ -133,7 +135,7 @@ class Seal:
         header = self._prefix_to_one + counter.to_bytes(_COUNTER_SIZE, "little")
         return header + encrypt(header[NONCE_AT:], data, header)
 
-    def seal_will(self, data: bytes) -> bytes:
+    def seal_will(self, data: _Bytes) -> bytes:
         """Encrypt in advance the leave message that is sent to all nodes if this daemon crashes."""
         # The counter is far above that of any ordinary datagram. It moves the peers' replay windows forward, so that
         # they reject the crashed daemon's remaining packets as too old.
@@ -143,7 +145,7 @@ class Seal:
         header = self._prefix + counter.to_bytes(_COUNTER_SIZE, "little")
         return header + self._encrypt(header[NONCE_AT:], data, header)
 
-    def open(self, data: bytes, now: float) -> tuple[NodeId, bytes] | None:
+    def open(self, data: _Bytes, now: float) -> tuple[NodeId, bytes] | None:
         """Decrypt a received datagram, and return the sender's node id and the Totem packet.
 
         Return None for a control message, which is handled internally. Also return None for a rejected datagram, which
@@ -151,6 +153,8 @@ class Seal:
         """
         if self.renewal is not None:
             self._check_for_clone()
+        if not isinstance(data, bytes):
+            data = bytes(data)
         opener = self._openers.get(data[:PREFIX_SIZE])
         if opener is None:
             return self._open_other(data, now)

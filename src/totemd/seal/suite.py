@@ -15,7 +15,7 @@ TO_ALL: Final[NodeId] = 0
 class Aead(Protocol):
     """The interface of an authenticated cipher, such as AES-GCM, with a fixed key."""
 
-    def encrypt(self, nonce: bytes, data: bytes, associated_data: bytes, /) -> bytes:
+    def encrypt(self, nonce: bytes, data: bytes | bytearray | memoryview, associated_data: bytes, /) -> bytes:
         """Return the ciphertext, followed by the tag."""
 
     def decrypt(self, nonce: bytes, data: bytes, associated_data: bytes, /) -> bytes:
