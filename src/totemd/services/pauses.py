@@ -71,7 +71,8 @@ class Pauses:
         if not self._ring.notices_silence:
             raise ServiceError(
                 Code.NOT_SUPPORTED,
-                "cannot announce a pause: either this node is alone in the ring, or "
+                "cannot ask the other nodes to tolerate a pause of this node, so the usual timeouts apply: "
+                "either this node is alone in the ring, or "
                 "not all members of this ring support announced pauses (corosync and older versions of totemd do not)",
             )
         header = encode_service_header(ServiceId.NODELISTS, PAUSE_FUNCTION, SERVICE_HEADER_SIZE + _SECONDS.size)

@@ -35,9 +35,9 @@ class Versions:
         self._unsent = change.kind is MembershipKind.REGULAR and len(change.members) > 1
 
     def retry_pending(self) -> None:
-        """Multicast this node's totemd version unless it was already sent in this ring.
+        """Multicast this node's totemd version if that has not succeeded yet in this ring.
 
-        Call this after service synchronization.
+        Call this after service synchronization, and again when a full send queue has room.
         """
         if self._unsent:
             body = self._own.encode() + b"\0"

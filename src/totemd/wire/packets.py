@@ -252,7 +252,8 @@ class CommitToken:
     leases: tuple[int, ...] = ()
     """Each member's failure timeout in ms, or 0 until that member fills it in.
 
-    Empty unless all members use leases, that is, quorum votes that expire unless renewed.
+    The timeouts determine how long a quorum vote counts without renewal (its lease). Empty unless all members use
+    leases.
     """
 
 

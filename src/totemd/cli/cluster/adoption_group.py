@@ -248,9 +248,9 @@ class AdoptionLeader(_Participant):
             self.send(offer)
 
     def _handle_event(self, event: Delivered | MembersChanged | None) -> bool:
-        """Handle one event of the cpg group through which the nodes' `totemctl cluster adopt` commands communicate.
+        """Handle one cpg event while `totemctl cluster adopt` converts a hand-configured cluster into a managed one.
 
-        Return True if it is the final message (`Go`), which tells all nodes to use the new corosync.conf.
+        Return True for the final message (`Go`), which tells all nodes to switch to the converted corosync.conf.
         """
         if event is None:
             return False

@@ -22,7 +22,9 @@ def expected(arguments: Namespace) -> int:
         present = status.votes.total
         if votes < max(present, 1):
             # Released scripts may match this text (tests/promise).
-            raise CommandError(f"{counted(present, 'vote')} present: fewer cannot be expected, not {votes}")
+            raise CommandError(
+                f"invalid expected votes {votes}: must be at least the {counted(present, 'vote')} present"
+            )
         if status.quorate and votes // 2 + 1 > present and "2Node" not in status.flags:
             # The daemon would reject this, so report it even without --yes.
             raise CommandError(

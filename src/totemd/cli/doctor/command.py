@@ -315,7 +315,8 @@ def _check_snooping(
     if heard and lasted_s > IGMP_TIMEOUT_S:
         return ok(
             "igmp",
-            f"test packets arrived for {duration(lasted_s)}, longer than a switch's multicast snooping timeout",
+            f"multicast keeps working: test packets arrived for {duration(lasted_s)}, "
+            "longer than a switch's multicast snooping timeout",
         )
     text = f"not checked, because that takes more than {duration(IGMP_TIMEOUT_S)}: {snooping_warning(ipv6=ipv6)}"
     return unknown("igmp", text, "run doctor --seconds 300 on two nodes at once, or check again when the ring is older")

@@ -43,6 +43,6 @@ def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
         "--pid-namespace",
         action="store_true",
         default=False if default else argparse.SUPPRESS,
-        help="run the command in its own PID namespace, so that it dies even if all of totemctl's processes "
-        "are killed together (needs root)",
+        help="run the command in its own PID namespace, so that it cannot outlive the lock even if all of "
+        "totemctl's processes are killed together (needs root)",
     )

@@ -110,7 +110,9 @@ class SharedSemaphore:
             try:
                 futex_add(self.address, sign * step)
             except OSError as error:
-                raise BadRing(f"a ring buffer's semaphore is gone: {error.strerror}") from None
+                raise BadRing(
+                    f"cannot signal the libqb client, whose shared semaphore is gone: {error.strerror}"
+                ) from None
             count -= step
 
     def value(self) -> int:

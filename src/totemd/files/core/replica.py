@@ -402,7 +402,7 @@ class Replica:
             current_state = REASONS.get(self.reason, "a majority of the replicas is present")
             raise FileError(
                 "invalid",
-                "replicas can be declared lost only while missing or damaged replicas block writes; "
+                "replicas can be declared lost only if writes are blocked by missing or damaged replicas; "
                 f"current state: {current_state}",
             )
         self._end_round("comparing")

@@ -337,7 +337,7 @@ class SharedFile:
                     "the size limit of the shared files is reached: remove files, or see `totemctl files limits`",
                 )
             if not backend.budget.take(held_bytes - draft.held_bytes, writes=True):
-                raise OSError(errno.ENOMEM, "the mount's memory limit for open files is reached")
+                raise OSError(errno.ENOMEM, "the open files in this mount together use too much memory; close some")
             backend.reserved_bytes += more
             draft.reserved_bytes, draft.held_bytes = growth, held_bytes
 

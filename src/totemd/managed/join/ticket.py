@@ -118,9 +118,9 @@ def _read(fields: dict[Any, Any]) -> Ticket:
     if type(cluster) is not str or not 0 < len(cluster) <= CLUSTER_SIZE_MAX or not cluster.isprintable():
         raise ValueError("the ticket has no valid cluster name")
     if type(expires) is not int or not 0 < expires < EXPIRES_MAX:
-        raise ValueError("the ticket has no valid expiry time")
+        raise ValueError("the join ticket is damaged: its expiry time is invalid")
     if type(votes) is not int or not 0 <= votes <= VOTES_MAX:
-        raise ValueError("the ticket has no valid number of votes")
+        raise ValueError("the join ticket is damaged: its number of votes is invalid")
     return Ticket(
         contacts=tuple(_contact(contact) for contact in contacts),
         fingerprint=_octets(fields.get("f"), FINGERPRINT_SIZE),

@@ -62,9 +62,9 @@ class Owner(Protocol):
         # The number of votes needed for quorum may decrease.
 
     def send(self, kind: str, build: Callable[[], bytes]) -> None:
-        """Multicast the result of `build()` once the send queue has room.
+        """Multicast a votequorum message once the send queue has room. `build` encodes it at that time.
 
-        If a message of the same `kind` is still waiting, this one replaces it.
+        It replaces any unsent message with the same label `kind`.
         """
 
 
