@@ -55,11 +55,11 @@ class DaemonRun:
     """Its exit status; negative: killed by that signal."""
     asked: set[int] = field(default_factory=set)
     """Signals that we have sent it to end it."""
-    terminated: float | None = None
-    """When it was first sent SIGTERM."""
     began: bool = True
     """Whether it came as far as to say who it is. Before that a signal ends it as any program that is being loaded."""
     samples: list[Sample] = field(default_factory=list)
+    terminated: float | None = None
+    """When it was first sent SIGTERM."""
 
 
 class ChaosRing:
