@@ -69,7 +69,6 @@ class Driver:
         self._spin_until = 0.0
         clients.pump = qb.pump = self.pump
         self._has_all_up_to = node.has_all_up_to
-        self._events_max = EVENTS_USUAL
         self._served_last = -1
         """The file descriptor of the client that was served last, from which round-robin serving resumes."""
         self._batching = Batching(waited_s, transport.wake_for_messages, idle_s)
@@ -100,8 +99,9 @@ class Driver:
             deadline = node.next_deadline()
             until = min(min(deadline, yield_at), min(batching.read_at, qb.listen_at))
             sleeps = now < until and now >= self._spin_until and not (self.trio_wanted or qb.busy or clients.busy)
-            ready = poll(until - now if sleeps else 0.0, self._events_max)
-            self._events_max = EVENTS_USUAL if len(ready) < EVENTS_USUAL else EVENTS_MAX
+            ready = poll(until - now if sleeps else 0.0, EVENTS_USUAL)
+            if len(ready) == EVENTS_USUAL:
+                ready = poll(0.0, EVENTS_MAX)
             now = clock()
             if sleeps and now - until > stalls.bound_s:
                 stalls.add(now - until, "was not scheduled")
