@@ -16,6 +16,7 @@ from totemd.daemon.batching import (
     BATCHING_DURATION_S,
     CONTENTION_NEGLIGIBLE,
     CONTENTION_THRESHOLD,
+    IDLE_CPUS_MIN,
     IDLE_CPUS_TARGET,
     SAMPLE_DATAGRAMS,
     SAMPLE_INTERVAL_S,
@@ -110,12 +111,20 @@ def test_batching_starts_above_the_threshold(factor):
 @pytest.mark.parametrize(("contention", "idle_cpus"), [(LOW, 0), (HIGH, 1.1 * IDLE_CPUS_TARGET), (HIGH, 64)])
 def test_the_interval_grows_during_a_cpu_shortage_and_then_shrinks_to_zero(contended, contention, idle_cpus):
     assert 0 < contended.read(LOW) < BATCH_S
-    contended.idle_cpus = 0.9 * IDLE_CPUS_TARGET
+    contended.idle_cpus = 0.9 * IDLE_CPUS_MIN
     growing = contended.run(MODERATE)
     contended.idle_cpus = idle_cpus
     shrinking = contended.run(contention)
     assert (growing, growing[-1]) == (sorted(growing), BATCH_S)
     assert (shrinking, shrinking[-1]) == (sorted(shrinking, reverse=True), 0)
+
+
+@pytest.mark.parametrize("share", [0.25, 0.5, 0.75])
+def test_daemons_on_one_host_settle_on_the_same_interval(contended, share):
+    newcomer = Reader()
+    assert 0 < [newcomer.read(HIGH) for _ in range(2)][-1] < BATCH_S
+    contended.idle_cpus = newcomer.idle_cpus = IDLE_CPUS_TARGET - share * (IDLE_CPUS_TARGET - IDLE_CPUS_MIN)
+    assert contended.run(MODERATE)[-1] == newcomer.run(MODERATE)[-1] == pytest.approx(share * BATCH_S)
 
 
 @pytest.mark.parametrize("factor", [0.1, 0.9, 1.1, 10])

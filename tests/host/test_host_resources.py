@@ -1,5 +1,9 @@
 """What the history is told of the machine."""
 
+from types import SimpleNamespace
+
+import pytest
+
 from totemd.host import resources as machine_state
 from totemd.host.resources import Pressure
 
@@ -33,4 +37,26 @@ def test_scheduling_delay_is_measured(tmp_path, monkeypatch):
     file.write_text("1234 9000000 12\n")
     assert pressure.look() == 0.002
     assert pressure.look() == 0.0
+    pressure.close()
+
+
+@pytest.mark.parametrize(
+    ("name", "before", "after", "idle_s"),
+    [
+        ("uptime", "100.00 50.25\n", "102.00 51.75\n", 1.5),
+        ("cpu.stat", "usage_usec 1000000\nuser_usec 7\n", "usage_usec 7500000\nuser_usec 7\n", 1.5),
+        ("uptime", "", "garbage", 8),
+        ("neither", "", "", 8),
+    ],
+)
+def test_idle_time_comes_from_the_available_source(tmp_path, monkeypatch, name, before, after, idle_s):
+    monkeypatch.setattr(machine_state, "_UPTIME", tmp_path / "uptime")
+    monkeypatch.setattr(machine_state, "_CGROUP_ROOT", tmp_path)
+    monkeypatch.setattr(machine_state, "time", SimpleNamespace(monotonic=iter([100, 102]).__next__))
+    monkeypatch.setattr("os.cpu_count", lambda: 4)
+    (tmp_path / name).write_text(before)
+    pressure = Pressure()
+    first = pressure.host_idle_s()
+    (tmp_path / name).write_text(after)
+    assert pressure.host_idle_s() - first == idle_s
     pressure.close()
