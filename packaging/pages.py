@@ -210,7 +210,7 @@ To change how quickly the cluster excludes a failed host, set `silence` in secti
 """
 
 LIMITS: Final[Sequence[tuple[str, str, str]]] = (
-    ("Nodes in a ring", "PROCESSOR_COUNT_MAX", "designed for and measured with 3 to 32"),
+    ("Nodes in a ring", "PROCESSOR_COUNT_MAX", "designed for 3 to 32; [tested with up to 64](performance.md#64-nodes)"),
     ("Votes of a node in a managed cluster", "VOTES_MAX", ""),
     ("Removed nodes that a cluster remembers", "REMOVED_NODES_MAX", "beyond that the oldest is forgotten"),
     ("Lifetime of a ticket", "TICKET_TTL_MAX_S", ""),

@@ -495,7 +495,6 @@ RENAMED = {
     "daemon.net.transport": {
         "Transport.last_words": "crash_notices",
         "Transport.send_as_it_is": "send_raw",
-        "Transport.way_of_token": "token_route",
     },
     "daemon.stalls": {"LOOK_S": "SAMPLE_INTERVAL_S", "Stalls.look_at": "sample_at", "Stalls.on_look": "on_sample"},
     "diagnosis.absences": {

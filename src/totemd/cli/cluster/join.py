@@ -398,7 +398,7 @@ def _connect(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
 def _receive(connection: ssl.SSLSocket) -> Message:
     size = int.from_bytes(_receive_exactly(connection, LENGTH_SIZE), "big")
     if size > FROM_MEMBER_MAX:
-        raise BadPacket("bad join message", f"{size} bytes, expected at most {FROM_MEMBER_MAX}")
+        raise BadPacket("invalid message during cluster join", f"{size} bytes, expected at most {FROM_MEMBER_MAX}")
     return decode(_receive_exactly(connection, size))
 
 

@@ -97,7 +97,7 @@ def examine(
         yield problem(
             "configuration",
             str(error),
-            "check corosync.conf with totemd -t; the checks below use the running daemon's configuration instead",
+            "fix corosync.conf and check it with totemd -t; until then, doctor uses the running daemon's configuration",
         )
         configuration = in_force
     links = list(each_link(configuration, status))

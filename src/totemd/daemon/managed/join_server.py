@@ -175,7 +175,8 @@ class _Reader:
         size = int.from_bytes(self._buffer[:LENGTH_SIZE], "big")
         if size > size_max:
             raise BadPacket(
-                "bad join message", f"a joining node announced a message of {size} bytes; the limit is {size_max}"
+                "invalid message during cluster join",
+                f"a joining node announced a message of {size} bytes; the limit is {size_max}",
             )
         await self._fill(LENGTH_SIZE + size)
         body = bytes(self._buffer[LENGTH_SIZE : LENGTH_SIZE + size])

@@ -47,7 +47,9 @@ class Countdown:
 
 
 class Leases:
-    """This node's timers for expiring cluster locks. `life` is the random id that this process chose at startup."""
+    """This node's timers for expiring cluster locks."""
+
+    # `life` identifies this run of the process. It is a random id, chosen at startup.
 
     def __init__(self, life: bytes, emit: Callable[[Effect], None]) -> None:
         self._incarnation = life

@@ -395,12 +395,11 @@ def decode_message(data: bytes) -> Message:
 
 
 def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes, int], ...]]:
-    """Decode the two optional fields of `Hello`, the message in which a replica reports its state.
+    """Return the optional (feature bits, marks) of a replica's `Hello` message, or (0, ()) if an older release sent it.
 
-    Return (feature bits, marks). A mark pairs a replica's id with the highest file system version that it is known to
-    have saved. Both fields travel as a map at the end of the message's list `replica_ids`. Return (0, ()) if the sender
-    is an older release that omits them.
+    A mark pairs a replica's id with the highest file system version that it is known to have saved.
     """
+    # Both fields travel as a map at the end of the message's list `replica_ids`.
     match replica_ids:
         case [*_, {"features": int(features), "marks": dict(marks)}]:
             if not _are_numbers(features) or not all(

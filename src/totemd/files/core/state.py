@@ -476,7 +476,7 @@ def _epochs_from(data: bytes) -> dict[int, int]:
         ):
             return dict(pairs[-EPOCHS_MAX:])
         case _:
-            raise BadPacket("files item", text="the file system's list of past replication epochs is malformed")
+            raise BadPacket("files item", text="a replica's metadata is damaged: its list of past epochs is malformed")
 
 
 def _limits_from(data: bytes) -> Limits:

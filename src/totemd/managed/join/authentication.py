@@ -81,7 +81,7 @@ class Prover:
         value = open_box(self._identity, question.public_key, question.box, _CHALLENGE_CONTEXT + self._binding)
         if len(value) != PROOF_SIZE:
             raise BadPacket(
-                "bad join message",
+                "invalid message during cluster join",
                 text=f"the cluster member sent an invalid authentication challenge: "
                 f"it has {len(value)} bytes, expected {PROOF_SIZE}",
             )

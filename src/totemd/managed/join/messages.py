@@ -170,7 +170,7 @@ def decode(body: bytes) -> Message:
         raise
     except Exception as error:
         # msgpack raises half a dozen exception types, and the readers add others for missing or mistyped fields.
-        raise BadPacket("bad join message", f"{type(error).__name__}: {error}"[:200]) from None
+        raise BadPacket("invalid message during cluster join", f"{type(error).__name__}: {error}"[:200]) from None
 
 
 def _fields(message: Message) -> dict[str, Any]:
@@ -187,21 +187,27 @@ def _fields(message: Message) -> dict[str, Any]:
 
 def _octets(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) != size:
-        raise BadPacket("bad join message", f"the peer sent an invalid value: expected a binary field of {size} bytes")
+        raise BadPacket(
+            "invalid message during cluster join",
+            f"the peer sent an invalid value: expected a binary field of {size} bytes",
+        )
     return value
 
 
 def _public_key(value: object) -> bytes:
     key = _octets(value, KEY_SIZE)
     if is_low_order(key):
-        raise BadPacket("bad join message", "the peer sent an unusable public key (a low-order X25519 point)")
+        raise BadPacket(
+            "invalid message during cluster join", "the peer sent an unusable public key (a low-order X25519 point)"
+        )
     return key
 
 
 def _octets_up_to(value: object, size: int) -> bytes:
     if type(value) is not bytes or len(value) > size:
         raise BadPacket(
-            "bad join message", f"the peer sent an invalid value: expected a binary field of up to {size} bytes"
+            "invalid message during cluster join",
+            f"the peer sent an invalid value: expected a binary field of up to {size} bytes",
         )
     return value
 
@@ -209,7 +215,8 @@ def _octets_up_to(value: object, size: int) -> bytes:
 def _text(value: object, size: int = TEXT_MAX) -> str:
     if type(value) is not str or len(value) > size:
         raise BadPacket(
-            "bad join message", f"the peer sent an invalid value: expected a text field of up to {size} characters"
+            "invalid message during cluster join",
+            f"the peer sent an invalid value: expected a text field of up to {size} characters",
         )
     return value
 
@@ -218,14 +225,17 @@ def _number(value: object, low: int, high: int) -> int:
     if type(value) is not int or not low <= value <= high:
         found = value if type(value) is int else type(value).__name__
         raise BadPacket(
-            "bad join message", f"the peer sent an invalid value: expected a number from {low} to {high}, got {found}"
+            "invalid message during cluster join",
+            f"the peer sent an invalid value: expected a number from {low} to {high}, got {found}",
         )
     return value
 
 
 def _texts(value: object) -> tuple[str, ...]:
     if type(value) is not list or len(value) > TEXTS_MAX:
-        raise BadPacket("bad join message", f"invalid error texts: expected a list of up to {TEXTS_MAX} strings")
+        raise BadPacket(
+            "invalid message during cluster join", f"invalid error texts: expected a list of up to {TEXTS_MAX} strings"
+        )
     return tuple(_text(item) for item in value)
 
 
@@ -261,7 +271,8 @@ def _probe_order(fields: dict[str, Any]) -> ProbeOrder:
     further = fields.get("further", [])
     if type(further) is not list or len(further) >= LINKS_MAX:
         raise BadPacket(
-            "bad join message", f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links"
+            "invalid message during cluster join",
+            f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links",
         )
     return _order(fields, 0, tuple(_order(order, _number(order["link"], 1, LINKS_MAX - 1)) for order in further))
 
@@ -270,7 +281,7 @@ def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = 
     members, group = fields["members"], fields["mcast_address"]
     if type(members) is not list or len(members) > MEMBERS_MAX:
         raise BadPacket(
-            "bad join message",
+            "invalid message during cluster join",
             f"the peer sent an invalid value: expected a list of up to {MEMBERS_MAX} members to probe",
         )
     return ProbeOrder(
@@ -288,7 +299,9 @@ def _order(fields: dict[str, Any], link: int, further: tuple[ProbeOrder, ...] = 
 
 def _target(value: object) -> Target:
     if type(value) is not list or len(value) != 3:
-        raise BadPacket("bad join message", "invalid member entry: expected node id, name and address")
+        raise BadPacket(
+            "invalid message during cluster join", "invalid member entry: expected node id, name and address"
+        )
     nodeid, name, address = value
     return Target(_number(nodeid, 1, 0xFFFFFFFF), _text(name, 256), _address(address))
 
@@ -297,25 +310,30 @@ def _report(fields: dict[str, Any]) -> Report:
     proofs, links = fields.get("proofs", []), fields.get("links", [])
     if type(proofs) is not list or len(proofs) > 3 * MEMBERS_MAX * LINKS_MAX:
         raise BadPacket(
-            "bad join message",
+            "invalid message during cluster join",
             f"the peer sent an invalid value: expected a list of up to {3 * MEMBERS_MAX * LINKS_MAX} probe results",
         )
     if type(links) is not list or len(links) >= LINKS_MAX:
         raise BadPacket(
-            "bad join message", f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links"
+            "invalid message during cluster join",
+            f"the peer sent an invalid value: expected a list of up to {LINKS_MAX - 1} links",
         )
     return Report(_texts(fields["problems"]), tuple(map(_proof, proofs)), tuple(map(_link, links)))
 
 
 def _link(value: object) -> tuple[int, str]:
     if type(value) is not list or len(value) != 2:
-        raise BadPacket("bad join message", "invalid link entry: expected a link number and an address")
+        raise BadPacket(
+            "invalid message during cluster join", "invalid link entry: expected a link number and an address"
+        )
     return _number(value[0], 1, LINKS_MAX - 1), _address(value[1])
 
 
 def _proof(value: object) -> tuple[NodeId, int, bytes]:
     if type(value) is not list or len(value) != 3:
-        raise BadPacket("bad join message", "invalid probe result: expected node id, probe kind and reply value")
+        raise BadPacket(
+            "invalid message during cluster join", "invalid probe result: expected node id, probe kind and reply value"
+        )
     nodeid, asked, proof = value
     return _number(nodeid, 1, 0xFFFFFFFF), _number(asked, ASK_UNICAST, ASK_ECHO), _octets(proof, ANSWER_PROOF_SIZE)
 

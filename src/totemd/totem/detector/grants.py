@@ -13,9 +13,9 @@ from totemd.totem.core import Core, State
 from totemd.totem.detector.timing import Timing
 
 PAUSE_EXCHANGE_S: Final = 1.0
-"""Seconds for which the members exchange heartbeats after one announces a planned pause (`totemctl pause`).
+"""Seconds for which the members exchange heartbeats after one of them announces `totemctl pause`.
 
-A member's vote counts towards quorum only for a limited time. The heartbeats extend that time to cover the pause.
+These heartbeats let the pausing node keep counting the others' quorum votes until its pause ends.
 """
 # The quorum leases were extended for the pause. These heartbeats tell peers to restore the normal duration.
 SHORTEN_HEARTBEATS: Final = 3
@@ -96,9 +96,10 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
-    """Cancel this node's promise of its vote (a quorum lease) to node `holder`, which has stopped counting that vote.
+    """Record that node `holder` no longer counts this node's vote towards quorum, which frees the vote for other rings.
 
-    `ring_seq` identifies the ring in which `holder` gave the lease up. A lease renewed in a newer ring is kept.
+    `holder` reported this in the ring numbered `ring_seq`. The report is ignored if a newer ring has let it count the
+    vote again.
     """
     detector = core.detector
     released = detector.lease.release(holder, ring_seq)
