@@ -267,9 +267,10 @@ def _direct_token() -> Iterator[Vector]:
     specimens: list[tuple[str, str, dict[str, Any]]] = [
         ("token_ask", "to the representative", ask),
         ("token_ask", "passed on", {**ask, "header": head(totem.TOKEN_ASK_TYPE, 1), "hops": 1}),
-        ("token_loan", "lent", {**loan, "age_us": 1500, "lap": 0}),
-        ("token_loan", "given back for a rotation", {**back, "age_us": 8000, "lap": 1}),
-        ("token_loan", "given back, several nodes want to send", {**back, "age_us": 8000, "lap": 2}),
+        ("token_loan", "lent", {**loan, "age_us": 1500, "lap": 0, "waiting": []}),
+        ("token_loan", "lent, two more members wait", {**loan, "age_us": 1500, "lap": 0, "waiting": [5, 2]}),
+        ("token_loan", "given back for a rotation", {**back, "age_us": 8000, "lap": 1, "waiting": []}),
+        ("token_loan", "given back, several nodes want to send", {**back, "age_us": 8000, "lap": 2, "waiting": []}),
         ("token_taken", "the answer to a copy", taken),
         ("gap", "of two packets", {"header": head(totem.GAP_TYPE, 3), "ring": ring, "first": 78, "packets": 2}),
         ("alive", "node 2 is silent", alive),

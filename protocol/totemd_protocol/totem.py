@@ -11,6 +11,7 @@ from construct import (
     Construct,
     FocusedSeq,
     GreedyBytes,
+    GreedyRange,
     Int8ub,
     Int16ul,
     Int32sl,
@@ -164,6 +165,8 @@ TOKEN_ASK = Struct(
     "header" / header(TOKEN_ASK_TYPE), "ring" / RING_ID, "asker" / Int32ul, "token_seq" / Int32ul, "hops" / Int8ub
 )
 
+LOAN_WAITING_MAX = 32
+
 TOKEN_LOAN = Struct(
     "header" / header(TOKEN_LOAN_TYPE),
     "ring" / RING_ID,
@@ -173,6 +176,7 @@ TOKEN_LOAN = Struct(
     "age_us" / Int32ul,
     "lap" / Int8ub,
     Check(this.lap <= 2),
+    "waiting" / GreedyRange(FocusedSeq("nodeid", Check(this._index < LOAN_WAITING_MAX), "nodeid" / Int32ul)),
 )
 
 TOKEN_TAKEN = Struct("header" / header(TOKEN_TAKEN_TYPE), "ring" / RING_ID, "token_seq" / Int32ul)

@@ -412,3 +412,59 @@ def test_an_unsolicited_reply_changes_nothing():
     link = network.nodes[1].link(2)
     link.probe_answered(0, network.now, network.nodes[1].knet)
     assert link.mtu_bytes == 1500
+
+
+def pings_of(node):
+    """Return a list that collects the time, peer and link number of each ping that the node sends from now on."""
+    pings, ping = [], node.knet.ping
+
+    def record(link, now):
+        pings.append((now, link.nodeid, link.number))
+        ping(link, now)
+
+    node.knet.ping = record
+    return pings
+
+
+@settings(max_examples=20, deadline=None)
+@given(count=st.integers(3, 6), links=st.integers(1, 3), trouble=st.sampled_from(("slow", "cut", "stalled")))
+def test_a_retransmitted_token_tests_its_receiver_first(count, links, trouble):
+    network = Network(count, links=links)
+    node = network.nodes[1]
+    pings = pings_of(node)
+    every_link = [(nodeid, number) for nodeid in range(2, count + 1) for number in range(links)]
+    for _ in range(2):
+        # Begin just after the regular pings.
+        network.wait(3 * PING_INTERVAL_S - network.now % PING_INTERVAL_S + 0.01)
+        pings.clear()
+        if trouble == "cut":
+            network.cut(1, 2)
+        token = packet(b"", PacketType.ORF_TOKEN)
+        for _ in range(4):
+            node.say(token, 2)
+            network.wait(0.01)
+        assert sorted(ping[1:] for ping in pings) == every_link[:links]
+        if trouble == "stalled":
+            node.say(packet(b"", PacketType.HEARTBEAT, STALLED))
+        network.wait(DOUBT_S)
+        assert sorted(ping[1:] for ping in pings) == (every_link[:links] if trouble == "slow" else every_link)
+        network.heal()
+
+
+@settings(max_examples=30, deadline=None)
+@given(uptime_s=st.floats(1000, 1e8), after_s=st.floats(0, PING_INTERVAL_S))
+def test_an_extra_ping_does_not_shift_the_regular_pings(uptime_s, after_s):
+    network = Network(2, start=False)
+    network.now = uptime_s
+    node = network.boot(1)
+    network.boot(2)
+    network.wait(3)
+    pings = pings_of(node)
+    network.wait(2 * PING_INTERVAL_S + after_s)
+    regular_at = pings[0][0]
+    node.say(packet(b"", PacketType.HEARTBEAT, STALLED))
+    network.wait(0.01)
+    pings.clear()
+    network.wait(4.5 * PING_INTERVAL_S)
+    intervals = [(at - regular_at) / PING_INTERVAL_S for at, _, _ in pings[:4]]
+    assert intervals == pytest.approx([round(intervals[0]) + number for number in range(4)], abs=1e-3)

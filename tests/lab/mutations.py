@@ -65,7 +65,6 @@ import totemd.totem.membership.state
 import totemd.totem.membership.stored_number
 import totemd.totem.ordering.delivery
 import totemd.totem.ordering.fast_messages
-import totemd.totem.ordering.fast_token
 import totemd.totem.ordering.old_ring
 import totemd.totem.ordering.token
 import totemd.totem.ring
@@ -280,8 +279,8 @@ MUTATIONS = (
         "no guard against the window's overflow",
         totem.ordering.token,
         "handle_token",
-        "        allowed = 0\n",
-        "        pass\n",
+        "if not precedes(window.released + SEQUENCE_WINDOW - reserve, token.seq):",
+        "if True:",
         ("self-delivery", "all delivered", "settles"),
         # With a window so short some other schedules get stuck, too.
         seeds=200,
@@ -304,11 +303,11 @@ MUTATIONS = (
         ("agreed order", "no gaps", *LOST),
     ),
     Mutation(
-        "the token's fast path ignores missing messages",
-        totem.ordering.fast_token,
-        "handle_token_fast",
-        "or seq != ordering.aru",
-        "or seq < ordering.aru",
+        "a token without retransmit requests gets none added",
+        totem.ordering.token,
+        "handle_token",
+        " or ordering.aru < seq:",
+        ":",
         LOST,
     ),
     Mutation(
@@ -318,14 +317,6 @@ MUTATIONS = (
         "number != seq + 1",
         "number <= seq",
         LOST,
-    ),
-    Mutation(
-        "fast path messages are not counted by the token",
-        totem.ordering.fast_token,
-        "handle_token_fast",
-        "    seq += sent",
-        "    seq += 0",
-        ("agreed order", "no gaps", *LOST),
     ),
     Mutation(
         "the successor is the next but one",
@@ -360,6 +351,24 @@ MUTATIONS = (
         "    lending.seq = loan.seq",
         "    lending.seq = lending.seq if is_rep else loan.seq",
         ("agreed order", *LOST),
+    ),
+    Mutation(
+        "the token is lent to all waiting members at once",
+        totem.lending.direct,
+        "_give",
+        "    core.stats.token_loan_tx += 1",
+        "    for asker in waiting: core.unicast(asker, encode_token_loan(loan))",
+        ("agreed order", *LOST),
+        schedule="planted/members-wait-for-loan.txt",
+    ),
+    Mutation(
+        "a waiting member lends the token before it has it",
+        totem.lending.direct,
+        "handle_ask",
+        "# The token is rotating, or is on its way here.",
+        "lending.holding = lending.wanted = not is_rep",
+        ("agreed order", *LOST),
+        schedule="planted/members-wait-for-loan.txt",
     ),
     # The ring: membership
     Mutation(
@@ -894,8 +903,8 @@ MUTATIONS = (
         "a batch reuses the header of another message size",
         services.cpg.service.Cpg,
         "multicast_all",
-        "if size != process.head_size:",
-        "if process.head_size < 0:",
+        "len(piece)",
+        "vars(self).setdefault('first_size', len(piece))",
         LOST,
         faults=PRESETS["programs"],
     ),

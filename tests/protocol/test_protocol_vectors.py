@@ -182,9 +182,9 @@ def _ask(f: Fields, _: bytes) -> packets.TokenAsk:
 
 
 def _loan(f: Fields, _: bytes) -> packets.TokenLoan:
-    return packets.TokenLoan(
-        f["header"]["nodeid"], _ring(f["ring"]), f["token_seq"], f["seq"], f["base"], f["age_us"], packets.Lap(f["lap"])
-    )
+    numbers = f["token_seq"], f["seq"], f["base"], f["age_us"]
+    sender, lap = f["header"]["nodeid"], packets.Lap(f["lap"])
+    return packets.TokenLoan(sender, _ring(f["ring"]), *numbers, lap, tuple(f["waiting"]))
 
 
 def _cmap_values(f: Fields, _: bytes) -> cmap.CmapValues:
@@ -527,6 +527,8 @@ def _shortest(vector: Vector) -> int:
         return vector.data.index(b"tot:")
     if "leases" in vector.fields:
         return vector.data.index(b"tot;")
+    if vector.kind == "token_loan":
+        return len(vector.data) - 4 * len(vector.fields["waiting"])
     if vector.kind in ("whisper", "probe"):
         # Its end is that of the datagram.
         return len(vector.data) - len(vector.fields["data" if vector.kind == "whisper" else "padding"])
@@ -557,6 +559,15 @@ def test_native_frame_matches_vector(vector: Vector) -> None:
     assert encode_frame(vector.fields["body"]) == vector.data
     for size in range(len(vector.data)):
         assert FrameDecoder().feed(vector.data[:size]) == []
+
+
+def test_a_loan_lists_up_to_32_whole_entries() -> None:
+    head = next(vector.data for vector in ALL if vector.kind == "token_loan")
+    for size in range(150):
+        data = head + bytes(range(size))
+        loan = _loan(DEFINITIONS["token_loan"].parse(data), data)
+        assert packets.decode_packet(data) == loan
+        assert packets.encode_token_loan(loan) == data[: 42 + 4 * min(size // 4, 32)]
 
 
 SEALED = [vector for vector in ALL if vector.kind == "sealed"]

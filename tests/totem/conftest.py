@@ -84,6 +84,7 @@ class Cluster:
         self.now = 0.0
         self.random = Random(seed)
         self.loss = loss
+        self.delays_s = (0.00005, 0.0004)
         self.parameters = parameters
         self.component: dict[NodeId, int] = {}
         self.drop: Callable[[NodeId, NodeId, bytes], bool] = lambda source, target, data: False
@@ -127,7 +128,7 @@ class Cluster:
         if self.random.random() < self.loss or self.drop(source, target, data):
             return
         self._count += 1
-        delay = self.random.uniform(0.00005, 0.0004)
+        delay = self.random.uniform(*self.delays_s)
         heapq.heappush(self._queue, (self.now + delay, self._count, source, target, data))
 
     def run(self, duration_s: float, until: Callable[[], bool] | None = None) -> bool:
@@ -154,10 +155,7 @@ class Cluster:
                 self.now = max(self.now, at)
                 member = self.members[target]
                 if member.alive:
-                    datagrams = [(data, str(source))]
-                    if not member.ring.receive_plain_token(
-                        data, source, self.now
-                    ) and not member.ring.receive_plain_messages(datagrams, 0, int, self.now):
+                    if not member.ring.receive_plain_messages([(data, source)], 0, {source: source}, self.now):
                         member.ring.receive(decode_packet(data), self.now)
                     self.perform(member)
 

@@ -5,16 +5,17 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 from math import inf
+from random import Random
 from typing import Any
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
 from totemd.ids import NodeId, RingId
 from totemd.totem.effects import Broadcast, Unicast
-from totemd.totem.lending.direct import PACKETS_MAX, packets_max
-from totemd.totem.lending.resting import QUIET_S, RARE_QUIET_S
+from totemd.totem.lending.direct import BYTES_MAX, HOPS_MAX, PACKETS_MAX, packets_max
+from totemd.totem.lending.resting import LOSS_MEMORY_S, LOSSY_QUIET_S, QUIET_S
 from totemd.totem.ordering import gaps
 from totemd.wire.packets import (
     FEATURE_GAPS,
@@ -38,7 +39,8 @@ RTT_S = 0.001
 class Ring3:
     """A formed ring whose token rests with node 1, and all that its nodes send from then on."""
 
-    def __init__(self, make_cluster: Any, nodes: int = 3, off: tuple[NodeId, ...] = ()) -> None:
+    def __init__(self, make_cluster: Any, nodes: int = 3, off: tuple[NodeId, ...] = (), leases: int = 0) -> None:
+        """The first `leases` nodes announce the quorum lease, and with it the waiting list."""
         self.cluster = make_cluster(nodes, seed=1)
         self.packets: list[tuple[NodeId, NodeId | None, Packet]] = []
         perform = self.cluster._effect
@@ -50,7 +52,9 @@ class Ring3:
             perform(member, effect)
 
         self.cluster._effect = record
-        self.cluster.start()
+        for nodeid in self.cluster.members:
+            self.cluster.parameters = replace(self.cluster.parameters, silence_s=1.0 if nodeid <= leases else 0.0)
+            self.cluster.start(nodeid)
         for nodeid in off:
             self.configure(nodeid, direct=False)
         assert self.cluster.run(30.0, self.cluster.formed)
@@ -79,6 +83,19 @@ class Ring3:
         member.ring.use_token(self.cluster.now)
         self.cluster.perform(member)
 
+    def ask(self, nodeid: NodeId, *askers: NodeId) -> None:
+        """Give each asker a message to send, and let all their asks reach `nodeid` in one batch."""
+        drop, self.cluster.drop = self.cluster.drop, lambda source, target, data: True
+        for asker in askers:
+            self.send(asker, b"%d" % asker)
+            self.cluster.members[nodeid].ring.receive(self.packets.pop()[2], self.cluster.now)
+        self.cluster.drop = drop
+        self.send(nodeid)
+
+    def loans(self) -> list[tuple[NodeId | None, tuple[NodeId, ...]]]:
+        """Return the receiver and the waiting list of each loan."""
+        return [(target, packet.waiting) for _, target, packet in self.packets if isinstance(packet, TokenLoan)]
+
     def heard(self, nodeid: NodeId) -> list[bytes]:
         return [payload for _, payload in self.cluster.members[nodeid].messages]
 
@@ -99,6 +116,19 @@ class Ring3:
 @pytest.fixture
 def ring(make_cluster: Any) -> Ring3:
     return Ring3(make_cluster)
+
+
+def steady_ring(make_cluster: Any, nodes: int, *, older: bool = False) -> Ring3:
+    """Return a ring at the start of a rest, on a network that does not reorder. `older`: one member has no lease."""
+    ring = Ring3(make_cluster, nodes, leases=nodes - older)
+    ring.cluster.delays_s = (RTT_S / 5, RTT_S / 5)
+    assert ring.cluster.run(1.0, lambda: not ring.core(1).lending.parked)
+    assert ring.cluster.run(1.0, lambda: ring.core(1).lending.parked)
+    ring.packets.clear()
+    return ring
+
+
+generated = settings(max_examples=20, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 
 
 def test_an_idle_ring_parks_the_token(ring: Ring3) -> None:
@@ -138,9 +168,6 @@ def test_a_requester_borrows_the_token_and_keeps_it(ring: Ring3) -> None:
 
 
 def test_the_borrower_hands_the_token_over_directly(ring: Ring3) -> None:
-    # After a long rest it would give the token back at once.
-    ring.send(1, b"a")
-    ring.cluster.run(RARE_QUIET_S + 3 * RTT_S)
     ring.lend(2)
     ring.cluster.run(RTT_S)
     ring.packets.clear()
@@ -161,7 +188,7 @@ def test_a_request_to_the_wrong_node_is_forwarded(ring: Ring3) -> None:
     assert ring.heard(3)[-1] == b"c"
 
 
-def test_two_waiting_senders_are_served_by_rotation(ring: Ring3) -> None:
+def test_without_a_waiting_list_two_senders_are_served_by_rotation(ring: Ring3) -> None:
     ring.core(1).lending.wanted = False
     for nodeid in (2, 3):
         ask = TokenAsk(nodeid, ring.core(1).membership.ring, nodeid, ring.core(nodeid).ordering.my_token_seq, 0)
@@ -304,17 +331,17 @@ def test_a_gap_is_filled_by_the_sender_alone(ring: Ring3) -> None:
 
 def test_a_missing_last_message_is_requested_from_the_token_sender(ring: Ring3) -> None:
     lose_for_node_3(ring, b"a")
-    ring.cluster.run(RARE_QUIET_S + 3 * RTT_S)
+    ring.cluster.run(QUIET_S + 3 * RTT_S)
     assert ring.heard(3) == [b"a"]
     assert ring.sent(Mcast) == [(2, 3)]
 
 
-def test_frequent_messages_stop_needing_a_rotation_each(ring: Ring3) -> None:
+def test_frequent_messages_need_no_rotation_each(ring: Ring3) -> None:
     for _ in range(20):
         ring.send(1, b"a")
-        ring.cluster.run(0.6 * QUIET_S)
+        ring.cluster.run(0.003)
     assert len(ring.heard(3)) == 20
-    assert ring.counts()["OrfToken"] == 3
+    assert ring.counts()["OrfToken"] == 0
 
 
 def test_a_gap_without_an_answer_makes_the_token_rotate(ring: Ring3) -> None:
@@ -347,7 +374,7 @@ def test_retransmission_is_bounded_and_only_for_members(ring: Ring3) -> None:
     assert ring.sent(Mcast) == [(1, 3)] * gaps.PACKETS_MAX
 
 
-@pytest.mark.parametrize(("packets", "busy"), [(1, False), (3, True)])
+@pytest.mark.parametrize(("packets", "busy"), [(1, False), (3, False), (4, True)])
 def test_a_large_ring_is_busy_only_where_a_rotation_pays(make_cluster: Any, packets: int, busy: bool) -> None:
     ring = Ring3(make_cluster, nodes=12)
     for nodeid in (2, 3):
@@ -455,15 +482,16 @@ numbers = st.integers(-3, 3) | st.integers(0, 600) | st.sampled_from((1 << 31, (
 @given(data=st.data())
 @settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_the_ring_continues_or_reforms_whatever_a_member_claims(make_cluster: Any, data: st.DataObject) -> None:
-    ring = Ring3(make_cluster)
+    ring = Ring3(make_cluster, leases=data.draw(st.sampled_from((0, 3))))
     for _ in range(data.draw(st.integers(1, 12))):
         target, sender, third = (data.draw(st.integers(1, 3)) for _ in range(3))
         core = ring.core(target)
         token_seq = (core.ordering.my_token_seq + data.draw(numbers)) & 0xFFFFFFFF
         seq, base = (max(0, core.ordering.passed_seq + data.draw(numbers)) & 0xFFFFFFFF for _ in range(2))
+        age_us, waiting = abs(data.draw(numbers)), tuple(data.draw(st.lists(st.integers(0, 4), max_size=4)))
         claims: tuple[Packet, ...] = (
             TokenAsk(sender, core.membership.ring, third, token_seq, data.draw(st.integers(0, 255))),
-            TokenLoan(sender, core.membership.ring, token_seq, seq, base, abs(data.draw(numbers)), Lap(third - 1)),
+            TokenLoan(sender, core.membership.ring, token_seq, seq, base, age_us, Lap(third - 1), waiting),
             TokenTaken(sender, core.membership.ring, token_seq),
             Gap(sender, core.membership.ring, seq, data.draw(st.integers(0, 255))),
         )
@@ -551,3 +579,135 @@ def test_a_holder_that_sees_a_newer_message_gives_up_the_token(ring: Ring3) -> N
     ring.send(3, b"last")
     ring.cluster.run(10 * RTT_S)
     assert ring.heard(1) == ring.heard(2) == ring.heard(3) == [b"x", b"last"]
+
+
+@given(nodes=st.integers(3, 12), older=st.booleans(), data=st.data())
+@generated
+def test_waiting_members_are_served_in_order_or_by_a_rotation(
+    make_cluster: Any, nodes: int, older: bool, data: st.DataObject
+) -> None:
+    limit = 1 if older else max(2, nodes // 2)
+    others = data.draw(st.permutations(range(2, nodes + 1)))
+    for askers in (others[:limit], others[: limit + 1]):
+        ring = steady_ring(make_cluster, nodes, older=older)
+        ring.ask(1, *askers)
+        ring.cluster.run(nodes * RTT_S)
+        if len(askers) <= limit:
+            assert ring.loans() == [(asker, tuple(askers[at + 1 :])) for at, asker in enumerate(askers)]
+            assert ring.counts() - Counter(MergeDetect=1) == {"TokenLoan": len(askers), "Mcast": len(askers)}
+            assert ring.heard(1) == [b"%d" % asker for asker in askers]
+        else:
+            assert not ring.loans()
+            assert ring.heard(1) == [b"%d" % asker for asker in sorted(askers)]
+
+
+@given(waiting=st.lists(st.sampled_from((0, 2, 3, 4, 5, 6, 77)), max_size=32))
+@generated
+def test_a_received_waiting_list_goes_before_recorded_asks(make_cluster: Any, waiting: list[NodeId]) -> None:
+    ring = steady_ring(make_cluster, 8)
+    ring.ask(1, 2)
+    loan = ring.packets.pop()[2]
+    ring.ask(2, 4, 3)
+    ring.hear(2, replace(loan, waiting=tuple(waiting)))
+    first, *others = dict.fromkeys(nodeid for nodeid in (*waiting, 4, 3) if nodeid not in (0, 2, 77))
+    assert ring.loans() == [(first, tuple(others))]
+
+
+def test_a_member_dropped_from_the_waiting_list_asks_again(make_cluster: Any) -> None:
+    ring = steady_ring(make_cluster, 6)
+    ring.ask(1, 2, 3, 4)
+    ring.hear(2, replace(ring.packets[-1][2], waiting=()))
+    ring.cluster.run(ring.core(3).loan_answer_s / 2 + 3 * RTT_S)
+    assert sorted(ring.heard(6)) == [b"2", b"3", b"4"]
+
+
+def test_a_loan_returned_for_a_rotation_has_no_waiting_list(make_cluster: Any) -> None:
+    ring = steady_ring(make_cluster, 6)
+    ring.ask(1, 2, 3, 4)
+    ring.send(2, b"safe", safe=True)
+    ring.cluster.run(10 * RTT_S)
+    assert ring.loans()[:2] == [(2, (3, 4)), (1, ())]
+    assert ring.heard(6) == [b"2", b"safe", b"3", b"4"]
+
+
+def test_later_asks_go_to_the_end_of_the_waiting_list(make_cluster: Any) -> None:
+    ring = steady_ring(make_cluster, 6)
+    ring.ask(1, 2, 3, 4)
+    ring.ask(1, 5)
+    ring.send(1, b"1")
+    ring.cluster.run(3 * RTT_S)
+    assert ring.sent(TokenAsk) == [(1, 4), (1, 4)]
+    assert ring.heard(6) == [b"2", b"3", b"4", b"5", b"1"]
+
+
+@pytest.mark.parametrize("older", [False, True])
+def test_a_waiting_member_records_asks(make_cluster: Any, older: bool) -> None:
+    ring = steady_ring(make_cluster, 4, older=older)
+    ring.ask(1, 2)
+    ring.ask(2, 3)
+    assert ring.sent(TokenAsk) == ([(2, 1)] if older else [])
+    ring.cluster.run(3 * RTT_S)
+    assert ring.heard(4) == [b"2", b"3"]
+
+
+@pytest.mark.parametrize("count", range(2, 6))
+def test_members_that_wait_for_each_other_are_served(make_cluster: Any, count: int) -> None:
+    ring = steady_ring(make_cluster, 6)
+    for at in range(count):
+        ring.core(2 + at).lending.holder = 2 + (at + 1) % count
+        ring.send(2 + at, b"a")
+    ring.cluster.run(ring.core(2).loan_answer_s / 2 + 5 * RTT_S)
+    assert ring.heard(1) == [b"a"] * count
+
+
+@pytest.mark.parametrize("hops", range(HOPS_MAX + 2))
+def test_an_ask_is_forwarded_four_times_at_most(ring: Ring3, hops: int) -> None:
+    ring.hear(2, TokenAsk(3, ring.core(3).membership.ring, 3, ring.core(3).ordering.my_token_seq, hops))
+    assert ring.counts() == {"TokenAsk" if hops < 4 else "HoldCancel": 1}
+
+
+@given(nodes=st.integers(3, 8), sign=st.sampled_from(("none", "gap", "aru")), recent=st.booleans())
+@example(nodes=20, sign="gap", recent=True)
+@settings(generated, max_examples=12)
+def test_the_quiet_time_depends_on_recent_loss(make_cluster: Any, nodes: int, sign: str, recent: bool) -> None:
+    ring = steady_ring(make_cluster, nodes)
+    lending = ring.core(1).lending
+    if sign == "gap":
+        ring.hear(1, Gap(3, ring.core(1).membership.ring, 1, 1))
+    elif sign == "aru":
+        lose_for_node_3(ring, b"lost")
+    ring.cluster.run(LOSS_MEMORY_S + (-1 if recent else 1))
+    assert ring.cluster.run(1.0, lambda: not lending.parked)
+    assert ring.cluster.run(1.0, lambda: lending.parked)
+    sent_at = ring.cluster.now
+    ring.send(1, b"a")
+    assert ring.cluster.run(1.0, lambda: not lending.parked)
+    quiet_s = LOSSY_QUIET_S if recent and sign != "none" else QUIET_S
+    assert ring.cluster.now - sent_at == pytest.approx(max(quiet_s, 0.003 * (nodes - 16)))
+
+
+@given(largest=st.integers(1, 60_000), senders=st.lists(st.integers(1, 3), min_size=1, max_size=3))
+@example(largest=60_000, senders=[2, 3])
+@settings(generated, max_examples=10)
+def test_the_token_rotates_after_the_byte_limit(make_cluster: Any, largest: int, senders: list[NodeId]) -> None:
+    ring, random = steady_ring(make_cluster, 3), Random(largest)
+    ring.cluster.delays_s = (1e-6, 1e-6)
+    for nodeid in (1, 2, 3):
+        ring.core(nodeid).payload_size = 64_000
+    for _ in range(2):
+        ring.packets.clear()
+        laps = ring.core(1).stats.laps
+        while ring.core(1).stats.laps == laps:
+            ring.send(random.choice(senders), bytes(random.randint(1, largest)))
+            ring.cluster.run(1e-4)
+        sizes = [len(packet.raw) for _, _, packet in ring.packets if isinstance(packet, Mcast)]
+        assert sum(sizes) <= BYTES_MAX
+        assert len(sizes) == PACKETS_MAX or sum(sizes) > BYTES_MAX - 64_000
+
+
+def test_missing_messages_count_with_the_maximum_size(ring: Ring3) -> None:
+    core = ring.core(1)
+    core.payload_size = BYTES_MAX // 16
+    for missing in range(17):
+        core.lending.seq = core.ordering.aru + missing
+        assert packets_max(core) == 16 - missing

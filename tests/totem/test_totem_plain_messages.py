@@ -19,7 +19,9 @@ from worlds.ring_twins import Recorder, hand_on, state_of, twin_of
 
 pytestmark = pytest.mark.slow
 
-Datagrams = list[tuple[bytes, str]]
+Datagrams = list[tuple[bytes, NodeId | str]]
+
+SENDERS: dict[NodeId | str, NodeId] = {str(nodeid): nodeid for nodeid in range(1, 5)}
 
 
 def ring_of(core: Core) -> Ring:
@@ -43,7 +45,7 @@ def in_runs(core: Core, datagrams: Datagrams) -> int:
     """As the node does it; gives how many were taken plainly."""
     ring, at, plain = ring_of(core), 0, 0
     while at < len(datagrams):
-        taken = ring.receive_plain_messages(datagrams, at, int, core.now)
+        taken = ring.receive_plain_messages(datagrams, at, SENDERS, core.now)
         if not taken:
             one_by_one(core, datagrams[at : at + 1])
         at += taken or 1
@@ -57,14 +59,14 @@ class Comparison:
     def __init__(self) -> None:
         self.taken = self.left = 0
 
-    def __call__(self, core: Core, datagrams: Datagrams, begin: int, node_at: Any) -> int:
+    def __call__(self, core: Core, datagrams: Datagrams, begin: int, senders: Any) -> int:
         before, _, _ = twin_of(core)
         twin, twin_effects, twin_calls = twin_of(core)
         upper, emit = core.upper, core.emit
         effects: list[Any] = []
         core.upper = recorder = Recorder(upper.waits_for_token())
         core.emit = effects.append
-        taken = take_in_order(core, datagrams, begin, node_at)
+        taken = take_in_order(core, datagrams, begin, senders)
         core.upper, core.emit = upper, emit
         if not taken:
             assert state_of(core) == state_of(before)

@@ -26,7 +26,7 @@ class WindowMachine(RuleBasedStateMachine):
         super().__init__()
         self.window = Window()
         self.held: dict[int, Mcast] = {}
-        self.released = 0
+        self.released = self.added_bytes = 0
 
     @rule(distance=distances)
     def add(self, distance: int) -> None:
@@ -37,6 +37,7 @@ class WindowMachine(RuleBasedStateMachine):
         assert self.window.add(seq, one) is wanted
         if wanted:
             self.held[seq] = one
+            self.added_bytes += len(one.raw)
 
     @rule(start=st.integers(1, 30), count=st.integers(1, 40))
     def add_run(self, start: int, count: int) -> None:
@@ -44,12 +45,22 @@ class WindowMachine(RuleBasedStateMachine):
             if self.window.add(seq, message(seq)):
                 assert seq not in self.held
                 self.held[seq] = message(seq)
+                self.added_bytes += len(message(seq).raw)
 
     @rule(distance=st.one_of(st.integers(-3, 60), st.integers(0, 2 * SEQUENCE_WINDOW)))
     def release(self, distance: int) -> None:
         up_to = self.released + distance
         assert self.window.release(up_to) == max(0, distance)
         self.released = max(self.released, up_to)
+        self.held = {seq: one for seq, one in self.held.items() if seq > self.released}
+
+    @rule(steps=st.lists(st.integers(-3, 60), max_size=3), distance=distances)
+    def advance_and_free_later(self, steps: list[int], distance: int) -> None:
+        for step in steps:
+            assert self.window.advance(self.released + step) == max(0, step)
+            self.released += max(0, step)
+            self.add(distance)
+        self.window.free()
         self.held = {seq: one for seq, one in self.held.items() if seq > self.released}
 
     @rule(start=st.integers(0, 60))
@@ -75,6 +86,7 @@ class WindowMachine(RuleBasedStateMachine):
     def same_contents(self) -> None:
         assert len(self.window) == len(self.held) < SEQUENCE_WINDOW
         assert self.window.released == self.released
+        assert self.window.added_bytes == self.added_bytes
         for seq, one in self.held.items():
             assert seq in self.window
             assert self.window.get(seq) is one or self.window.get(seq) == one
