@@ -80,6 +80,8 @@ def packet_line(packet: Packet) -> str:
         return f"ask ring={ring_text(packet.ring)} asker={packet.asker} visit={packet.token_seq} hops={packet.hops}"
     if isinstance(packet, TokenLoan):
         numbers = f"visit={packet.token_seq} seq={packet.seq} base={packet.base} age={packet.age_us}us"
+        if packet.waiting:
+            numbers += f" waiting={','.join(map(str, packet.waiting))}"
         return f"loan ring={ring_text(packet.ring)} {numbers} lap={packet.lap.name.lower()}"
     if isinstance(packet, TokenTaken):
         return f"taken ring={ring_text(packet.ring)} visit={packet.token_seq}"

@@ -23,7 +23,7 @@ def expected(arguments: Namespace) -> int:
         if votes < max(present, 1):
             # Released scripts may match this text (tests/promise).
             raise CommandError(
-                f"invalid expected votes {votes}: must be at least the {counted(present, 'vote')} present"
+                f"cannot set expected votes to {votes}, because the ring already has {counted(present, 'vote')}"
             )
         if status.quorate and votes // 2 + 1 > present and "2Node" not in status.flags:
             # The daemon would reject this, so report it even without --yes.
