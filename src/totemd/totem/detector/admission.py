@@ -101,8 +101,31 @@ def refuses(core: Core, nodeid: NodeId) -> bool:
     case = core.detector.quarantine.cases.get(nodeid)
     if case is None or case.admitted:
         return False
-    reports = [evidence.report_of(core, member, nodeid) for member in core.membership.memb if member != core.me]
-    return objects(core, nodeid) or any(report is not None and report.flags & OBJECTS for report in reports)
+    if objects(core, nodeid):
+        return True
+    for member in core.membership.memb:
+        report = None if member == core.me else evidence.report_of(core, member, nodeid)
+        if report is not None and report.flags & OBJECTS and not _is_left_behind(core, member):
+            return True
+    return False
+
+
+def _is_left_behind(core: Core, member: NodeId) -> bool:
+    """Return whether this node will join another ring without `member`, so that its objections do not count.
+
+    That is so if the nodelist excludes the member. It is also so if this ring is a minority, and this node can form a
+    majority with nodes that refuse the member.
+    """
+    if member in core.membership.barred:
+        return True
+    if core.detector.is_majority(core.membership.memb):
+        return False
+    accepting = [
+        nodeid
+        for nodeid in core.detector.quarantine.cases
+        if _has_reported(core, nodeid, member, core.now, REFUSES) and not is_refused_by(core, nodeid, core.now)
+    ]
+    return core.detector.is_majority({core.me, *accepting})
 
 
 def ignores(core: Core, sender: NodeId, join: Join | None = None) -> bool:
