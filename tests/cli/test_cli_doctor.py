@@ -569,7 +569,7 @@ def test_a_broken_file_falls_back_to_the_active_configuration(
         words = ["--socket", str(daemon.path), "cluster", "doctor", "--config", str(tmp_path / "c"), "--seconds", "0.1"]
         assert ctl.main([*words, "--json"]) == 1
         findings = json.loads(capsys.readouterr().out)["findings"]
-        assert "the running daemon's configuration instead" in findings[0]["remedy"]
+        assert "uses the running daemon's configuration" in findings[0]["remedy"]
         assert {"time-outs", "ports", "network"} <= {finding["check"] for finding in findings}
         assert ctl.main(words) == 1
         assert "sending and receiving probes" in capsys.readouterr().err
