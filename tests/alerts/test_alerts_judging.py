@@ -201,3 +201,44 @@ def test_each_stall_alerts_once(cluster):
     stall()
     cluster.watch(10.0)
     assert len(cluster.take()) == 1
+
+
+@pytest.mark.parametrize("between_s", [3.0, 40.0])
+@pytest.mark.parametrize("one_stays_down", [False, True])
+def test_each_loss_of_quorum_fires_and_is_resolved(between_s, one_stays_down):
+    cluster, alerts = Watched(1), []
+    cluster.tell = lambda _, new: alerts.extend(new)
+    if one_stays_down:
+        cluster.crash(3)
+    for _ in range(3):
+        before = len(alerts)
+        NETWORK_ACTIONS["split"](cluster.network, "1|2,3")
+        cluster.watch(15.0)
+        (fired,) = (alert for alert in alerts[before:] if alert.state == "firing")
+        assert fired.ident.startswith("quorum-")
+        NETWORK_ACTIONS["heal"](cluster.network)
+        # A node that is cut off repeatedly has to wait out its quarantine.
+        for _ in range(120):
+            if not cluster.seen(1)[0].quorate:
+                cluster.watch(1.0)
+        cluster.watch(between_s)
+        assert cluster.seen(1)[0].quorate
+    if one_stays_down:
+        cluster.start(3)
+    cluster.watch(10.0)
+    alerts += cluster.judges[1].look(*cluster.facts(1), cluster.now + 1000.0)
+    fired, resolved = ([alert.ident for alert in alerts if alert.state == state] for state in ("firing", "resolved"))
+    assert sorted(set(fired)) == sorted(fired) == sorted(resolved)
+
+
+def test_a_problem_fires_again_while_another_keeps_their_alert_open(cluster):
+    status, nodes, events = cluster.facts(1)
+    warnings = tuple(ClusterWarning("link down", (nodeid,), f"link 1 to node {nodeid} is down") for nodeid in (2, 3))
+    for gone_s in range(1, 60, 4):
+        policy, alerts = AlertPolicy(1), []
+        policy.set_monitors([1], cluster.now)
+        for second in range(80):
+            shown = warnings[:1] if 10 <= second < 10 + gone_s else warnings
+            alerts += policy.look(replace(status, warnings=shown), nodes, events, cluster.now + second)
+            policy.restore(json.loads(json.dumps(policy.state())))
+        assert [alert.state for alert in alerts] == ["firing"] * (1 + (gone_s >= HOLD_DOWN_S))

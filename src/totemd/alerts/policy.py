@@ -7,6 +7,9 @@ since a duplicate is better than a lost alert.
 The node that sent an alert also sends the matching "resolved" notice, unless it has left. After a network split, the
 alerts from both sides therefore get resolved.
 
+Problems are deduplicated by kind and subject (`Key`). One alert can cover several. A problem that clears and returns
+fires a new alert, even if its previous alert is still open.
+
 This module does no I/O; callers supply the current time.
 """
 
@@ -137,6 +140,8 @@ class AlertPolicy:
         self._past: dict[Key, EndedProblem] = {}
         self._due: dict[Key, float] = {}
         """A map from each newly detected cluster problem to the time at which to alert the operator, if it persists."""
+        self._clears_at: dict[Key, float] = {}
+        """For each problem of an open alert that has gone, the time from which its return counts as a new problem."""
         self._monitors: tuple[NodeId, ...] = ()
         self._latest: list[tuple[float, Alert, NodeId | None]] = []
         """The recent alerts, each with its time and sending node, kept for resending if that node disappears."""
@@ -157,13 +162,14 @@ class AlertPolicy:
         found, passed = self._problems(status, nodes, events, absent, now), self._incidents(events, now)
         present = {key for each in (*found, *passed) for key in each.keys}
         alerts = self._resolve(present, events, now)
+        self._track_clearing(present, now)
         self._schedule((*found, *passed), now)
         self._due = {key: due for key, due in self._due.items() if key in present}
         starts = any(each.kind == "started" and each.node == self._me and each.time > now - START_S for each in events)
         if starts or not self._watching_since:
             self._watching_since = now
         if not starts:
-            alerts += [*self._fire(found, now), *self._report_incidents(passed, now)]
+            alerts += [*self._fire(found, status.ring.seq, now), *self._report_incidents(passed, now)]
         return tuple(alert for alert, teller in alerts if self._assign_sender(alert, teller, now))
 
     def may_send_alerts(self, now: float) -> bool:
@@ -224,14 +230,33 @@ class AlertPolicy:
     # New problems
 
     def _schedule(self, found: Iterable[_Problem], now: float) -> None:
-        alerted = self._alerted_keys()
+        alerted = self._alerted_keys(now)
         for each in found:
             for key in each.keys - alerted:
                 delay_s = LEFT_S if each.what.cause == "left" and key != QUORUM else SETTLE_S
                 self._due[key] = min(self._due.get(key, now + delay_s), now + delay_s)
 
-    def _alerted_keys(self) -> set[Key]:
+    def _open_keys(self) -> set[Key]:
         return {key for trouble in self._open.values() for key in trouble.keys}
+
+    def _alerted_keys(self, now: float) -> set[Key]:
+        """Return the problems that have an open alert and have not cleared since it fired."""
+        return self._open_keys() - {key for key, at in self._clears_at.items() if at <= now}
+
+    def _track_clearing(self, present: Collection[Key], now: float) -> None:
+        """Time the absence of each alerted problem. A problem that has cleared stays cleared until it fires again."""
+        alerted = self._alerted_keys(now)
+        self._clears_at = {
+            key: self._clears_at.get(key, now + self._clearing_s(key))
+            for key in self._open_keys()
+            if key not in present or key not in alerted
+        }
+
+    def _clearing_s(self, key: Key) -> float:
+        """Return how long a problem must be gone for its return to fire a new alert. Outages have no backoff."""
+        if key == QUORUM:
+            return 0.0
+        return self._past[key].steady_s if key in self._past and key[0] != ABSENT else HOLD_DOWN_S
 
     def _new(self, found: Iterable[_Problem], now: float) -> list[_Problem]:
         """Choose which of the cluster's current problems (`found`) to report now, together in one new alert.
@@ -241,23 +266,41 @@ class AlertPolicy:
         """
         # Once one problem is due, those due within the next few seconds are included, so that related problems share an
         # alert.
-        alerted = self._alerted_keys()
+        alerted = self._alerted_keys(now)
         new = [_Problem(each.what, each.keys - alerted) for each in found if not each.keys <= alerted]
         if not any(self._due[key] <= now for each in new for key in each.keys):
             return []
         return [each for each in new if any(self._due[key] <= now + SETTLE_S for key in each.keys)]
 
-    def _fire(self, found: Iterable[_Problem], now: float) -> list[_AlertAndSender]:
+    def _fire(self, found: Iterable[_Problem], ring_seq: int, now: float) -> list[_AlertAndSender]:
         new = self._new(found, now)
         if not new:
             return []
         first, keys = new[0].what, {key for each in new for key in each.keys}
         since = _time(first) if first.evidence and QUORUM not in keys else now
         ident = f"{'quorum-' if QUORUM in keys else ''}{_ident(first)}"
+        if any(key in self._clears_at or key in self._past for key in keys):
+            # The evidence may be that of the previous alert, and handlers discard an id that they have seen.
+            candidates = (f"{ident}-{ring_seq}.{number}" for number in range(len(self._open) + 1))
+            ident = next(each for each in candidates if each not in self._open)
+        superseded = self._supersede(keys, ident)
         known = self._open.get(ident)
         keys |= set() if known is None else known.keys
         self._open[ident] = OpenProblem(ident, since, keys, first.cause, first.sentence, first.nodes)
-        return [(Alert(ident, "firing", since, tuple(each.what for each in new)), None)]
+        return [*superseded, (Alert(ident, "firing", since, tuple(each.what for each in new)), None)]
+
+    def _supersede(self, keys: set[Key], ident: str) -> list[_AlertAndSender]:
+        """Take the problems of the new alert `ident` out of earlier alerts, and resolve alerts that have none left."""
+        self._clears_at = {key: at for key, at in self._clears_at.items() if key not in keys}
+        resolved: list[_AlertAndSender] = []
+        for trouble in tuple(self._open.values()):
+            trouble.keys -= keys
+            if not trouble.keys:
+                del self._open[trouble.ident]
+                text = f"superseded by alert {ident}: {trouble.sentence}"
+                what = Explanation(trouble.cause, text, "", "", trouble.nodes)
+                resolved.append((Alert(trouble.ident, "resolved", trouble.since, (what,)), trouble.teller))
+        return resolved
 
     def _report_incidents(self, found: Iterable[_Problem], now: float) -> list[_AlertAndSender]:
         new = self._new(found, now)
@@ -362,7 +405,12 @@ class AlertPolicy:
     def state(self) -> dict[str, Any]:
         """Return the open and recently ended problems as JSON data, which `restore` loads after a restart."""
         past = [[*key, *asdict(past).values()] for key, past in self._past.items()]
-        return {"open": [{**asdict(each), "keys": sorted(each.keys)} for each in self._open.values()], "past": past}
+        troubles = [{**asdict(each), "keys": sorted(each.keys)} for each in self._open.values()]
+        return {
+            "open": troubles,
+            "past": past,
+            "clears_at": [[*key, at] for key, at in sorted(self._clears_at.items())],
+        }
 
     def restore(self, state: Mapping[str, Any]) -> None:
         """Load the open and recently ended problems from JSON data that the `state` method returned.
@@ -377,6 +425,7 @@ class AlertPolicy:
             (str(problem_kind), int(nodeid)): EndedProblem(*map(float, times))
             for problem_kind, nodeid, *times in state["past"]
         }
+        self._clears_at = {(str(kind), int(nodeid)): float(at) for kind, nodeid, at in state.get("clears_at", ())}
         self._open = {trouble.ident: trouble for trouble in troubles}
 
 
