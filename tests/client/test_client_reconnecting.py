@@ -6,10 +6,20 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+import anyio
 import pytest
 
 from fake_daemon import SILENCE, FakeConnection, FakeDaemon, FakeRefusal, Frame, echo_group
-from totemd.client import DaemonRestarted, Delivered, MembersChanged, QuorumStatus, _reconnecting, blocking
+from totemd.client import (
+    DaemonRestarted,
+    Delivered,
+    MembersChanged,
+    QuorumStatus,
+    _reconnecting,
+    blocking,
+    open_client,
+    requests,
+)
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, CutOff, Refused
 
@@ -71,7 +81,8 @@ def test_the_gap_is_an_event_and_groups_are_joined_again(client: BlockingClient,
         other.multicast(b"after")
         found = [other.next_event(5.0) for _ in range(4)]
         assert [type(event) for event in found] == [MembersChanged, DaemonRestarted, MembersChanged, Delivered]
-        assert [type(tracker.next_event(5.0)) for _ in range(3)] == [QuorumStatus, DaemonRestarted, QuorumStatus]
+        before, lost, restarted, after = (tracker.next_event(5.0) for _ in range(4))
+        assert (before.quorate, lost.quorate, restarted, after.quorate) == (True, False, gap, True)
         assert [do for do, _ in second.seen] == ["cpg_join", "cpg_join", "track", "cpg_multicast"]
         other.close()
         assert second.seen[-1] == ("cpg_leave", {"group": b"h"})
@@ -171,7 +182,7 @@ def test_a_group_that_cannot_be_joined_again_fails_alone(client: BlockingClient,
     with restart(first) as second:
         second.on("cpg_join", FakeRefusal("no_resources", "too many groups"))
         assert client.status().quorate
-        events = [client.next_event(timeout_s=5.0) for _ in range(5)]
+        events = [client.next_event(timeout_s=5.0) for _ in range(6)]
         assert {type(found[1]) for found in events if found} == {MembersChanged, QuorumStatus, DaemonRestarted}
         for _ in range(2):
             with pytest.raises(Refused, match="too many groups"):
@@ -254,3 +265,37 @@ def test_a_selector_wakes_for_events(client: BlockingClient, first: FakeDaemon) 
                 pass
             second.connections[0].event(group.id, "deliver", {"group": b"g", "nodeid": 2, "pid": 2, "data": b"y"})
             assert woken() == [Delivered(b"g", 2, 2, b"y")]
+
+
+@pytest.mark.parametrize("noticed_by_request", [False, True])
+def test_quorum_is_lost_with_the_daemon(client: BlockingClient, first: FakeDaemon, noticed_by_request: bool) -> None:
+    tracker = client.track()
+    assert tracker.next_event(5.0).quorate
+    first.stop()
+    for incarnation in ("b2", "c3", "d4"):
+        if noticed_by_request:
+            with pytest.raises((CannotConnect, ConnectionLost)):
+                client.call(requests.ping(), timeout_s=0.02)
+        assert not tracker.next_event(5.0).quorate
+        assert tracker.next_event(0.02) is None
+        with a_daemon(first.path, incarnation):
+            assert isinstance(tracker.next_event(5.0), DaemonRestarted)
+            assert tracker.next_event(5.0).quorate
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_the_async_client_loses_quorum_with_the_daemon(first: FakeDaemon, backend: str) -> None:
+    async def main() -> None:
+        async with open_client(first.path, reconnect=True) as client, client.join("g") as group:
+            with anyio.fail_after(5.0):
+                assert isinstance(await group.next_event(), MembersChanged)
+                async with client.track() as tracker, group.track():
+                    first.stop()
+                    for events in (tracker, group):
+                        assert [(await events.next_event()).quorate for _ in range(2)] == [True, False]
+                    with a_daemon(first.path, "b2"):
+                        assert isinstance(await tracker.next_event(), DaemonRestarted)
+                        assert (await tracker.next_event()).quorate
+                    assert not (await tracker.next_event()).quorate
+
+    anyio.run(main, backend=backend)

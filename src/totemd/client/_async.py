@@ -13,7 +13,8 @@ connection indefinitely, rejoins its groups and renews its subscriptions, and ev
 are safe to retry.
 
 The client uses anyio to support both event loops, so trio's rules apply: an `async with` block must be exited by the
-task that entered it.
+task that entered it. Under asyncio, another task may exit the block once the first has finished, as in a fixture of
+pytest-asyncio.
 """
 
 import os
@@ -26,10 +27,11 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from totemd.client import requests
+from totemd.client._background import in_background
 from totemd.client._connection import Backlog, Connection, open_connection
 from totemd.client._methods import awaited
 from totemd.client.errors import CannotConnect, ConnectionLost, ProtocolError, Refused, TotemdClientError
-from totemd.client.protocol import EVENT_COST_BYTES, TOTEMD, ServerInfo, socket_path
+from totemd.client.protocol import EVENT_COST_BYTES, TOTEMD, ServerInfo, events_at_disconnect, socket_path
 from totemd.client.records import (
     CmapEvent,
     DaemonRestarted,
@@ -298,6 +300,7 @@ class BaseClient:
                 failure = await self._serve(connection)
                 if not self._reconnect or isinstance(failure, ProtocolError):
                     break
+                self._report_disconnect(connection)
                 connection = await self._reopen(connection.welcome, failure)
         except TotemdClientError as error:
             failure = error
@@ -306,6 +309,13 @@ class BaseClient:
             self._set_connection(None)
             for subscription in self._subscriptions:
                 subscription.fail(failure)
+
+    def _report_disconnect(self, connection: Connection) -> None:
+        """Tell the subscriptions that were active on the lost `connection` that their state no longer holds."""
+        for subscription in self._subscriptions:
+            if connection.sinks.get(subscription.id) is subscription:
+                for event in events_at_disconnect(subscription.begin):
+                    subscription.put(event, EVENT_COST_BYTES)
 
     async def _serve(self, connection: Connection) -> TotemdClientError:
         try:
@@ -487,6 +497,9 @@ async def open_client(
     The first connection is attempted once and may raise CannotConnect, ProtocolError or Refused ("access"). With
     `reconnect`, a connection lost later is re-established and reported as a DaemonRestarted event. Without it, every
     call after the loss raises ConnectionLost.
+
+    A reconnecting client reports the loss of its connection at once to each `track` subscription, as an inquorate
+    QuorumStatus without nodes.
     """
     async with connected(Client(socket_path(path), name, reconnect=reconnect)) as client:
         yield client
@@ -498,15 +511,5 @@ async def connected(client: C) -> AsyncIterator[C]:
     connection = await open_connection(client._path, client._name, client._backlog, client.end)
     client.welcome = connection.welcome
     client._set_connection(connection)
-    failure: Exception | None = None
-    async with anyio.create_task_group() as tasks:
-        tasks.start_soon(client._run, connection)
-        try:
-            yield client
-        except Exception as error:
-            # Re-raise outside the task group, so that the error is not wrapped in an exception group.
-            failure = error
-        finally:
-            tasks.cancel_scope.cancel()
-    if failure is not None:
-        raise failure
+    async with in_background(lambda: client._run(connection)):
+        yield client

@@ -9,6 +9,7 @@ import anyio
 
 from totemd.client import _plans, files
 from totemd.client._async import BaseClient, Subscription, connected
+from totemd.client._background import in_background
 from totemd.client._methods import awaited
 from totemd.client._plans import LEASE_S, RELEASE_TIMEOUT_S, Lease, Plan, reply_timeout_s
 from totemd.client.errors import ConnectionLost, LockLost, TotemdClientError
@@ -149,32 +150,20 @@ class AsyncFiles(BaseClient):
         before another client can acquire the lock.
         """
         lease = await self._run_plan(_plans.acquire(name, lease_s, wait_s))
-        failure: Exception | None = None
         try:
-            async with anyio.create_task_group() as tasks:
-                tasks.start_soon(self._run_plan, _plans.keep(lease))
-                tasks.start_soon(_cancel_when_lost, lease, tasks.cancel_scope)
-                try:
-                    yield lease
-                except Exception as error:
-                    # Re-raise outside the task group, so that the error is not wrapped in an exception group.
-                    failure = error
-                finally:
-                    tasks.cancel_scope.cancel()
+            async with in_background(lambda: self._run_plan(_plans.keep(lease)), until=lambda: _wait_lost(lease)):
+                yield lease
         finally:
             is_held = lease.is_held()
             with anyio.move_on_after(RELEASE_TIMEOUT_S, shield=True), suppress(TotemdClientError):
                 await self.call(files.lock_release(name, lease.token, timeout_s=RELEASE_TIMEOUT_S))
-        if failure is not None:
-            raise failure
         if not is_held:
             raise LockLost(f"lock {name!r} is lost: {lease.lost}")
 
 
-async def _cancel_when_lost(lease: Lease, scope: anyio.CancelScope) -> None:
+async def _wait_lost(lease: Lease) -> None:
     while lease.is_held():
         await anyio.sleep(min(LEASE_CHECK_INTERVAL_S, lease.left_s))
-    scope.cancel()
 
 
 @asynccontextmanager

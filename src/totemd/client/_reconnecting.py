@@ -12,7 +12,7 @@ from typing import Any, Final, Self, TypeVar
 
 from totemd.client._blocking_connection import READY_POLL_S, BlockingConnection, Subscription, open_socket
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError, TryAgain
-from totemd.client.protocol import ClientProtocol, socket_path
+from totemd.client.protocol import ClientProtocol, events_at_disconnect, socket_path
 from totemd.client.records import DaemonRestarted
 from totemd.client.requests import Request
 
@@ -62,6 +62,15 @@ class ReconnectingConnection(BlockingConnection):
                 self._wait(lambda: True, 0.0)
         if self._protocol.is_closing:
             self._fail(self._protocol.ended())
+
+    def _fail(self, error: TotemdClientError) -> TotemdClientError:
+        if self._failure is None:
+            for ident, subscription in self._subscriptions.items():
+                # Subscriptions of an earlier connection were notified when that connection ended.
+                if ident >= self._protocol.first_id and subscription.begin is not None:
+                    for event in events_at_disconnect(subscription.begin):
+                        subscription._put(event, 0)
+        return super()._fail(error)
 
     def _ensure_connected(self, timeout_s: float | None) -> None:
         if not self._restore(_deadline(timeout_s)):

@@ -86,6 +86,9 @@ def connect(
     the gap. A request that was in flight raises ConnectionLost and is never resent, because it may already have been
     executed. Later requests wait up to `timeout_s` for the daemon and then raise CannotConnect.
 
+    A reconnecting client reports the loss of its connection at once to each `track` subscription, as an inquorate
+    QuorumStatus without nodes.
+
     Raises CannotConnect, ProtocolError or Refused ("access").
     """
     if reconnect:

@@ -9,9 +9,10 @@ from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
 from totemd.client.errors import ConnectionLost, CutOff, ProtocolError, Refused, refusal
-from totemd.client.records import Welcome, decode_event, decode_welcome
+from totemd.client.records import QuorumStatus, Welcome, decode_event, decode_welcome
 from totemd.client.requests import Request
 from totemd.errors import BadFrame
+from totemd.ids import NO_RING
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX
 from totemd.record import record
@@ -244,6 +245,14 @@ def _error(value: object) -> Refused:
     if not isinstance(value, dict):
         raise ProtocolError(f"malformed error reply: expected a map, got {type(value).__name__}")
     return refusal(str(value.get("code", "unknown")), str(value.get("message", "")), value.get("change"))
+
+
+def events_at_disconnect(begin: Request[Any]) -> tuple[QuorumStatus, ...]:
+    """Return the events with which a reconnecting client reports a lost connection to the subscription `begin`."""
+    if begin.do != "track":
+        return ()
+    # One vote is needed and none is present, so an application that compares the counts sees no quorum either.
+    return (QuorumStatus(quorate=False, ring=NO_RING, expected_votes=0, total_votes=0, quorum=1, nodes=()),)
 
 
 def too_many_events() -> ConnectionLost:

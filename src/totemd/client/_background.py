@@ -1,0 +1,83 @@
+"""Background tasks that last as long as an `async with` block.
+
+A task group must be exited by the task that entered it, but pytest-asyncio sets a fixture up in one task and tears it
+down in another. Under asyncio, the task group therefore lives in a task of its own.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import ExitStack, asynccontextmanager
+from typing import TypeAlias
+
+import anyio
+
+Job: TypeAlias = Callable[[], Awaitable[object]]
+
+
+@asynccontextmanager
+async def in_background(job: Job, *, until: Job = anyio.sleep_forever) -> AsyncIterator[None]:
+    """Run `job` during the block. Cancel the block if `until` returns, or if `job` raises an exception."""
+    is_asyncio = anyio.get_cancelled_exc_class().__module__.startswith("asyncio")
+    failure: Exception | None = None
+    async with (_in_asyncio_task if is_asyncio else _in_task_group)(job, until):
+        try:
+            yield
+        except Exception as error:
+            # Re-raise outside the task group, so that the error is not wrapped in an exception group.
+            failure = error
+    if failure is not None:
+        raise failure
+
+
+@asynccontextmanager
+async def _in_task_group(job: Job, until: Job) -> AsyncIterator[None]:
+    async def run_job() -> None:
+        await job()
+
+    async def cancel_when_due() -> None:
+        await until()
+        tasks.cancel_scope.cancel()
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(run_job)
+        tasks.start_soon(cancel_when_due)
+        try:
+            yield
+        finally:
+            tasks.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def _in_asyncio_task(job: Job, until: Job) -> AsyncIterator[None]:
+    # Imported lazily, so that trio programs do not load it.
+    import asyncio
+
+    owner = asyncio.current_task()
+    assert owner is not None
+    block, ended = anyio.CancelScope(), asyncio.Event()
+
+    async def supervise() -> None:
+        try:
+            async with _in_task_group(job, until):
+                await ended.wait()
+        finally:
+            # At shutdown, asyncio cancels both tasks. The block's scope must not absorb that cancellation.
+            shuts_down = supervisor.cancelling() and owner.cancelling()
+            if not (ended.is_set() or owner.done() or shuts_down):
+                block.cancel()
+
+    supervisor: asyncio.Task[None] = asyncio.create_task(supervise(), name="totemd client")
+    try:
+        with ExitStack() as stack:
+            stack.enter_context(block)
+            try:
+                yield
+            finally:
+                if owner.done():
+                    # The cancel scope ended with its task, and no other task may exit it.
+                    stack.pop_all()
+    finally:
+        ended.set()
+        with anyio.CancelScope(shield=True):
+            await asyncio.wait([supervisor])
+        if not supervisor.cancelled():
+            supervisor.result()

@@ -1,0 +1,94 @@
+"""The async clients in fixtures of pytest-asyncio, which runs setup, test and teardown in three different tasks."""
+
+import os
+import subprocess
+import sys
+
+import anyio
+import pytest
+
+from fake_daemon import FakeDaemon, echo_group
+from lonely_files import LonelyFiles
+from totemd.client import Delivered, open_client, open_files
+
+USER_TESTS = """
+import pytest
+import pytest_asyncio
+from totemd.client import open_client, open_files_async
+
+@pytest_asyncio.fixture(params=[False, True])
+async def client(request):
+    async with open_client(reconnect=request.param) as client:
+        yield client
+
+@pytest_asyncio.fixture
+async def group(client):
+    async with client.join("g") as group, group.track(), client.track():
+        yield group
+
+@pytest.mark.asyncio
+async def test_group(group):
+    await group.next_event()
+    await group.multicast(b"x")
+    assert (await group.next_event()).data == b"x"
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def shared():
+    async with open_files_async() as files, files.watch("/") as changes, files.lock("l") as lock:
+        yield files, changes, lock
+
+@pytest.mark.asyncio(loop_scope="module")
+@pytest.mark.parametrize("path", ["/a", "/b"])
+async def test_files(shared, path):
+    files, changes, lock = shared
+    await files.put(path, b"x")
+    assert (await changes.next_event()).path == path
+    assert lock.is_held()
+"""
+
+
+@pytest.fixture
+def daemon(tmp_path):
+    with FakeDaemon(tmp_path / "socket") as daemon:
+        echo_group(daemon)
+        daemon.on("track", {"membership": None, "quorum": None})
+        daemon.on("untrack", {})
+        yield daemon
+
+
+def test_context_managers_work_in_fixtures(daemon, tmp_path):
+    (tmp_path / "test_user.py").write_text(USER_TESTS)
+    (tmp_path / "pytest.ini").write_text("[pytest]\nasyncio_default_fixture_loop_scope = function\n")
+    with LonelyFiles(tmp_path / "one") as store:
+        sockets = {"TOTEMD_SOCKET": str(daemon.path), "TOTEMD_FILES_SOCKET": str(store.socket)}
+        done = subprocess.run(
+            [sys.executable, "-m", "pytest", "-q", "--tb=line", "-p", "pytest_asyncio.plugin", "test_user.py"],
+            cwd=tmp_path,
+            env={**os.environ, **sockets, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""},
+            capture_output=True,
+            text=True,
+            timeout=120,
+            check=False,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        with open_files(store.socket) as files:
+            assert not files.locks()
+    assert [do for do, _ in daemon.seen].count("cpg_leave") == 2
+
+
+@pytest.mark.parametrize("backend", ["asyncio", "trio"])
+def test_an_error_in_a_callback_interrupts_the_block(daemon, backend):
+    def callback(event):
+        if isinstance(event, Delivered):
+            raise KeyError("callback")
+
+    async def main():
+        with anyio.fail_after(10.0):
+            async with open_client(daemon.path) as client, client.join("g") as group:
+                group.listen(callback)
+                await group.multicast(b"x")
+                await anyio.sleep_forever()
+
+    with pytest.raises(ExceptionGroup) as caught:
+        anyio.run(main, backend=backend)
+    assert caught.group_contains(KeyError)
