@@ -20,6 +20,11 @@ def printable(text: str) -> str:
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
+def printable_lines(text: str) -> str:
+    """Escape the terminal control characters in `text`, but keep its line ends and tabs."""
+    return "".join(c if c in "\n\t" else printable(c) for c in text.replace("\r\n", "\n"))
+
+
 class TotemdError(Exception):
     """Base class of all exceptions that totemd raises deliberately."""
 

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import Final, NoReturn
 
 from totemd import __version__, errors
-from totemd.errors import TotemdError, printable
+from totemd.errors import TotemdError, printable, printable_lines
 
 EXIT_OK: Final = 0
 EXIT_ERROR: Final = 1
@@ -113,7 +113,7 @@ def print_error(text: str, status: int, *, as_json: bool, also_as_result: bool =
     If `also_as_result` is true, the JSON object is printed on standard output too.
     """
     if not as_json:
-        print(f"totemctl: {text}", file=sys.stderr)
+        print(f"totemctl: {printable_lines(text)}", file=sys.stderr)
         return
     # Imported lazily because most commands succeed and never get here.
     import json

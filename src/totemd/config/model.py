@@ -7,6 +7,7 @@ Times are in seconds (`_s`), although the file uses milliseconds. Nothing here r
 from enum import Enum
 from typing import Final, TypeAlias
 
+from totemd.errors import printable
 from totemd.ids import NodeId
 from totemd.limits import NET_MTU_DEFAULT
 from totemd.record import record
@@ -356,7 +357,7 @@ class ConfigWarning:
 
     def __str__(self) -> str:
         place = f"{self.file}:{self.line}: " if self.line else f"{self.file}: "
-        return f"{place}{self.key}: {self.text}"
+        return printable(f"{place}{self.key}: {self.text}")
 
 
 @record

@@ -727,3 +727,26 @@ def test_failed_keygen_leaves_no_partial_key(
         assert ctl.main(["cluster", "keygen", str(tmp_path / "key")]) == 1
     assert "cannot write" in capsys.readouterr().err
     assert not (tmp_path / "key").exists()
+
+
+@pytest.mark.parametrize("code", [1, 7, 8, 0x0D, 0x1B, 0x7F, 0x9B, 0x202E])
+def test_control_characters_do_not_reach_a_terminal(
+    run: Run, daemon: FakeDaemon, file: str, capsys: pytest.CaptureFixture[str], code: int
+) -> None:
+    control = chr(code)
+    text = f"#\tä{control}[2J\n{TEXT}"
+    daemon.on("config_show", {**SHOWN, "text": text, "edited": True, "problem": f"has a{control}b"})
+    assert run("config", "show") == 0
+    assert capsys.readouterr().out == text
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys.stdout, "isatty", lambda: True)
+        assert run("config", "show") == 0
+        for line in ("a{}b: 1", "a{}b {{\n}}", "transport: a{}b", "vsftype: a{}b", "token: 5 #a{}b"):
+            Path(file).write_text(TEXT.replace("token: 1000", line.format(control)), encoding="utf-8")
+            for words in (["diff"], ["validate"], ["apply", "--dry-run"]):
+                run("config", *words, file)
+        daemon.on("config_validate", FakeRefusal("invalid_param", f"invalid value a{control}b"))
+        run("config", "validate", file)
+    out, err = capsys.readouterr()
+    assert out.startswith("#\tä\\")
+    assert control not in out + err

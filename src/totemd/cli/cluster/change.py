@@ -31,7 +31,7 @@ from totemd.client import Client, open_client
 from totemd.client.config_records import ChangeOutcome, ChangeProgress, ConfigurationVersion
 from totemd.client.errors import TotemdClientError
 from totemd.config.parser import parse, value_of
-from totemd.errors import ConfigError, TotemdError, printable
+from totemd.errors import ConfigError, TotemdError, printable, printable_lines
 from totemd.managed.text import difference, digest
 
 POLL_S: Final = 0.1
@@ -200,7 +200,7 @@ def _edited(copy: Path, now: ConfigurationVersion, arguments: Namespace) -> str 
             if arguments.yes or ask_yes_no("Apply this to the whole cluster? [y/N] ", default=False):
                 return text
             raise CommandError("not applied" if sys.stdin.isatty() else "not applied: without a terminal, use --yes")
-        print(f"totemctl: {problem}", file=sys.stderr)
+        print(f"totemctl: {printable_lines(problem)}", file=sys.stderr)
         if not ask_yes_no("Edit it again? [Y/n] ", default=True):
             raise CommandError("not applied")
 
@@ -321,7 +321,7 @@ class _Change:
                 words.append(f"{verb} {', '.join(self._names.get(nodeid, str(nodeid)) for nodeid in nodes)}")
         if progress.withdrawn:
             words.append("being withdrawn")
-        line = ", ".join(words)
+        line = printable(", ".join(words))
         if line != self._last_line:
             self._last_line = line
             self._print(f"{line[0].upper()}{line[1:]}.")

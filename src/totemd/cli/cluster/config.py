@@ -18,7 +18,7 @@ from totemd.config.document import Document
 from totemd.config.encoding import decode, legible
 from totemd.config.model import ConfigWarning
 from totemd.config.parser import FILE_SIZE_MAX, parse
-from totemd.errors import ConfigError, MachineError, printable
+from totemd.errors import ConfigError, MachineError, printable, printable_lines
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.state import sync_directory
 from totemd.managed.text import difference, digest
@@ -43,9 +43,10 @@ def show(arguments: Namespace) -> int:
     if arguments.json:
         print_json(found)
     else:
-        sys.stdout.write(found.text)
+        # Redirected output is used as a configuration file, so it must be exact.
+        sys.stdout.write(printable_lines(found.text) if sys.stdout.isatty() else found.text)
         if arguments.version is None and found.edited:
-            print(f"totemctl: note: {found.file} {found.problem} (config diff shows it)", file=sys.stderr)
+            print(f"totemctl: note: {found.file} {printable(found.problem)} (config diff shows it)", file=sys.stderr)
     return 0
 
 
