@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from totemd.alerts.policy import HOLD_DOWN_S, JOIN_S, LEFT_S, START_S, AlertPolicy
+from totemd.alerts.policy import HOLD_DOWN_S, JOIN_S, LEFT_S, OPEN_PER_PROBLEM_MAX, START_S, AlertPolicy
 from totemd.client.records import ClusterWarning, decode_events
 from totemd.ipc.native.events import history_map
 from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
@@ -216,6 +216,7 @@ def test_each_loss_of_quorum_fires_and_is_resolved(between_s, one_stays_down):
         cluster.watch(15.0)
         (fired,) = (alert for alert in alerts[before:] if alert.state == "firing")
         assert fired.ident.startswith("quorum-")
+        assert "resolved" not in {alert.state for alert in alerts[before:]}
         NETWORK_ACTIONS["heal"](cluster.network)
         # A node that is cut off repeatedly has to wait out its quarantine.
         for _ in range(120):
@@ -242,3 +243,43 @@ def test_a_problem_fires_again_while_another_keeps_their_alert_open(cluster):
             alerts += policy.look(replace(status, warnings=shown), nodes, events, cluster.now + second)
             policy.restore(json.loads(json.dumps(policy.state())))
         assert [alert.state for alert in alerts] == ["firing"] * (1 + (gone_s >= HOLD_DOWN_S))
+
+
+def replay(cluster, phases, state=None):
+    """Return the alerts of each (status, duration) phase. The policy restarts from its stored state in each."""
+    (_, nodes, events), now, found = cluster.facts(1), cluster.now, []
+    for status, duration_s in phases:
+        found.append([])
+        policy = AlertPolicy(1)
+        policy.restore(state or policy.state())
+        policy.set_monitors([1], now)
+        for at in (now, now + duration_s):
+            found[-1] += [(alert.state, alert.ident) for alert in policy.look(status, nodes, events, at)]
+        state = json.loads(json.dumps(policy.state()))
+        now += duration_s
+    return found
+
+
+def test_repeated_outages_resolve_together_after_the_last(cluster):
+    well = cluster.facts(1)[0]
+    for count in range(1, OPEN_PER_PROBLEM_MAX + 3):
+        outages = [(well, 3.0), (replace(well, quorate=False), 60.0)] * count
+        *during, after = replay(cluster, [*outages, (well, HOLD_DOWN_S - 1), (well, 2.0)])
+        fired = [alert for phase in during for alert in phase]
+        assert [state for state, _ in fired] == ["firing"] * min(count, OPEN_PER_PROBLEM_MAX)
+        assert after == [("resolved", ident) for _, ident in fired]
+
+
+def test_ids_do_not_repeat_when_ring_and_evidence_stay_the_same(cluster):
+    status = cluster.facts(1)[0]
+    for well in (status, replace(status, ring=None)):
+        for gone_s in (2.0**power for power in range(14)):
+            found = replay(cluster, [(replace(well, quorate=False), 10.0), (well, gone_s)] * 6)
+            assert len({ident for phase in found for state, ident in phase if state == "firing"}) == 6
+
+
+def test_the_stored_state_of_a_release_loads(cluster):
+    well = cluster.facts(1)[0]
+    alert = {"ident": "old", "since": 1.0, "keys": [["quorum", 0]], "cause": "quorum", "sentence": "s", "nodes": []}
+    state = {"open": [{**alert, "teller": 1, "gone_at": None}], "past": [["quorum", 0, cluster.now, 60.0, 0.0]]}
+    assert replay(cluster, [(well, 59.0), (well, 2.0)], state) == [[], [("resolved", "old")]]

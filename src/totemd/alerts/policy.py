@@ -8,11 +8,12 @@ The node that sent an alert also sends the matching "resolved" notice, unless it
 alerts from both sides therefore get resolved.
 
 Problems are deduplicated by kind and subject (`Key`). One alert can cover several. A problem that clears and returns
-fires a new alert, even if its previous alert is still open.
+fires a new alert, even if its previous alert is still open. Each alert stays open until all its problems are over.
 
 This module does no I/O; callers supply the current time.
 """
 
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final, TypeAlias
@@ -61,6 +62,11 @@ IDENT_NODES_MAX: Final = 10
 
 LATEST_MAX: Final = 100
 """The maximum number of recent alerts kept, so that this node can resend them if the sending node fails."""
+
+USED_IDENTS_MAX: Final = 1000
+
+# The alerts of a flapping problem resolve together, and their notices must fit into the monitor's queue.
+OPEN_PER_PROBLEM_MAX: Final = 20
 
 # A missing node has the kind "absent" whatever the cause, so that a revised diagnosis does not count as a new problem.
 Key: TypeAlias = tuple[str, NodeId]
@@ -142,6 +148,7 @@ class AlertPolicy:
         """A map from each newly detected cluster problem to the time at which to alert the operator, if it persists."""
         self._clears_at: dict[Key, float] = {}
         """For each problem of an open alert that has gone, the time from which its return counts as a new problem."""
+        self._used_idents: deque[str] = deque(maxlen=USED_IDENTS_MAX)
         self._monitors: tuple[NodeId, ...] = ()
         self._latest: list[tuple[float, Alert, NodeId | None]] = []
         """The recent alerts, each with its time and sending node, kept for resending if that node disappears."""
@@ -169,7 +176,8 @@ class AlertPolicy:
         if starts or not self._watching_since:
             self._watching_since = now
         if not starts:
-            alerts += [*self._fire(found, status.ring.seq, now), *self._report_incidents(passed, now)]
+            ring_seq = 0 if status.ring is None else status.ring.seq
+            alerts += [*self._fire(found, ring_seq, now), *self._report_incidents(passed, now)]
         return tuple(alert for alert, teller in alerts if self._assign_sender(alert, teller, now))
 
     def may_send_alerts(self, now: float) -> bool:
@@ -246,10 +254,11 @@ class AlertPolicy:
     def _track_clearing(self, present: Collection[Key], now: float) -> None:
         """Time the absence of each alerted problem. A problem that has cleared stays cleared until it fires again."""
         alerted = self._alerted_keys(now)
+        open_alerts = Counter(key for trouble in self._open.values() for key in trouble.keys)
         self._clears_at = {
             key: self._clears_at.get(key, now + self._clearing_s(key))
-            for key in self._open_keys()
-            if key not in present or key not in alerted
+            for key, count in open_alerts.items()
+            if count < OPEN_PER_PROBLEM_MAX and (key not in present or key not in alerted)
         }
 
     def _clearing_s(self, key: Key) -> float:
@@ -278,29 +287,20 @@ class AlertPolicy:
             return []
         first, keys = new[0].what, {key for each in new for key in each.keys}
         since = _time(first) if first.evidence and QUORUM not in keys else now
-        ident = f"{'quorum-' if QUORUM in keys else ''}{_ident(first)}"
-        if any(key in self._clears_at or key in self._past for key in keys):
-            # The evidence may be that of the previous alert, and handlers discard an id that they have seen.
-            candidates = (f"{ident}-{ring_seq}.{number}" for number in range(len(self._open) + 1))
-            ident = next(each for each in candidates if each not in self._open)
-        superseded = self._supersede(keys, ident)
-        known = self._open.get(ident)
-        keys |= set() if known is None else known.keys
-        self._open[ident] = OpenProblem(ident, since, keys, first.cause, first.sentence, first.nodes)
-        return [*superseded, (Alert(ident, "firing", since, tuple(each.what for each in new)), None)]
-
-    def _supersede(self, keys: set[Key], ident: str) -> list[_AlertAndSender]:
-        """Take the problems of the new alert `ident` out of earlier alerts, and resolve alerts that have none left."""
+        ident = self._allocate_ident(f"{'quorum-' if QUORUM in keys else ''}{_ident(first)}", keys, ring_seq)
         self._clears_at = {key: at for key, at in self._clears_at.items() if key not in keys}
-        resolved: list[_AlertAndSender] = []
-        for trouble in tuple(self._open.values()):
-            trouble.keys -= keys
-            if not trouble.keys:
-                del self._open[trouble.ident]
-                text = f"superseded by alert {ident}: {trouble.sentence}"
-                what = Explanation(trouble.cause, text, "", "", trouble.nodes)
-                resolved.append((Alert(trouble.ident, "resolved", trouble.since, (what,)), trouble.teller))
-        return resolved
+        self._open[ident] = OpenProblem(ident, since, keys, first.cause, first.sentence, first.nodes)
+        return [(Alert(ident, "firing", since, tuple(each.what for each in new)), None)]
+
+    def _allocate_ident(self, base: str, keys: Iterable[Key], ring_seq: int) -> str:
+        """Return an unused alert id that starts with `base`, because handlers discard an id that they have seen."""
+        ident, used = base, {*self._used_idents, *self._open}
+        if base in used or any(key in self._clears_at or key in self._past for key in keys):
+            # Numbering restarts in each ring, so that monitors that started at different times agree again.
+            candidates = (f"{base}-{ring_seq}.{number}" for number in range(len(used) + 1))
+            ident = next(each for each in candidates if each not in used)
+        self._used_idents.append(ident)
+        return ident
 
     def _report_incidents(self, found: Iterable[_Problem], now: float) -> list[_AlertAndSender]:
         new = self._new(found, now)
@@ -325,9 +325,9 @@ class AlertPolicy:
             steady_s = self._hold_down_s(trouble)
             if now >= trouble.gone_at + steady_s:
                 del self._open[trouble.ident]
-                self._past |= {
-                    key: EndedProblem(trouble.gone_at, min(2 * steady_s, HOLD_DOWN_MAX_S)) for key in trouble.keys
-                }
+                # Only a problem's last alert doubles the hold-down time, which would otherwise delay the others.
+                for key in trouble.keys - self._open_keys():
+                    self._past[key] = EndedProblem(trouble.gone_at, min(2 * steady_s, HOLD_DOWN_MAX_S))
                 alert = Alert(trouble.ident, "resolved", trouble.since, (self._resolution(trouble, events),))
                 found.append((alert, trouble.teller))
         return found
@@ -410,6 +410,7 @@ class AlertPolicy:
             "open": troubles,
             "past": past,
             "clears_at": [[*key, at] for key, at in sorted(self._clears_at.items())],
+            "used_idents": list(self._used_idents),
         }
 
     def restore(self, state: Mapping[str, Any]) -> None:
@@ -427,6 +428,7 @@ class AlertPolicy:
         }
         self._clears_at = {(str(kind), int(nodeid)): float(at) for kind, nodeid, at in state.get("clears_at", ())}
         self._open = {trouble.ident: trouble for trouble in troubles}
+        self._used_idents = deque(map(str, state.get("used_idents", self._open)), maxlen=USED_IDENTS_MAX)
 
 
 def _time(what: Explanation) -> float:
