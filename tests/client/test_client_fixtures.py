@@ -12,9 +12,11 @@ from lonely_files import LonelyFiles
 from totemd.client import Delivered, open_client, open_files
 
 USER_TESTS = """
+import asyncio
 import pytest
 import pytest_asyncio
-from totemd.client import open_client, open_files_async
+from totemd.client import LockLost, open_client, open_files_async
+from totemd.client.files import lock_release
 
 @pytest_asyncio.fixture(params=[False, True])
 async def client(request):
@@ -44,6 +46,21 @@ async def test_files(shared, path):
     await files.put(path, b"x")
     assert (await changes.next_event()).path == path
     assert lock.is_held()
+
+@pytest_asyncio.fixture
+async def doomed():
+    async with open_files_async() as files:
+        with pytest.raises(LockLost, match="'doomed' is lost"):
+            async with files.lock("doomed", lease_s=1.0) as lock:
+                yield files, lock
+
+@pytest.mark.asyncio
+async def test_a_lost_lock_raises_at_teardown_and_does_not_cancel_the_test(doomed):
+    files, lock = doomed
+    await files.call(lock_release(lock.name, lock.token))
+    await asyncio.sleep(lock.lease_s + 0.2)
+    assert not lock.is_held()
+    await files.put("/after", b"x")
 """
 
 
