@@ -294,7 +294,7 @@ def test_expected_votes_that_would_cost_quorum_are_refused(run, daemon, capsys):
 
 def test_expected_below_the_votes_present_is_refused(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert run("expected", "2", "--yes") == 1
-    assert "because the ring already has 3 votes" in capsys.readouterr().err
+    assert "3 votes present: fewer cannot be expected" in capsys.readouterr().err
 
 
 def test_expected_is_compared_with_what_is_configured(

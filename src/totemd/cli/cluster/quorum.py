@@ -22,9 +22,8 @@ def expected(arguments: Namespace) -> int:
         present = status.votes.total
         if votes < max(present, 1):
             # Released scripts may match this text (tests/promise).
-            raise CommandError(
-                f"cannot set expected votes to {votes}, because the ring already has {counted(present, 'vote')}"
-            )
+            # This text is part of the released --json output.
+            raise CommandError(f"{counted(present, 'vote')} present: fewer cannot be expected, not {votes}")
         if status.quorate and votes // 2 + 1 > present and "2Node" not in status.flags:
             # The daemon would reject this, so report it even without --yes.
             raise CommandError(
