@@ -15,7 +15,8 @@ from collections import Counter, deque
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-PORT = 5405
+PORT = 5415
+"""Not the ring's port, which the crash notifiers of the previous subject may still be using."""
 GROUP = "239.255.78.1"
 NUMBER_BYTES = 12
 """The sequence number is also the nonce."""
