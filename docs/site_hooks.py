@@ -20,7 +20,6 @@ SPECIFICATION = [ROOT / "protocol/README.md", *CHAPTERS]
 COPIED = [
     *(ROOT / name for name in ("CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md")),
     *SPECIFICATION,
-    *ROOT.glob("bench/pictures/*.png"),
 ]
 # A fenced code block, which is left alone, or a link.
 LINK = re.compile(r"^```.*?^```$|\[(?P<text>[^\[\]]*)\]\((?P<path>[^)\s#:]+)(?P<anchor>#[^)\s]*)?\)", re.M | re.S)
