@@ -72,6 +72,7 @@ nav:
       - mount.md
       - backup.md
       - monitoring.md
+      - health.md
       - web.md
       - maintenance.md
       - troubleshooting.md

@@ -115,7 +115,7 @@ examples:
 
 _COMMAND_GROUPS: Final = {
     "cluster management": ("cluster", "reload", "votes", "replace-corosync"),
-    "monitoring": ("why", "top", "watch", "history", "stats", "alerts", "web", "report"),
+    "monitoring": ("health", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "node control": ("shutdown", "kill", "pause"),
     "shared data": ("files", "lock", "cpg", "cmap"),
     "aliases (each keeps its own options and output)": ("status", "nodes", "expected"),
@@ -233,6 +233,7 @@ one object per line unless --once is given, or {time, error} while the daemon do
         "--every", metavar="SECONDS", type=time_up_to(3600, 0.1), default=2.0, help="refresh interval (default: 2)"
     )
     _add_history(commands)
+    _add_health(commands)
     _add_why(commands)
     expected = commands.add(
         "expected",
@@ -306,6 +307,27 @@ examples:
     history.add_argument("-f", "--follow", action="store_true", help="keep printing new events until Ctrl-C")
 
 
+def _add_health(commands: Commands) -> None:
+    health = commands.add(
+        "health",
+        "cli.monitoring.health:health",
+        "run all health checks, as a monitoring plugin",
+        "Check quorum, message delivery, nodes, links and the shared files from this node. Print the verdict, then\n"
+        "the result of each check. The verdict is OK only if every applicable check passed.",
+        """\
+With --json: verdict, summary, and checks (id, result, severity, subject, nodes, evidence, advice, manual).
+
+Exit status: 0 OK, 1 warning, 2 critical, 3 unknown, 64 usage error, 130 interrupted.""",
+    )
+    health.add_argument(
+        "--timeout",
+        metavar="SECONDS",
+        type=number(1, "time", 60),
+        default=3,
+        help="time to wait for each reply or probe: 1 to 60 (default: 3)",
+    )
+
+
 def _add_why(commands: Commands) -> None:
     why = commands.add(
         "why",
@@ -318,8 +340,9 @@ def _add_why(commands: Commands) -> None:
 If the daemon is not running, the command reports the configuration error or how the daemon exited.
 With --json: cause, sentence, undecided, remedy, nodes, evidence (events, as in `totemctl history`), and others (further
 problems). The cause is one of left, crash, hang, silence, cut, isolated, key, file, unseen, refused, mtu,
-quarantined, excluded, lease, disk, loss, overload, frozen, no_quorum, no_daemon, stopped; or the kind of a warning; or,
-in a healthy cluster, back, nothing, or the kind of the last event.""",
+quarantined, excluded, lease, disk, loss, overload, frozen, no_quorum, no_daemon, stopped; or the kind of a warning; or
+the id of a failed check of `totemctl health`; or unknown, if a check could not be evaluated; or, in a healthy cluster,
+back, nothing, or the kind of the last event.""",
     )
     add_file_options(why)
     report = commands.add(

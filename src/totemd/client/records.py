@@ -313,6 +313,22 @@ class LastChange:
 
 
 @record
+class Vitals:
+    """The daemon's measurements for the health checks."""
+
+    delivered_seq: int
+    """The sequence number of the last packet delivered in this ring."""
+    pending_packets: int
+    """The number of packets that wait to be sent or delivered."""
+    waiting_for_all: bool
+    """Whether wait_for_all currently blocks quorum."""
+    quorum_device: str
+    """One of "none", "unregistered", "unresponsive", "not_voting" and "voting". More values may be added."""
+    client_backlog_bytes: int
+    """The output that is queued for all clients together."""
+
+
+@record
 class Status:
     """The local node's view of the ring and of quorum. `ring` is None until the first ring is installed."""
 
@@ -355,6 +371,8 @@ class Status:
     """The step that service synchronization has reached after a membership change, such as "barrier cpg" or "idle"."""
     sync_waits_for: tuple[NodeId, ...] = ()
     """The members that service synchronization, which follows each membership change, is still waiting for."""
+    vitals: Vitals | None = None
+    """Measurements for the health checks. None if the daemon is too old to report them."""
 
 
 @record

@@ -44,6 +44,16 @@ def lease_text(status: Status) -> str:
     return "" if status.lease is None else status.lease.blocks_quorum
 
 
+def forming_text(status: Status) -> str:
+    """Return the step at which an unfinished membership change stands, or "" if there is none."""
+    if status.ring_state != "operational":
+        return f"a new ring is forming (state {status.ring_state})"
+    if not status.syncing:
+        return ""
+    waiting = f", waiting for {listed(status.sync_waits_for)}" if status.sync_waits_for else ""
+    return f"the members have not finished synchronizing{waiting}"
+
+
 def warning_texts(status: Status) -> Iterator[str]:
     """Yield the text of each warning in `status`.
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
 from totemd.diagnosis.absences import ABSENCE_WARNING_KINDS, ABSENT, Absence, absence_of, overloaded_resource, return_of
-from totemd.diagnosis.detector_messages import exclusion_text, lease_text
+from totemd.diagnosis.detector_messages import exclusion_text, forming_text, lease_text
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.history.event_texts import listed
@@ -96,18 +96,23 @@ def current_problems(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> tuple[Explanation, ...]:
     """Return the current problems, the most important first. The result is empty for a healthy cluster."""
-    found = [
-        *_refusals(status),
-        *_absences(status, nodes, events),
-        *_disks(events),
-        *_refused_files(events),
-        *_links(status, nodes, events),
-        *_losses(status, events),
-        *_warnings(status, events),
-    ]
-    if not any(each.cause == "loss" for each in found):
-        found += _lost_tokens(events, now)
+    found = [each for area in problems_by_area(status, nodes, events, now).values() for each in area]
     return tuple(found if status.quorate else _without_quorum(status, found))
+
+
+def problems_by_area(
+    status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
+) -> dict[str, list[Explanation]]:
+    """Return the current problems other than lost quorum, by the id of the health check that reports them."""
+    losses = [*_losses(status, events)]
+    return {
+        "members": [*_refusals(status), *_absences(status, nodes, events)],
+        "state_disk": [*_disks(events)],
+        "configuration_file": [*_refused_files(events)],
+        "links": [*_links(status, nodes, events), *losses],
+        "daemon_warnings": [*_warnings(status, events)],
+        "ring_stability": [] if losses else [*_lost_tokens(events, now)],
+    }
 
 
 def _refusals(status: Status) -> Iterator[Explanation]:
@@ -203,6 +208,8 @@ def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanatio
         remedy = "wait: quorum returns by itself when the votes are granted, or a new ring forms"
         return [Explanation("lease", f"there is no quorum although enough votes are present: {lease}", remedy), *found]
     count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed"
+    if votes.total >= votes.quorum > 0:
+        return _despite_votes(status, found)
     if not found:
         why = (
             "wait_for_all requires all nodes to be present once"
@@ -223,6 +230,19 @@ def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanatio
         ),
         *others,
     ]
+
+
+def _despite_votes(status: Status, found: list[Explanation]) -> list[Explanation]:
+    """Explain a lack of quorum that the vote count does not account for, ahead of the other problems in `found`."""
+    text = "there is no quorum although enough votes are present"
+    waits = "WaitForAll" in status.flags if status.vitals is None else status.vitals.waiting_for_all
+    reason = forming_text(status)
+    if waits and not reason:
+        reason = "wait_for_all requires all nodes to be present once"
+        if found and status.votes.total < status.votes.expected:
+            return [replace(found[0], sentence=f"{text}: {reason}, and {found[0].sentence}"), *found[1:]]
+    remedy = "if this lasts, run totemctl cluster doctor on two nodes at once"
+    return [Explanation("no_quorum", f"{text}: {reason or 'the cause is unknown'}", remedy), *found]
 
 
 def _disks(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:

@@ -7,12 +7,15 @@ from typing import Final, Generic, TypeVar
 
 import trio
 
+from totemd.cli.monitoring.health_state import store_socket
 from totemd.cli.monitoring.why import with_daemon_unit
 from totemd.client import Client, open_client
 from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.metrics import Metric
 from totemd.client.records import DaemonRestarted, HistoryEvent, Node, Status
-from totemd.diagnosis.explanation import Explanation, explain
+from totemd.diagnosis.explanation import Explanation
+from totemd.diagnosis.health.measure import measure
+from totemd.diagnosis.health.registry import Verdict, diagnose, evaluate, verdict
 from totemd.record import record
 
 T = TypeVar("T")
@@ -25,6 +28,9 @@ CACHE_TTL_S: Final = 2.0
 
 REPLY_TIMEOUT_S: Final = 5.0
 """The timeout for one reply from the daemon."""
+
+CHECK_TIMEOUT_S: Final = 2.0
+"""The timeout for each measurement of the health checks."""
 
 RECONNECT_S: Final = 2.0
 """The delay before reconnecting to the daemon."""
@@ -42,6 +48,7 @@ class ClusterSnapshot:
     """The history events, oldest first."""
     found: tuple[Explanation, ...]
     """The diagnosis that `totemctl why` would print: the current problems or, if there are none, the latest change."""
+    verdict: Verdict = Verdict.UNKNOWN
 
 
 class QueryCache(Generic[T]):
@@ -138,9 +145,21 @@ class Source:
     async def _fetch_snapshot(self) -> ClusterSnapshot:
         now, status = time.time(), await self.ask(lambda client: client.status())
         nodes, events = await self.ask(lambda client: client.nodes()), self._latest()
-        self.last = ClusterSnapshot(
-            now, status, nodes, events, tuple(map(with_daemon_unit, explain(status, nodes, events, now)))
+        # An open page refreshes continuously, so it sends no test messages or writes.
+        state = await trio.to_thread.run_sync(
+            lambda: measure(
+                status,
+                nodes,
+                events,
+                daemon_socket=self._socket,
+                store_socket=store_socket(self._socket),
+                probe=False,
+                timeout_s=CHECK_TIMEOUT_S,
+            )
         )
+        results = evaluate(state)
+        found = tuple(map(with_daemon_unit, diagnose(state, results)))
+        self.last = ClusterSnapshot(now, status, nodes, events, found, verdict(results))
         return self.last
 
     async def _fetch_metrics(self) -> tuple[Metric, ...]:

@@ -20,6 +20,7 @@ from totemd.cli.monitoring.top_page import LOSS_PERCENT, ago, figures
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.doctor.report import PROBLEM, Finding, summary
+from totemd.diagnosis.health.registry import Verdict
 from totemd.web import actions
 from totemd.web.configuration_view import configuration
 from totemd.web.files_view import files
@@ -162,12 +163,8 @@ def colour(event: HistoryEvent) -> str:
 
 
 def _state(seen: ClusterSnapshot) -> str:
-    """Return the cluster's overall health: "good", "care" (warnings or missing nodes) or "bad" (no quorum)."""
-    status = seen.status
-    if not status.quorate and status.provider is not None:
-        return "bad"
-    troubled = status.warnings or status.kept_out or status.refused_by
-    return "care" if troubled or any(node.state != "member" for node in seen.nodes) else "good"
+    """Return the style of the cluster's overall health: "good", "care" (warning or unknown) or "bad" (critical)."""
+    return {Verdict.OK: "good", Verdict.CRITICAL: "bad"}.get(seen.verdict, "care")
 
 
 def _grouped(lines: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:

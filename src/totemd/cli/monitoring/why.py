@@ -1,7 +1,6 @@
 """`totemctl why`: explain what is wrong with the cluster and how to fix it or, if it is healthy, what changed last."""
 
 import re
-import time
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -12,13 +11,14 @@ from totemd.cli.command import connect, names_of, print_json
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.cli.daemon import DEFAULT_STATE_DIR, check_key
 from totemd.cli.host_configuration import read_configuration
+from totemd.cli.monitoring.health_state import measured
 from totemd.cli.monitoring.history import line, with_names
 from totemd.cli.render import jsonable
 from totemd.cli.service_units import replaces_corosync
-from totemd.client.blocking import BlockingClient
-from totemd.client.errors import CannotConnect, Refused
+from totemd.client.errors import CannotConnect
 from totemd.client.records import HistoryEvent, decode_history_event
-from totemd.diagnosis.explanation import Explanation, explain
+from totemd.diagnosis.explanation import Explanation
+from totemd.diagnosis.health.registry import diagnose, evaluate
 from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.host.core_files import disable_core_dumps
 from totemd.ipc.native.events import history_map
@@ -48,7 +48,8 @@ def _diagnose(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[in
     """
     try:
         with connect(arguments) as client:
-            return _explained(client), names_of(client.nodes())
+            state = measured(client, arguments, EVENTS)
+        return tuple(map(with_daemon_unit, diagnose(state, evaluate(state)))), names_of(state.nodes)
     except CannotConnect as error:
         if isinstance(error.__context__, PermissionError):
             # The daemon may well be running; this user just has no access to it.
@@ -60,24 +61,18 @@ def _diagnose(arguments: Namespace) -> tuple[tuple[Explanation, ...], Mapping[in
         return (with_daemon_unit(_without_daemon(arguments, str(error))),), {}
 
 
-def _explained(client: BlockingClient) -> tuple[Explanation, ...]:
-    """Diagnose the cluster's problems from the running daemon's status, node list and event history."""
-    try:
-        events: tuple[HistoryEvent, ...] = client.history(limit=EVENTS)
-    except Refused:
-        # An older daemon does not support the history request.
-        events = ()
-    return tuple(map(with_daemon_unit, explain(client.status(), client.nodes(), events, time.time())))
-
-
 def with_daemon_unit(explanation: Explanation) -> Explanation:
     """Rewrite the commands that a diagnosis suggests to use corosync.service, if totemd runs as that systemd unit."""
+    return replace(explanation, remedy=advice_for_unit(explanation.remedy))
+
+
+def advice_for_unit(advice: str) -> str:
+    """Rewrite the commands in `advice` to name the systemd unit that runs the daemon."""
     # After `totemctl replace-corosync`, the daemon runs as corosync.service instead of totemd.service. Other nodes are
     # assumed to use the same unit as this host.
     if not replaces_corosync():
-        return explanation
-    remedy = re.sub(r"(systemctl \w+|journalctl -u) totemd(?![\w-])", r"\1 corosync", explanation.remedy)
-    return replace(explanation, remedy=remedy)
+        return advice
+    return re.sub(r"(systemctl \w+|journalctl -u) totemd(?![\w-])", r"\1 corosync", advice)
 
 
 def _print_diagnosis(arguments: Namespace, found: tuple[Explanation, ...], names: Mapping[int, str]) -> None:

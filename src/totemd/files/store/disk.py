@@ -66,6 +66,8 @@ class Disk:
         """The checksum of the file system as of the last change written to disk."""
         self._in_flight: Unwritten | None = None
         """The batch of changes that is being written to disk; None if no write is in progress."""
+        self._write_began_at = 0.0
+        self._last_write_s = 0.0
         self._announced = 0
         """The number of operations in the running journal write whose effects on the files are not known here yet.
 
@@ -126,6 +128,12 @@ class Disk:
                 return
         self._checkpointed = state.version
 
+    @property
+    def write_s(self) -> float:
+        """The duration of the last disk write, or of the one in progress if that has already taken longer."""
+        running_s = 0.0 if self._in_flight is None else time.monotonic() - self._write_began_at
+        return max(self._last_write_s, running_s)
+
     def preallocate_journal(self) -> None:
         """Preallocate the journal. Call this before `run`."""
         self._journal.lengthen()
@@ -147,7 +155,10 @@ class Disk:
         must then apply each operation and pass the resulting changes to `put`.
         """
         # Starting early lets the disk write overlap with applying the operations.
-        if causes and self._in_flight is None and not self._next and self._append(causes):
+        if not causes or self._in_flight is not None or self._next:
+            return
+        self._write_began_at = time.monotonic()
+        if self._append(causes):
             self._in_flight, self._announced = Unwritten(), len(causes)
 
     def put(self, effect: Store | Promise) -> None:
@@ -168,7 +179,7 @@ class Disk:
         if self._in_flight is None and self._next:
             batch, self._next = self._next, Unwritten()
             batch.digest = self.loaded.state.digest()
-            self._in_flight = batch
+            self._in_flight, self._write_began_at = batch, time.monotonic()
             if not batch.causes or not self._append(batch.causes):
                 self._journal_refused.set()
 
@@ -230,6 +241,7 @@ class Disk:
         """Tell the replica that the current batch of changes is on disk, and start writing the next batch."""
         batch, self._in_flight = self._in_flight, None
         assert batch is not None
+        self._last_write_s = time.monotonic() - self._write_began_at
         self._digest = batch.digest
         self._on_written(batch)
         self.begin()

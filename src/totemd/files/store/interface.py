@@ -137,6 +137,7 @@ class Interface(LockRequests, HistoryRequests):
             "bytes": tree.bytes,
             "limits": {"file_bytes": limits.file_bytes, "total_bytes": limits.total_bytes, "entries": limits.entries},
             "disk_error": store.disk.error,
+            "disk_write_s": round(store.disk.write_s, 6),
             "sealed": store.sealed,
             "locks": len(state.locks),
         }

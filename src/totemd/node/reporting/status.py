@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Protocol
 from totemd.config.model import HASH_ONLY_SUFFIX, Configuration, NodeEntry
 from totemd.ids import NodeId
 from totemd.ipc.native.events import cause_map, ring_map
+from totemd.ipc.native.services import Services
 from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting import detector_report
@@ -13,6 +14,7 @@ from totemd.node.reporting.link_report import latent_warnings
 from totemd.node.reporting.timeout_report import failure_timeout_warnings
 from totemd.services.quorum import Quorum
 from totemd.services.versions import Versions
+from totemd.services.votequorum.events import InfoFlag
 from totemd.services.votequorum.forced import Forced
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.sync.engine import SyncEngine
@@ -90,6 +92,8 @@ class StatusSources(WarningSources, Protocol):
     def versions(self) -> Versions: ...
     @property
     def kept_out(self) -> _SelfExclusion: ...
+    @property
+    def api(self) -> Services: ...
 
 
 def status(node: StatusSources) -> dict[str, object]:
@@ -143,7 +147,30 @@ def status(node: StatusSources) -> dict[str, object]:
             "time_ago_s": round(node.now - node.membership_at, 3),
         },
         "uptime_s": round(node.now - node.started_at, 3),
+        "vitals": _vitals(node),
     }
+
+
+def _vitals(node: StatusSources) -> dict[str, object]:
+    ordering = node.ring.core.ordering
+    return {
+        "delivered_seq": ordering.high_delivered,
+        "pending_packets": max(ordering.high - ordering.high_delivered, 0) + len(ordering.queue),
+        "waiting_for_all": node.votequorum is not None and node.votequorum.electorate.waiting_for_all,
+        "quorum_device": _quorum_device(node),
+        "client_backlog_bytes": node.api.backlog.total_bytes,
+    }
+
+
+def _quorum_device(node: StatusSources) -> str:
+    if node.votequorum is None:
+        return "none"
+    flags = node.votequorum.get_info().flags
+    if not flags & InfoFlag.QDEVICE_REGISTERED:
+        return "unregistered" if node.configuration.quorum.device_model else "none"
+    if not flags & InfoFlag.QDEVICE_ALIVE:
+        return "unresponsive"
+    return "voting" if flags & InfoFlag.QDEVICE_CAST_VOTE else "not_voting"
 
 
 def _lease_blocks_quorum(node: StatusSources) -> str | None:

@@ -1,0 +1,160 @@
+"""The conditions of the health checks, as pure functions of measured state."""
+
+from collections.abc import Callable
+from typing import Final
+
+from totemd.diagnosis.detector_messages import forming_text
+from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreStatus
+from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
+from totemd.services.history.event_texts import listed
+
+SLOW_WRITE_S: Final = 1.0
+CLOCK_SKEW_S: Final = 10.0
+SLOW_CLIENT_BYTES: Final = CLIENT_BACKLOG_BYTES_MAX // 2
+
+_NO_PROVIDER: Final = Observation(Outcome.NOT_APPLICABLE, "no quorum provider is configured")
+
+
+def _too_old(program: str, what: str) -> Observation:
+    return Observation(Outcome.UNKNOWN, f"{program} is too old to report {what}", f"upgrade and restart {program}")
+
+
+def ring_progress(state: Measured) -> Observation:
+    """Check that the ring delivers messages."""
+    if state.delivery.outcome is not Outcome.FAILED:
+        return state.delivery
+    text = f"the ring is stalled: {state.delivery.evidence}; {forming_text(state.status) or 'the cause is unknown'}"
+    advice = "test the network: run totemctl cluster doctor on two nodes at once"
+    return Observation(Outcome.FAILED, text, advice, state.status.sync_waits_for)
+
+
+def quorum_margin(state: Measured) -> Observation:
+    """Check that missing votes have not left the cluster one node failure away from losing quorum."""
+    status, votes = state.status, state.status.votes
+    if status.provider is None:
+        return _NO_PROVIDER
+    if not status.quorate:
+        return Observation(Outcome.NOT_APPLICABLE, "there is no quorum")
+    count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed"
+    essential = tuple(member.nodeid for member in status.members if member.votes > votes.total - votes.quorum)
+    if not essential:
+        return Observation(Outcome.PASSED, f"any one node may fail: {count}")
+    if votes.total >= votes.expected:
+        return Observation(Outcome.NOT_APPLICABLE, f"the configured votes leave no margin: {count}")
+    text = f"one more node failure can cause loss of quorum: {count}"
+    return Observation(Outcome.FAILED, text, "restore the missing votes before you stop any node")
+
+
+def quorum_device(state: Measured) -> Observation:
+    """Check that a configured quorum device votes for this node."""
+    status = state.status
+    if status.provider is None:
+        return _NO_PROVIDER
+    if status.vitals is None:
+        return _too_old("the daemon", "the quorum device")
+    device = status.vitals.quorum_device
+    if device == "none":
+        return Observation(Outcome.NOT_APPLICABLE, "no quorum device is configured")
+    if device == "voting":
+        return Observation(Outcome.PASSED, "the quorum device casts its vote")
+    reason = {
+        "unregistered": "corosync-qdevice is not running",
+        "unresponsive": "corosync-qdevice has stopped polling the daemon, or has no connection to qnetd",
+        "not_voting": "qnetd is unreachable or votes for another partition, or the heuristics fail",
+    }.get(device, device)
+    advice = "check systemctl status corosync-qdevice and corosync-qdevice-tool -s"
+    return Observation(Outcome.FAILED, f"the quorum device casts no vote: {reason}", advice, (status.nodeid,))
+
+
+def clock_skew(state: Measured) -> Observation:
+    """Check that no other member's latest history event is dated in this node's future."""
+    others = {member.nodeid for member in state.status.members if not member.local}
+    latest = {each.node: each for each in sorted(state.events, key=lambda each: each.number) if each.node in others}
+    if not latest:
+        return Observation(Outcome.NOT_APPLICABLE, "the recent history has no events of other members")
+    ahead = {node: each.time - state.time for node, each in latest.items() if each.time > state.time + CLOCK_SKEW_S}
+    if not ahead:
+        return Observation(Outcome.PASSED, "no member's latest event is dated in the future")
+    nodes = tuple(sorted(ahead))
+    text = f"clock skew: the latest events of {listed(nodes)} are up to {max(ahead.values()):.0f} s in the future"
+    return Observation(Outcome.FAILED, text, "synchronize the clocks of all nodes (chrony, ntpd)", nodes)
+
+
+def versions(state: Measured) -> Observation:
+    """Check that the members that announce a version run the same one."""
+    members = state.status.members
+    found = sorted({member.version for member in members if member.version})
+    if not found:
+        return Observation(Outcome.NOT_APPLICABLE, "no member announces its version")
+    text = "; ".join(f"{each} on {listed(tuple(m.nodeid for m in members if m.version == each))}" for each in found)
+    if len(found) == 1:
+        return Observation(Outcome.PASSED, text)
+    return Observation(Outcome.FAILED, f"the members run different versions: {text}", "complete the rolling upgrade")
+
+
+def slow_clients(state: Measured) -> Observation:
+    """Check that the daemon's clients read their events."""
+    vitals = state.status.vitals
+    if vitals is None:
+        return _too_old("the daemon", "slow clients")
+    text = f"{vitals.client_backlog_bytes} bytes are queued for the daemon's clients"
+    if vitals.client_backlog_bytes < SLOW_CLIENT_BYTES:
+        return Observation(Outcome.PASSED, text)
+    advice = "look for a stopped or overloaded process among those in totemctl cpg groups"
+    return Observation(Outcome.FAILED, f"clients read too slowly: {text}", advice, (state.status.nodeid,))
+
+
+def _needs_store(check: Callable[[Measured, StoreStatus], Observation]) -> Callable[[Measured], Observation]:
+    def checked(state: Measured) -> Observation:
+        if state.store is not None:
+            return check(state, state.store)
+        if state.store_reply.outcome is Outcome.NOT_APPLICABLE:
+            return state.store_reply
+        return Observation(Outcome.UNKNOWN, "the status of totemd-files is unavailable")
+
+    return checked
+
+
+@_needs_store
+def files_writable(state: Measured, store: StoreStatus) -> Observation:
+    """Check that writes to the shared files are accepted and committed."""
+    if not store.writable or state.commit is None:
+        absent = tuple(copy.nodeid for copy in store.copies if not copy.here and store.reason == "no_majority")
+        advice = f"start totemd-files on {listed(absent)}" if absent else "see totemctl files status"
+        reason = store.text or store.reason or "this node's replica is catching up"
+        return Observation(Outcome.FAILED, f"the shared files are read-only: {reason}", advice, absent)
+    if state.commit.outcome is not Outcome.FAILED:
+        return state.commit
+    advice = "run totemctl health on each node to find a hung store or a slow disk"
+    return Observation(Outcome.FAILED, f"writes to the shared files are stalled: {state.commit.evidence}", advice)
+
+
+@_needs_store
+def files_replicas(state: Measured, store: StoreStatus) -> Observation:
+    """Check that all replicas are present and intact, and that the local one is current."""
+    faults = {
+        "offline": tuple(copy.nodeid for copy in store.copies if not copy.here),
+        "damaged": tuple(copy.nodeid for copy in store.copies if copy.damaged),
+        "catching up": (state.status.nodeid,) if store.behind else (),
+    }
+    text = "; ".join(f"{fault} on {listed(nodes)}" for fault, nodes in faults.items() if nodes)
+    if not text:
+        return Observation(Outcome.PASSED, f"all replicas are present ({len(store.copies)})")
+    affected = tuple(sorted({node for nodes in faults.values() for node in nodes}))
+    advice = "check systemctl status totemd-files there"
+    return Observation(Outcome.FAILED, f"replicas of the shared files are {text}", advice, affected)
+
+
+@_needs_store
+def files_disk(state: Measured, store: StoreStatus) -> Observation:
+    """Check that the local replica's disk completes writes promptly."""
+    me = (state.status.nodeid,)
+    if store.disk_error:
+        text = f"{listed(me)} cannot write its replica to disk: {store.disk_error}"
+        return Observation(Outcome.FAILED, text, "check for a full disk (df -h) or disk errors (dmesg)", me)
+    if store.disk_write_s is None:
+        return _too_old("totemd-files", "disk latency")
+    text = f"the replica's latest disk write took {store.disk_write_s:.3f} s"
+    if store.disk_write_s < SLOW_WRITE_S:
+        return Observation(Outcome.PASSED, text)
+    return Observation(Outcome.FAILED, f"{listed(me)} has a slow disk: {text}", "check iostat -x 1 and dmesg", me)

@@ -1,0 +1,125 @@
+"""Collects the inputs of the health checks from the daemon and the file store. Every wait has a timeout."""
+
+import secrets
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from totemd.client import blocking
+from totemd.client._decoding import decode
+from totemd.client._files import Files, open_files
+from totemd.client.errors import Refused, TotemdClientError, TryAgain
+from totemd.client.records import HistoryEvent, Node, Status
+from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreStatus
+
+TIMEOUT_S: Final = 3.0
+"""The default timeout of each reply and probe."""
+
+POLL_S: Final = 0.1
+CLIENT_NAME: Final = "totemctl health"
+
+
+def measure(
+    status: Status,
+    nodes: tuple[Node, ...],
+    events: tuple[HistoryEvent, ...],
+    *,
+    daemon_socket: str | None,
+    store_socket: str | None,
+    probe: bool,
+    timeout_s: float = TIMEOUT_S,
+) -> Measured:
+    """Add measurements of the ring's progress and of the store to the daemon's replies.
+
+    `store_socket` is None on a node without shared files. With `probe`, send a test message and a write barrier if
+    the user is permitted to. Otherwise only watch the work that is already pending.
+    """
+    now = time.time()
+    try:
+        delivery = _probe_ring(daemon_socket, timeout_s) if probe else None
+        delivery = delivery or _watch_ring(status, daemon_socket, timeout_s)
+    except TotemdClientError as error:
+        delivery = Observation(Outcome.UNKNOWN, f"cannot test message delivery: {error}")
+    return Measured(now, status, nodes, events, delivery, *_measure_store(store_socket, probe, timeout_s))
+
+
+def _polls(timeout_s: float) -> Iterator[None]:
+    deadline = time.monotonic() + timeout_s
+    while time.monotonic() < deadline:
+        yield
+        time.sleep(POLL_S)
+
+
+def _probe_ring(socket: str | None, timeout_s: float) -> Observation | None:
+    """Join a private process group, which takes one ordered message. Return None if the daemon refuses the join."""
+    with blocking.connect(socket, name=CLIENT_NAME, timeout_s=timeout_s) as client:
+        try:
+            with suppress(TryAgain):
+                group = client.join(f"health-{secrets.token_hex(8)}", timeout_s=timeout_s)
+                if group.next_event(timeout_s) is not None:
+                    return Observation(Outcome.PASSED, "a test message was delivered")
+        except Refused:
+            return None
+    return Observation(Outcome.FAILED, f"a test message was not delivered within {timeout_s:g} s")
+
+
+def _watch_ring(first: Status, socket: str | None, timeout_s: float) -> Observation:
+    if first.vitals is None:
+        text = "the daemon is too old to report message delivery"
+        return Observation(Outcome.UNKNOWN, text, "run totemctl health as root, or upgrade and restart the daemon")
+    passed = Observation(Outcome.PASSED, "no message is stuck (no test message was sent)")
+    if _has_progressed(first, first):
+        return passed
+    with blocking.connect(socket, name=CLIENT_NAME, timeout_s=timeout_s) as client:
+        if any(_has_progressed(first, client.status()) for _ in _polls(timeout_s)):
+            return passed
+    return Observation(Outcome.FAILED, f"no message was delivered to clients within {timeout_s:g} s")
+
+
+def _has_progressed(before: Status, now: Status) -> bool:
+    if before.vitals is None or now.vitals is None or now.ring_state != "operational" or now.syncing:
+        return False
+    return not now.vitals.pending_packets or now.vitals.delivered_seq != before.vitals.delivered_seq
+
+
+def _measure_store(
+    socket: str | None, probe: bool, timeout_s: float
+) -> tuple[Observation, StoreStatus | None, Observation | None]:
+    if socket is None:
+        return Observation(Outcome.NOT_APPLICABLE, "no store of shared files is set up for this daemon"), None, None
+    try:
+        with open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
+            status = decode(StoreStatus, files.status())
+            commit = None
+            if status.writable:
+                commit = _probe_store(files, timeout_s) if probe else None
+                commit = commit or _watch_store(files, status, timeout_s)
+                status = decode(StoreStatus, files.status())
+    except TotemdClientError as error:
+        if isinstance(error, Refused) or isinstance(error.__context__, PermissionError):
+            text = f"cannot query totemd-files: {error}"
+            return Observation(Outcome.UNKNOWN, text, "run totemctl health as root"), None, None
+        text = f"the shared files are unavailable on this node: {str(error).partition('. ')[0]}"
+        advice = "check journalctl -u totemd-files, then: systemctl restart totemd-files"
+        return Observation(Outcome.FAILED, text, advice), None, None
+    return Observation(Outcome.PASSED, "totemd-files answers"), status, commit
+
+
+def _probe_store(files: Files, timeout_s: float) -> Observation | None:
+    """Commit a barrier, which changes no file. Return None if the user is not permitted to."""
+    try:
+        files.barrier(timeout_s=timeout_s)
+    except Refused as refusal:
+        if refusal.code == "access":
+            return None
+        return Observation(Outcome.FAILED, f"a test write was not committed within {timeout_s:g} s ({refusal.code})")
+    return Observation(Outcome.PASSED, "a test write was committed")
+
+
+def _watch_store(files: Files, first: StoreStatus, timeout_s: float) -> Observation:
+    if first.committed >= first.version or any(
+        decode(StoreStatus, files.status()).committed >= first.version for _ in _polls(timeout_s)
+    ):
+        return Observation(Outcome.PASSED, "no write is stuck (no test write was sent)")
+    return Observation(Outcome.FAILED, f"a pending write was not committed within {timeout_s:g} s")

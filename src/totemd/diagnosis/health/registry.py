@@ -1,0 +1,129 @@
+"""The registry of health checks, and the verdict and diagnosis that follow from their results."""
+
+from collections.abc import Callable, Sequence
+from enum import IntEnum
+from typing import Final
+
+from totemd.diagnosis.explanation import Explanation, current_problems, explain, host_stalls, problems_by_area
+from totemd.diagnosis.health import checks
+from totemd.diagnosis.health.model import Measured, Observation, Outcome, Result, Severity
+from totemd.record import record
+
+
+class Verdict(IntEnum):
+    """The overall health. The values are the exit statuses of a monitoring plugin."""
+
+    OK = 0
+    WARNING = 1
+    CRITICAL = 2
+    UNKNOWN = 3
+
+
+@record
+class Check:
+    """A health check. Users depend on its id, which is also its heading in the manual."""
+
+    id: str
+    severity: Severity
+    condition: Callable[[Measured], Observation | list[Observation]]
+
+    def result(self, observation: Observation) -> Result:
+        """Label an observation as a result of this check."""
+        return Result(self.id, self.severity, f"health.md#{self.id}", observation)
+
+
+def _failure(problem: Explanation) -> Observation:
+    return Observation(Outcome.FAILED, problem.sentence, problem.remedy, problem.nodes, problem)
+
+
+def _quorum(state: Measured) -> Observation:
+    status = state.status
+    if not status.quorate:
+        return _failure(current_problems(status, state.nodes, state.events, state.time)[0])
+    if status.provider is None:
+        return Observation(Outcome.NOT_APPLICABLE, "no quorum provider is configured")
+    return Observation(Outcome.PASSED, f"quorate with {status.votes.total} of {status.votes.expected} votes")
+
+
+def _diagnosed(area: str, passed: str) -> Check:
+    """Build a check that fails once for each problem that `problems_by_area` finds in `area`."""
+
+    def condition(state: Measured) -> list[Observation]:
+        problems = problems_by_area(state.status, state.nodes, state.events, state.time)[area]
+        return [*map(_failure, problems)] or [Observation(Outcome.PASSED, passed)]
+
+    return Check(area, Severity.WARNING, condition)
+
+
+DAEMON: Final = Check("daemon", Severity.CRITICAL, lambda _: Observation(Outcome.PASSED, "the daemon answers"))
+
+CHECKS: Final = (
+    DAEMON,
+    Check("quorum", Severity.CRITICAL, _quorum),
+    Check("ring_progress", Severity.CRITICAL, checks.ring_progress),
+    Check("files_store", Severity.CRITICAL, lambda state: state.store_reply),
+    Check("files_writable", Severity.CRITICAL, checks.files_writable),
+    _diagnosed("members", "all nodes are in the ring"),
+    _diagnosed("state_disk", "no daemon reports a disk error"),
+    _diagnosed("configuration_file", "no node has rejected its configuration file"),
+    _diagnosed("links", "no link is reported down or lossy"),
+    _diagnosed("daemon_warnings", "the daemon has no other warnings"),
+    _diagnosed("ring_stability", "no repeated token loss is unexplained"),
+    Check("quorum_device", Severity.WARNING, checks.quorum_device),
+    Check("quorum_margin", Severity.WARNING, checks.quorum_margin),
+    Check("files_disk", Severity.WARNING, checks.files_disk),
+    Check("files_replicas", Severity.WARNING, checks.files_replicas),
+    Check("slow_clients", Severity.WARNING, checks.slow_clients),
+    Check("clock_skew", Severity.WARNING, checks.clock_skew),
+    Check("versions", Severity.WARNING, checks.versions),
+)
+"""All checks, the most important first."""
+
+
+def evaluate(state: Measured) -> tuple[Result, ...]:
+    """Return at least one result for each check."""
+    results: list[Result] = []
+    for check in CHECKS:
+        found = check.condition(state)
+        results += map(check.result, found if isinstance(found, list) else [found])
+    return tuple(results)
+
+
+def without_daemon(reason: Observation) -> tuple[Result, ...]:
+    """Return the results for a daemon that cannot be queried."""
+    unknown = Observation(Outcome.UNKNOWN, "the daemon's status is unavailable")
+    return tuple(check.result(reason if check is DAEMON else unknown) for check in CHECKS)
+
+
+def concerns(results: Sequence[Result]) -> list[Result]:
+    """Return the failed results or, if there are none, the unknown ones."""
+    failed = [each for each in results if each.observation.outcome is Outcome.FAILED]
+    return failed or [each for each in results if each.observation.outcome is Outcome.UNKNOWN]
+
+
+def verdict(results: Sequence[Result]) -> Verdict:
+    """Return the overall health, which is OK only if every applicable check passed."""
+    found = concerns(results)
+    if not found:
+        return Verdict.OK
+    if found[0].observation.outcome is Outcome.UNKNOWN:
+        return Verdict.UNKNOWN
+    return Verdict.CRITICAL if any(each.severity is Severity.CRITICAL for each in found) else Verdict.WARNING
+
+
+def diagnose(state: Measured, results: Sequence[Result]) -> tuple[Explanation, ...]:
+    """Explain the results, the most important first. If the verdict is OK, explain the latest change instead."""
+    found = [_explanation(each) for each in concerns(results)]
+    if not found:
+        return explain(state.status, state.nodes, state.events, state.time)
+    # The explanation of lost quorum includes the problem that caused it.
+    first, *others = found
+    others = [each for each in others if not first.sentence.endswith(each.sentence)]
+    return (first, *others, *host_stalls(state.events, state.time))
+
+
+def _explanation(result: Result) -> Explanation:
+    seen = result.observation
+    if seen.outcome is Outcome.UNKNOWN:
+        return Explanation("unknown", f"check {result.id} could not be evaluated: {seen.evidence}", seen.advice)
+    return seen.explanation or Explanation(result.id, seen.evidence, seen.advice, "", seen.nodes)

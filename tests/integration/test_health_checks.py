@@ -1,0 +1,50 @@
+"""`totemctl health` and `totemctl why` on real daemons and stores that hang or stop."""
+
+import json
+import signal
+
+from store_process import stores
+from totemd.cli import ctl
+from totemd_lab.ring import wait_until
+
+
+def test_hung_stores_stopped_stores_and_lost_quorum(make_loopback_lab, tmp_path, monkeypatch, capsys):
+    lab = make_loopback_lab("TTT")
+    lab.start()
+    lab.wait_formed()
+
+    def run(*words):
+        status = ctl.main(["--socket", str(lab.nodes[0].socket), *words, "--json"])
+        return status, json.loads(capsys.readouterr().out)
+
+    def expect(statuses, **expected):
+        def matches():
+            status, report = run("health", "--timeout", "1")
+            return status in statuses and expected.items() <= {(c["id"], c["result"]) for c in report["checks"]}
+
+        assert wait_until(matches, 30), run("health")
+
+    with stores([node.socket for node in lab.nodes], tmp_path) as (local, *others):
+        monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(local.socket))
+        # An overloaded test host causes warnings.
+        expect((0, 1), ring_progress="passed", files_writable="passed", files_replicas="passed", files_disk="passed")
+        for hung, check in ((others, "files_writable"), ([local], "files_store")):
+            try:
+                for store in hung:
+                    store.process.send_signal(signal.SIGSTOP)
+                expect((2,), **{check: "failed"})
+            finally:
+                for store in hung:
+                    store.process.send_signal(signal.SIGCONT)
+        for store in others:
+            store.close()
+        expect((2,), quorum="passed", files_writable="failed", files_replicas="failed")
+        assert wait_until(lambda: run("why")[1]["cause"] == "files_writable", 30)
+    expect((2,), files_store="failed", files_writable="unknown")
+    monkeypatch.delenv("TOTEMD_FILES_SOCKET")
+    lab.nodes[2].terminate()
+    expect((1,), members="failed", quorum_margin="failed", files_store="not_applicable")
+    lab.nodes[1].terminate()
+    expect((2,), quorum="failed")
+    lab.nodes[0].terminate()
+    expect((2,), daemon="failed", quorum="unknown")
