@@ -9,6 +9,7 @@ import pytest
 from fake_daemon import STATUS, FakeDaemon
 from totemd.cli.render import jsonable
 from totemd.client.records import ClusterWarning, HistoryEvent, Vitals, Votes, decode_status
+from totemd.diagnosis.detector_messages import quorum_blocker
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.model import Measured, Observation, Outcome, ReplicaStatus, StoreStatus
 from totemd.diagnosis.health.registry import CHECKS, Verdict, concerns, diagnose, evaluate, verdict
@@ -76,6 +77,7 @@ def test_no_quorum_with_enough_votes_is_not_blamed_on_a_warning(healthy, fields,
     state = replace(healthy, status=replace(healthy.status, quorate=False, warnings=warnings, **fields))
     sentence = diagnose(state, evaluate(state))[0].sentence
     assert reason in sentence
+    assert reason in (quorum_blocker(state.status) or "cause is unknown")
     assert "ring works" not in sentence
 
 

@@ -54,6 +54,16 @@ def forming_text(status: Status) -> str:
     return f"the members have not finished synchronizing{waiting}"
 
 
+def quorum_blocker(status: Status) -> str:
+    """Return the measured reason why this node has no quorum despite enough votes, or "" if there is none."""
+    if lease := lease_text(status):
+        return lease
+    if status.quorate or not status.votes.total >= status.votes.quorum > 0:
+        return ""
+    waits = "WaitForAll" in status.flags if status.vitals is None else status.vitals.waiting_for_all
+    return forming_text(status) or ("wait_for_all requires all nodes to be present once" if waits else "")
+
+
 def warning_texts(status: Status) -> Iterator[str]:
     """Yield the text of each warning in `status`.
 

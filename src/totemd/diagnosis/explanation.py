@@ -11,7 +11,7 @@ from typing import Final
 
 from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
 from totemd.diagnosis.absences import ABSENCE_WARNING_KINDS, ABSENT, Absence, absence_of, overloaded_resource, return_of
-from totemd.diagnosis.detector_messages import exclusion_text, forming_text, lease_text
+from totemd.diagnosis.detector_messages import exclusion_text, forming_text, lease_text, quorum_blocker
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.history.event_texts import listed
@@ -235,12 +235,10 @@ def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanatio
 def _despite_votes(status: Status, found: list[Explanation]) -> list[Explanation]:
     """Explain a lack of quorum that the vote count does not account for, ahead of the other problems in `found`."""
     text = "there is no quorum although enough votes are present"
-    waits = "WaitForAll" in status.flags if status.vitals is None else status.vitals.waiting_for_all
-    reason = forming_text(status)
-    if waits and not reason:
-        reason = "wait_for_all requires all nodes to be present once"
-        if found and status.votes.total < status.votes.expected:
-            return [replace(found[0], sentence=f"{text}: {reason}, and {found[0].sentence}"), *found[1:]]
+    reason = quorum_blocker(status)
+    if reason and not forming_text(status) and found and status.votes.total < status.votes.expected:
+        # wait_for_all waits for the absent nodes, so their diagnosis and remedy apply.
+        return [replace(found[0], sentence=f"{text}: {reason}, and {found[0].sentence}"), *found[1:]]
     remedy = "if this lasts, run totemctl cluster doctor on two nodes at once"
     return [Explanation("no_quorum", f"{text}: {reason or 'the cause is unknown'}", remedy), *found]
 

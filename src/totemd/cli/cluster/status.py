@@ -17,7 +17,7 @@ from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
-from totemd.diagnosis.detector_messages import lease_text, warning_texts
+from totemd.diagnosis.detector_messages import quorum_blocker, warning_texts
 from totemd.errors import printable
 from totemd.record import replace
 
@@ -143,8 +143,8 @@ def quorum_lines(status: Status) -> Iterable[tuple[str, str]]:
         return
     votes = status.votes
     word = "yes" if status.quorate else "NO"
-    lease = with_names(lease_text(status), names_of(status.members))
-    needed = f"but {lease}" if lease else f"{votes.quorum} needed"
+    blocker = with_names(quorum_blocker(status), names_of(status.members))
+    needed = f"but {blocker}" if blocker else f"{votes.quorum} needed"
     yield "Quorum", f"{word}: {votes.total} of {counted(votes.expected, 'vote')} present, {needed}"
     if status.forced is not None:
         yield "", forced_text(status.forced)

@@ -11,7 +11,7 @@ from totemd.cli.command import counted, names_of
 from totemd.cli.monitoring.history import reason_text, with_names
 from totemd.cli.table import Table
 from totemd.client.records import Node, Status
-from totemd.diagnosis.detector_messages import lease_text, warning_texts
+from totemd.diagnosis.detector_messages import lease_text, quorum_blocker, warning_texts
 from totemd.errors import printable
 from totemd.record import record
 
@@ -181,7 +181,7 @@ def _traffic(found: Mapping[str, float] | None) -> Iterator[Line]:
 
 
 def _warnings(status: Status, names: Mapping[int, str]) -> Sequence[str]:
-    found = [with_names(text, names) for text in (lease_text(status), *warning_texts(status)) if text]
+    found = [with_names(text, names) for text in (quorum_blocker(status), *warning_texts(status)) if text]
     found += render.exclusion_lines(status.kept_out)
     found += [f"node {refusal.nodeid} refuses this node: {refusal.text}" for refusal in status.refused_by]
     return found
