@@ -1,18 +1,28 @@
 """The health checks, on the state of a simulated cluster."""
 
+import socket
+import threading
+import time
 from dataclasses import replace
-from itertools import product
+from itertools import chain, count, product, repeat
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import trio
 
-from fake_daemon import STATUS, FakeDaemon
+from fake_daemon import STATUS, FakeDaemon, FakeRefusal
+from totemd.cli import service_units
+from totemd.cli.monitoring import health_state
 from totemd.cli.render import jsonable
 from totemd.client.records import ClusterWarning, HistoryEvent, Vitals, Votes, decode_status
 from totemd.diagnosis.detector_messages import quorum_blocker
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.model import Measured, Observation, Outcome, ReplicaStatus, StoreStatus
 from totemd.diagnosis.health.registry import CHECKS, Verdict, concerns, diagnose, evaluate, verdict
+from totemd.files.store import disk
+from totemd.files.store.unwritten import Unwritten
+from totemd.web import source
 from worlds.noting import Cluster
 
 PASSED = Observation(Outcome.PASSED, "works")
@@ -36,7 +46,9 @@ def test_healthy_only_if_every_applicable_check_passed(healthy):
         state = replace(healthy, delivery=delivery, store_reply=reply, commit=commit)
         expected = 2 if Outcome.FAILED in outcomes else 3 if Outcome.UNKNOWN in outcomes else 0
         assert verdict(evaluate(state)) == expected
-        assert (diagnose(state, evaluate(state))[0].cause == "nothing") == (expected == 0)
+        first = diagnose(state, evaluate(state))[0]
+        assert (first.cause == "nothing") == (expected != 2)
+        assert ("nothing is wrong" in first.sentence) == (expected == 0)
 
 
 def test_each_fault_fails_only_its_check(healthy):
@@ -86,6 +98,128 @@ def test_pending_messages_are_watched_if_the_probe_is_refused(tmp_path, delivere
     pending = replace(VITALS, pending_packets=5)
     with FakeDaemon(tmp_path / "socket") as daemon:
         daemon.on("status", {**STATUS, "vitals": jsonable(replace(pending, delivered_seq=delivered))})
+        daemon.on("cpg_join", FakeRefusal("access"))
         first = replace(decode_status(STATUS), vitals=pending)
         state = measure(first, (), (), daemon_socket=str(daemon.path), store_socket=None, probe=True, timeout_s=1)
     assert state.delivery.outcome is outcome
+
+
+def test_a_missing_member_comes_before_its_symptoms(healthy):
+    failed = Observation(Outcome.FAILED, "stuck")
+    state = replace(healthy, status=replace(healthy.status, members=healthy.status.members[:2]))
+    symptoms = replace(state, delivery=failed, commit=failed)
+    first, *others = diagnose(symptoms, evaluate(symptoms))
+    assert first == diagnose(state, evaluate(state))[0]
+    assert [each.cause for each in others[:2]] == ["ring_progress", "files_writable"]
+
+
+def test_an_older_daemon_still_gets_the_last_change_explained(healthy):
+    state = replace(healthy, events=(HistoryEvent(1, 1, 0.0, "link_up", (), "link 1 is up", {}),))
+    state = replace(state, status=replace(state.status, vitals=None))
+    first, *others = diagnose(state, evaluate(state))
+    assert (first.cause, first.evidence) == ("link_up", state.events)
+    assert "all is well" not in first.sentence
+    assert {each.cause for each in others} == {"unknown"}
+
+
+@pytest.mark.parametrize(("version", "expected"), [(None, Verdict.OK), ("1", Verdict.CRITICAL)])
+def test_uninitialized_files_are_normal_beside_corosync(healthy, version, expected):
+    members = [replace(each, version="1" if each.local else version) for each in healthy.status.members]
+    store = replace(STORE, writable=False, reason="no_store", copies=())
+    state = replace(healthy, status=replace(healthy.status, members=members), store=store, commit=None)
+    assert verdict(evaluate(state)) is expected
+
+
+def store_verdict(healthy, path, timeout_s):
+    status = replace(healthy.status, vitals=VITALS)
+    sockets = {"daemon_socket": str(path), "store_socket": str(path)}
+    return verdict(evaluate(measure(status, healthy.nodes, (), **sockets, probe=False, timeout_s=timeout_s)))
+
+
+@pytest.mark.parametrize("fields", [{"reason": "apart"}, {"reason": "comparing"}, {"behind": True}])
+def test_a_store_has_until_the_timeout_to_settle(healthy, tmp_path, fields):
+    unsettled = replace(STORE, writable=False, **fields)
+    replies = chain([unsettled, STORE] * 2, repeat(unsettled))
+    with FakeDaemon(tmp_path / "socket") as store:
+        store.handlers["files_status"] = lambda *_: jsonable(next(replies))
+        assert store_verdict(healthy, store.path, 10) is Verdict.OK
+        assert store_verdict(healthy, store.path, 0.2) is Verdict.CRITICAL
+
+
+def test_an_inaccessible_store_is_not_a_failure(healthy, tmp_path, monkeypatch):
+    def deny(*_):
+        raise PermissionError
+
+    monkeypatch.setattr(socket.socket, "connect", deny)
+    assert store_verdict(healthy, tmp_path / "socket", 1) is Verdict.UNKNOWN
+
+
+@pytest.mark.parametrize("code", ["busy", "no_memory", "not_supported"])
+def test_a_probe_refused_for_another_reason_than_access_is_unknown(tmp_path, code):
+    with FakeDaemon(tmp_path / "socket") as daemon:
+        daemon.on("cpg_join", FakeRefusal(code))
+        first = replace(decode_status(STATUS), vitals=VITALS)
+        state = measure(first, (), (), daemon_socket=str(daemon.path), store_socket=None, probe=True)
+    assert state.delivery.outcome is Outcome.UNKNOWN
+
+
+@pytest.mark.parametrize(("rings", "timeout_s", "outcome"), [(2, 10, Outcome.PASSED), (1000, 1, Outcome.FAILED)])
+def test_only_deliveries_within_one_ring_are_progress(tmp_path, rings, timeout_s, outcome):
+    numbers = count(1)
+
+    def status(*_):
+        number = next(numbers)
+        vitals = jsonable(replace(VITALS, pending_packets=5, delivered_seq=number))
+        return {**STATUS, "ring": {**STATUS["ring"], "seq": min(number, rings)}, "vitals": vitals}
+
+    with FakeDaemon(tmp_path / "socket") as daemon:
+        daemon.handlers["status"] = status
+        first, path = decode_status(status()), str(daemon.path)
+        state = measure(first, (), (), daemon_socket=path, store_socket=None, probe=False, timeout_s=timeout_s)
+    assert state.delivery.outcome is outcome
+
+
+def test_only_a_finished_disk_write_is_forgotten(tmp_path):
+    replica = disk.Disk(tmp_path / "files.db", bytes(16))
+    try:
+        replica._in_flight, replica._write_began_at = Unwritten(), time.monotonic() - 100.0
+        assert replica.write_s > 99
+        replica._finish()
+        assert replica.write_s > 99
+        replica._write_ended_at -= disk.WRITE_REPORTED_S + 1.0
+        assert replica.write_s == 0
+    finally:
+        replica.close()
+
+
+def test_a_masked_store_is_checked_only_while_it_runs(tmp_path, monkeypatch):
+    path = tmp_path / "socket"
+    for module in (health_state, service_units):
+        monkeypatch.setattr(module, "REPLACING_FILE", tmp_path / "corosync.service")
+    monkeypatch.setattr(health_state, "TOTEMD_FILES", SimpleNamespace(variable="UNSET_SOCKET", socket=str(path)))
+    monkeypatch.setattr(health_state, "TOTEMD", SimpleNamespace(socket=str(tmp_path)))
+    (tmp_path / "multi-user.target.wants").mkdir()
+    (tmp_path / "multi-user.target.wants" / service_units.FILES_UNIT).touch()
+    assert health_state.store_socket(str(tmp_path)) == str(path)
+    (tmp_path / service_units.FILES_UNIT).symlink_to("/dev/null")
+    assert health_state.store_socket(str(tmp_path)) is None
+    path.touch()
+    assert health_state.store_socket(str(tmp_path)) == str(path)
+
+
+def test_the_web_ui_does_not_wait_for_a_cancelled_measurement(tmp_path, monkeypatch):
+    release, scope = threading.Event(), trio.CancelScope()
+
+    def hang(*_, **__):
+        trio.from_thread.run_sync(scope.cancel)
+        assert release.wait(10)
+
+    async def fetch():
+        with scope:
+            await source.Source(str(tmp_path / "socket")).seen()
+
+    monkeypatch.setattr(source, "measure", hang)
+    monkeypatch.setattr(source.Source, "ask", lambda *_: trio.sleep(0))
+    trio.run(fetch)
+    release.set()
+    assert scope.cancelled_caught

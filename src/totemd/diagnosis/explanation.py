@@ -72,19 +72,19 @@ class Explanation:
 
 
 def explain(
-    status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
+    status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float, *, all_checked: bool = True
 ) -> tuple[Explanation, ...]:
     """Explain the cluster's current problems or, if it is healthy, the most recent change in its state.
 
     Return at least one explanation, the most important first. `events` are the latest history events, in order. `now`
-    is the wall-clock time.
+    is the wall-clock time. Unless `all_checked` is true, the text does not claim that the cluster is healthy.
     """
     found = current_problems(status, nodes, events, now)
     stalls = tuple(host_stalls(events, now))
     if found:
         return (*found, *stalls)
     # Report past incidents newest first, unless a stall explains why the ring re-formed with the same members.
-    last = _last_change(events)
+    last = _last_change(events, all_checked)
     others = [stall for stall in stalls if stall.evidence[0] not in last.evidence]
     lost = any(_lost_token(stall.evidence[0], events) for stall in others)
     if last.cause == "membership" and not last.nodes and lost:
@@ -419,11 +419,12 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explan
         )
 
 
-def _last_change(events: Sequence[HistoryEvent]) -> Explanation:
+def _last_change(events: Sequence[HistoryEvent], all_checked: bool) -> Explanation:
     """Describe the most recent event, such as a membership or configuration change, in a cluster without problems."""
     changes = [event for event in reversed(events) if event.kind in _CHANGE_KINDS]
+    caveat = "" if all_checked else "no problem was found, but some checks could not be evaluated;"
     if not changes:
-        return Explanation("nothing", "nothing is wrong, and the history shows no changes", "")
+        return Explanation("nothing", f"{caveat or 'nothing is wrong, and'} the history shows no changes", "")
     last = changes[0]
     # Quorum may have been regained because a node rejoined; if so, report the rejoin.
     came = changes[1] if last.kind == "quorum_gained" and len(changes) > 1 else last
@@ -431,8 +432,10 @@ def _last_change(events: Sequence[HistoryEvent]) -> Explanation:
     for nodeid in joined if isinstance(joined, list) else ():
         found = returned(nodeid, came, events)
         if found is not None:
-            return replace(found, sentence=f"all is well again: {found.sentence}")
-    return Explanation(last.kind, f"all is well; the last change: {last.text}", "", "", last.nodes, (last,))
+            return replace(found, sentence=f"{caveat or 'all is well again:'} {found.sentence}")
+    return Explanation(
+        last.kind, f"{caveat or 'all is well;'} the last change: {last.text}", "", "", last.nodes, (last,)
+    )
 
 
 def returned(nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]) -> Explanation | None:

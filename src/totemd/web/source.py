@@ -155,7 +155,8 @@ class Source:
                 store_socket=store_socket(self._socket),
                 probe=False,
                 timeout_s=CHECK_TIMEOUT_S,
-            )
+            ),
+            abandon_on_cancel=True,
         )
         results = evaluate(state)
         found = tuple(map(with_daemon_unit, diagnose(state, results)))

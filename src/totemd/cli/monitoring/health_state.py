@@ -3,7 +3,7 @@
 import os
 from argparse import Namespace
 
-from totemd.cli.service_units import FILES_UNIT, REPLACING_FILE
+from totemd.cli.service_units import FILES_UNIT, REPLACING_FILE, is_masked
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
 from totemd.client.files import TOTEMD_FILES
@@ -20,8 +20,10 @@ def store_socket(daemon_socket: str | None) -> str | None:
     if os.path.realpath(socket_path(daemon_socket)) != os.path.realpath(TOTEMD.socket):
         # The default store belongs to the default daemon.
         return None
-    enabled = REPLACING_FILE.with_name("multi-user.target.wants") / FILES_UNIT
-    return TOTEMD_FILES.socket if os.path.lexists(enabled) or os.path.lexists(TOTEMD_FILES.socket) else None
+    link = REPLACING_FILE.with_name("multi-user.target.wants") / FILES_UNIT
+    # Masking a unit leaves this link in place.
+    enabled = os.path.lexists(link) and not is_masked(FILES_UNIT)
+    return TOTEMD_FILES.socket if enabled or os.path.lexists(TOTEMD_FILES.socket) else None
 
 
 def measured(client: BlockingClient, arguments: Namespace, events_max: int, timeout_s: float = TIMEOUT_S) -> Measured:

@@ -118,6 +118,10 @@ def _needs_store(check: Callable[[Measured, StoreStatus], Observation]) -> Calla
 @_needs_store
 def files_writable(state: Measured, store: StoreStatus) -> Observation:
     """Check that writes to the shared files are accepted and committed."""
+    if store.reason == "no_store" and any(not each.local and not each.version for each in state.status.members):
+        # Automatic initialization needs a store on every node, and a corosync node has none.
+        text = "the shared files are not initialized, and some members run corosync or an older totemd"
+        return Observation(Outcome.NOT_APPLICABLE, text)
     if not store.writable or state.commit is None:
         absent = tuple(copy.nodeid for copy in store.copies if not copy.here and store.reason == "no_majority")
         advice = f"start totemd-files on {listed(absent)}" if absent else "see totemctl files status"
@@ -154,6 +158,8 @@ def files_disk(state: Measured, store: StoreStatus) -> Observation:
         return Observation(Outcome.FAILED, text, "check for a full disk (df -h) or disk errors (dmesg)", me)
     if store.disk_write_s is None:
         return _too_old("totemd-files", "disk latency")
+    if not store.disk_write_s:
+        return Observation(Outcome.PASSED, "the replica has not written to disk recently")
     text = f"the replica's latest disk write took {store.disk_write_s:.3f} s"
     if store.disk_write_s < SLOW_WRITE_S:
         return Observation(Outcome.PASSED, text)

@@ -4,6 +4,7 @@ import secrets
 import time
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import chain, pairwise
 from typing import Final
 
 from totemd.client import blocking
@@ -52,14 +53,16 @@ def _polls(timeout_s: float) -> Iterator[None]:
 
 
 def _probe_ring(socket: str | None, timeout_s: float) -> Observation | None:
-    """Join a private process group, which takes one ordered message. Return None if the daemon refuses the join."""
+    """Join a private process group, which takes one ordered message. Return None if access is denied."""
     with blocking.connect(socket, name=CLIENT_NAME, timeout_s=timeout_s) as client:
         try:
             with suppress(TryAgain):
                 group = client.join(f"health-{secrets.token_hex(8)}", timeout_s=timeout_s)
                 if group.next_event(timeout_s) is not None:
                     return Observation(Outcome.PASSED, "a test message was delivered")
-        except Refused:
+        except Refused as refusal:
+            if refusal.code != "access":
+                raise
             return None
     return Observation(Outcome.FAILED, f"a test message was not delivered within {timeout_s:g} s")
 
@@ -72,15 +75,18 @@ def _watch_ring(first: Status, socket: str | None, timeout_s: float) -> Observat
     if _has_progressed(first, first):
         return passed
     with blocking.connect(socket, name=CLIENT_NAME, timeout_s=timeout_s) as client:
-        if any(_has_progressed(first, client.status()) for _ in _polls(timeout_s)):
+        samples = chain([first], (client.status() for _ in _polls(timeout_s)))
+        if any(_has_progressed(before, now) for before, now in pairwise(samples)):
             return passed
     return Observation(Outcome.FAILED, f"no message was delivered to clients within {timeout_s:g} s")
 
 
 def _has_progressed(before: Status, now: Status) -> bool:
-    if before.vitals is None or now.vitals is None or now.ring_state != "operational" or now.syncing:
+    # Each new ring restarts the sequence numbers, and its synchronization advances them without serving any client.
+    serving = all(each.ring_state == "operational" and not each.syncing for each in (before, now))
+    if before.vitals is None or now.vitals is None or before.ring != now.ring or not serving:
         return False
-    return not now.vitals.pending_packets or now.vitals.delivered_seq != before.vitals.delivered_seq
+    return not now.vitals.pending_packets or now.vitals.delivered_seq > before.vitals.delivered_seq
 
 
 def _measure_store(
@@ -90,12 +96,12 @@ def _measure_store(
         return Observation(Outcome.NOT_APPLICABLE, "no store of shared files is set up for this daemon"), None, None
     try:
         with open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
-            status = decode(StoreStatus, files.status())
+            status = _settled_status(files, timeout_s)
             commit = None
             if status.writable:
                 commit = _probe_store(files, timeout_s) if probe else None
                 commit = commit or _watch_store(files, status, timeout_s)
-                status = decode(StoreStatus, files.status())
+                status = _settled_status(files, timeout_s)
     except TotemdClientError as error:
         if isinstance(error, Refused) or isinstance(error.__context__, PermissionError):
             text = f"cannot query totemd-files: {error}"
@@ -104,6 +110,16 @@ def _measure_store(
         advice = "check journalctl -u totemd-files, then: systemctl restart totemd-files"
         return Observation(Outcome.FAILED, text, advice), None, None
     return Observation(Outcome.PASSED, "totemd-files answers"), status, commit
+
+
+def _settled_status(files: Files, timeout_s: float) -> StoreStatus:
+    """Return the store's status. Wait out the brief read-only states that follow a start or a membership change."""
+    for _ in _polls(timeout_s):
+        status = decode(StoreStatus, files.status())
+        catching_up = status.behind and not status.reason
+        if not catching_up and status.reason not in ("apart", "comparing"):
+            return status
+    return decode(StoreStatus, files.status())
 
 
 def _probe_store(files: Files, timeout_s: float) -> Observation | None:

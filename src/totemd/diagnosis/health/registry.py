@@ -112,10 +112,12 @@ def verdict(results: Sequence[Result]) -> Verdict:
 
 
 def diagnose(state: Measured, results: Sequence[Result]) -> tuple[Explanation, ...]:
-    """Explain the results, the most important first. If the verdict is OK, explain the latest change instead."""
-    found = [_explanation(each) for each in concerns(results)]
-    if not found:
-        return explain(state.status, state.nodes, state.events, state.time)
+    """Explain the results, the most important first. If no check failed, start with the latest change."""
+    # Lost quorum and missing members are causes. A stalled ring and read-only files are often their symptoms.
+    ordered = sorted(concerns(results), key=lambda each: each.id not in ("quorum", "members"))
+    found = [_explanation(each) for each in ordered]
+    if verdict(results) in (Verdict.OK, Verdict.UNKNOWN):
+        return (*explain(state.status, state.nodes, state.events, state.time, all_checked=not found), *found)
     # The explanation of lost quorum includes the problem that caused it.
     first, *others = found
     others = [each for each in others if not first.sentence.endswith(each.sentence)]

@@ -28,6 +28,9 @@ AGAIN_S: Final = 0.5
 PRUNE_INTERVAL_S: Final = 3600.0
 """Seconds between runs that delete older file versions whose retention period has ended."""
 
+WRITE_REPORTED_S: Final = 60.0
+"""How long the duration of a finished disk write is reported."""
+
 STARTUP_NICE: Final = 10
 """The nice increment of the thread that loads the database at startup."""
 
@@ -67,6 +70,7 @@ class Disk:
         self._in_flight: Unwritten | None = None
         """The batch of changes that is being written to disk; None if no write is in progress."""
         self._write_began_at = 0.0
+        self._write_ended_at = 0.0
         self._last_write_s = 0.0
         self._announced = 0
         """The number of operations in the running journal write whose effects on the files are not known here yet.
@@ -130,9 +134,11 @@ class Disk:
 
     @property
     def write_s(self) -> float:
-        """The duration of the last disk write, or of the one in progress if that has already taken longer."""
-        running_s = 0.0 if self._in_flight is None else time.monotonic() - self._write_began_at
-        return max(self._last_write_s, running_s)
+        """The duration of the last disk write if it is recent, or of the one in progress if that is longer."""
+        now = time.monotonic()
+        finished_s = self._last_write_s if now - self._write_ended_at < WRITE_REPORTED_S else 0.0
+        running_s = 0.0 if self._in_flight is None else now - self._write_began_at
+        return max(finished_s, running_s)
 
     def preallocate_journal(self) -> None:
         """Preallocate the journal. Call this before `run`."""
@@ -241,7 +247,8 @@ class Disk:
         """Tell the replica that the current batch of changes is on disk, and start writing the next batch."""
         batch, self._in_flight = self._in_flight, None
         assert batch is not None
-        self._last_write_s = time.monotonic() - self._write_began_at
+        self._write_ended_at = time.monotonic()
+        self._last_write_s = self._write_ended_at - self._write_began_at
         self._digest = batch.digest
         self._on_written(batch)
         self.begin()
