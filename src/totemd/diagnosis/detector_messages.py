@@ -44,6 +44,26 @@ def lease_text(status: Status) -> str:
     return "" if status.lease is None else status.lease.blocks_quorum
 
 
+def forming_text(status: Status) -> str:
+    """Return the step at which an unfinished membership change stands, or "" if there is none."""
+    if status.ring_state != "operational":
+        return f"a new ring is forming (state {status.ring_state})"
+    if not status.syncing:
+        return ""
+    waiting = f", waiting for {listed(status.sync_waits_for)}" if status.sync_waits_for else ""
+    return f"the members have not finished synchronizing{waiting}"
+
+
+def quorum_blocker(status: Status) -> str:
+    """Return the measured reason why this node has no quorum despite enough votes, or "" if there is none."""
+    if lease := lease_text(status):
+        return lease
+    if status.quorate or not status.votes.total >= status.votes.quorum > 0:
+        return ""
+    waits = "WaitForAll" in status.flags if status.vitals is None else status.vitals.waiting_for_all
+    return forming_text(status) or ("wait_for_all requires all nodes to be present once" if waits else "")
+
+
 def warning_texts(status: Status) -> Iterator[str]:
     """Yield the text of each warning in `status`.
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
 from totemd.diagnosis.absences import ABSENCE_WARNING_KINDS, ABSENT, Absence, absence_of, overloaded_resource, return_of
-from totemd.diagnosis.detector_messages import exclusion_text, lease_text
+from totemd.diagnosis.detector_messages import exclusion_text, forming_text, lease_text, quorum_blocker
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.history.event_texts import listed
@@ -72,19 +72,19 @@ class Explanation:
 
 
 def explain(
-    status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
+    status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float, *, all_checked: bool = True
 ) -> tuple[Explanation, ...]:
     """Explain the cluster's current problems or, if it is healthy, the most recent change in its state.
 
     Return at least one explanation, the most important first. `events` are the latest history events, in order. `now`
-    is the wall-clock time.
+    is the wall-clock time. Unless `all_checked` is true, the text does not claim that the cluster is healthy.
     """
     found = current_problems(status, nodes, events, now)
     stalls = tuple(host_stalls(events, now))
     if found:
         return (*found, *stalls)
     # Report past incidents newest first, unless a stall explains why the ring re-formed with the same members.
-    last = _last_change(events)
+    last = _last_change(events, all_checked)
     others = [stall for stall in stalls if stall.evidence[0] not in last.evidence]
     lost = any(_lost_token(stall.evidence[0], events) for stall in others)
     if last.cause == "membership" and not last.nodes and lost:
@@ -96,18 +96,23 @@ def current_problems(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> tuple[Explanation, ...]:
     """Return the current problems, the most important first. The result is empty for a healthy cluster."""
-    found = [
-        *_refusals(status),
-        *_absences(status, nodes, events),
-        *_disks(events),
-        *_refused_files(events),
-        *_links(status, nodes, events),
-        *_losses(status, events),
-        *_warnings(status, events),
-    ]
-    if not any(each.cause == "loss" for each in found):
-        found += _lost_tokens(events, now)
+    found = [each for area in problems_by_area(status, nodes, events, now).values() for each in area]
     return tuple(found if status.quorate else _without_quorum(status, found))
+
+
+def problems_by_area(
+    status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
+) -> dict[str, list[Explanation]]:
+    """Return the current problems other than lost quorum, by the id of the health check that reports them."""
+    losses = [*_losses(status, events)]
+    return {
+        "members": [*_refusals(status), *_absences(status, nodes, events)],
+        "state_disk": [*_disks(events)],
+        "configuration_file": [*_refused_files(events)],
+        "links": [*_links(status, nodes, events), *losses],
+        "daemon_warnings": [*_warnings(status, events)],
+        "ring_stability": [] if losses else [*_lost_tokens(events, now)],
+    }
 
 
 def _refusals(status: Status) -> Iterator[Explanation]:
@@ -203,6 +208,8 @@ def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanatio
         remedy = "wait: quorum returns by itself when the votes are granted, or a new ring forms"
         return [Explanation("lease", f"there is no quorum although enough votes are present: {lease}", remedy), *found]
     count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed"
+    if votes.total >= votes.quorum > 0:
+        return _despite_votes(status, found)
     if not found:
         why = (
             "wait_for_all requires all nodes to be present once"
@@ -223,6 +230,17 @@ def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanatio
         ),
         *others,
     ]
+
+
+def _despite_votes(status: Status, found: list[Explanation]) -> list[Explanation]:
+    """Explain a lack of quorum that the vote count does not account for, ahead of the other problems in `found`."""
+    text = "there is no quorum although enough votes are present"
+    reason = quorum_blocker(status)
+    if reason and not forming_text(status) and found and status.votes.total < status.votes.expected:
+        # wait_for_all waits for the absent nodes, so their diagnosis and remedy apply.
+        return [replace(found[0], sentence=f"{text}: {reason}, and {found[0].sentence}"), *found[1:]]
+    remedy = "if this lasts, run totemctl cluster doctor on two nodes at once"
+    return [Explanation("no_quorum", f"{text}: {reason or 'the cause is unknown'}", remedy), *found]
 
 
 def _disks(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
@@ -401,11 +419,12 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explan
         )
 
 
-def _last_change(events: Sequence[HistoryEvent]) -> Explanation:
+def _last_change(events: Sequence[HistoryEvent], all_checked: bool) -> Explanation:
     """Describe the most recent event, such as a membership or configuration change, in a cluster without problems."""
     changes = [event for event in reversed(events) if event.kind in _CHANGE_KINDS]
+    caveat = "" if all_checked else "no problem was found, but some checks could not be evaluated;"
     if not changes:
-        return Explanation("nothing", "nothing is wrong, and the history shows no changes", "")
+        return Explanation("nothing", f"{caveat or 'nothing is wrong, and'} the history shows no changes", "")
     last = changes[0]
     # Quorum may have been regained because a node rejoined; if so, report the rejoin.
     came = changes[1] if last.kind == "quorum_gained" and len(changes) > 1 else last
@@ -413,8 +432,10 @@ def _last_change(events: Sequence[HistoryEvent]) -> Explanation:
     for nodeid in joined if isinstance(joined, list) else ():
         found = returned(nodeid, came, events)
         if found is not None:
-            return replace(found, sentence=f"all is well again: {found.sentence}")
-    return Explanation(last.kind, f"all is well; the last change: {last.text}", "", "", last.nodes, (last,))
+            return replace(found, sentence=f"{caveat or 'all is well again:'} {found.sentence}")
+    return Explanation(
+        last.kind, f"{caveat or 'all is well;'} the last change: {last.text}", "", "", last.nodes, (last,)
+    )
 
 
 def returned(nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEvent]) -> Explanation | None:
