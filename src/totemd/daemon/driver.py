@@ -67,6 +67,7 @@ class Driver:
         self._output, self._resumable = node.api.with_output, node.api.resumable
         self._busy_poll_s = busy_poll_s
         self._spin_until = 0.0
+        # Bypass the daemon's uncompiled wrapper, because every client request calls this.
         clients.pump = qb.pump = self.pump
         self._has_all_up_to = node.has_all_up_to
         self._served_last = -1

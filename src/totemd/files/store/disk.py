@@ -29,7 +29,7 @@ PRUNE_INTERVAL_S: Final = 3600.0
 """Seconds between runs that delete older file versions whose retention period has ended."""
 
 WRITE_REPORTED_S: Final = 60.0
-"""How long the duration of a finished disk write is reported."""
+"""Seconds after which a finished disk write no longer counts towards the reported disk latency."""
 
 STARTUP_NICE: Final = 10
 """The nice increment of the thread that loads the database at startup."""

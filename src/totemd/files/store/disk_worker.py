@@ -21,7 +21,7 @@ On some file systems, io_submit(2) is not really asynchronous.
 # The thread takes over when asynchronous IO blocks. That may be temporary: under load even a fast disk can seem to
 # block.
 AGAIN_AFTER: Final = 16
-"""How many disk writes use a thread after Linux asynchronous IO has turned out to block, before it is tried again.
+"""If Linux asynchronous IO blocks, this many disk writes use a thread before asynchronous IO is tried again.
 
 This is the initial number. It grows if asynchronous IO keeps blocking.
 """

@@ -277,6 +277,7 @@ def handle_loan(core: Core, loan: TokenLoan) -> None:
     lending.holder, lending.last_waiting = core.me, 0
     if loan.waiting:
         earlier = {asker: loan.token_seq for asker in loan.waiting if asker != core.me and asker in membership.memb}
+        # The loan's list decides both the order (left operand) and the token_seq (right operand).
         lending.asks = earlier | lending.asks | earlier
     lending.lap_due = loan.lap
     if is_rep:
