@@ -17,11 +17,14 @@ PATIENCE_S = 120.0
 
 
 def probe(node: Node, scenario: str) -> list[str]:
-    """Lines that the probe prints beside the node."""
+    """Run the probe on the node and return its output. Runs are comparable only if their process ids ascend."""
     argv = [sys.executable, str(Path(cpg_probe.__file__)), scenario]
-    result = run(node.place, argv, check=False, timeout_s=PATIENCE_S)
-    assert result.returncode == 0, f"{result.stdout}\n{result.stderr}\n{node.log_text()}"
-    return result.stdout.splitlines()
+    for _ in range(2):
+        result = run(node.place, argv, check=False, timeout_s=PATIENCE_S)
+        assert result.returncode == 0, f"{result.stdout}\n{result.stderr}\n{node.log_text()}"
+        if cpg_probe.PIDS_WRAPPED not in result.stdout:
+            return result.stdout.splitlines()
+    pytest.fail(f"{cpg_probe.PIDS_WRAPPED} in two successive runs")
 
 
 @pytest.fixture

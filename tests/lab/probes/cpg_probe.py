@@ -250,8 +250,14 @@ for _function, _arguments in _ARGUMENTS.items():
     Cpg.lib[_function].argtypes = _arguments
 
 
+PIDS_WRAPPED = "the process ids wrapped around"
+"""Printed if a process got a lower id than the one before it. Both daemons list members in the order of their ids."""
+
+
 class Other:
     """Another process, a member of a group."""
+
+    _latest_pid = os.getpid()
 
     def __init__(self, group: bytes) -> None:
         self._process = subprocess.Popen(
@@ -259,6 +265,9 @@ class Other:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
         )
+        if self._process.pid < Other._latest_pid:
+            say(PIDS_WRAPPED)
+        Other._latest_pid = self._process.pid
         assert self._process.stdout is not None
         self._process.stdout.readline()
 
