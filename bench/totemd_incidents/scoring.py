@@ -1,6 +1,7 @@
 """Judges a run: whether "healthy" was reported during an outage, and whether the first problem is the true cause."""
 
 import math
+import re
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final, Literal
 
@@ -49,6 +50,14 @@ ACCEPTED: Final = {
 }
 """The causes that count as right. An incident has several only if the comment gives a reason."""
 
+REQUIRED_WORDS: Final = {
+    "qnetd": r"qnetd",
+    "qdevice": r"qdevice",
+    "slow_disk": r"slow",
+    "reboot": r"reboot|host",
+}
+"""Patterns that the sentence must match where the cause also covers other faults, such as a daemon left stopped."""
+
 
 def score(run: Run, first: Mapping[str, Any]) -> Score:
     """Judge the first problem of `totemctl why --json`. With two incidents, it may describe either one.
@@ -61,7 +70,9 @@ def score(run: Run, first: Mapping[str, Any]) -> Score:
     matching = [
         each
         for each in run.incidents
-        if first["cause"] in ACCEPTED.get(each.kind, ()) and not (ring_fault and each.kind == "clock")
+        if first["cause"] in ACCEPTED.get(each.kind, ())
+        and re.search(REQUIRED_WORDS.get(each.kind, ""), first["sentence"])
+        and not (ring_fault and each.kind == "clock")
     ]
     named = set(first["nodes"])
     names_both = len(matching) > 1 and named == {nodeid for each in matching for nodeid in each.nodes}
@@ -70,6 +81,9 @@ def score(run: Run, first: Mapping[str, Any]) -> Score:
 
 def _names_victim(run: Run, incident: Incident, named: set[int]) -> bool:
     victims = set(incident.nodes)
+    if incident.kind == "one_way":
+        # The fault lies between two nodes, and either of them may be excluded for it.
+        return bool(named) and named <= victims
     # A problem that names no node is about the observer.
     named = named or {run.observer}
     if incident.kind == "stores_dead" and run.observer in victims:

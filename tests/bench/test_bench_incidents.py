@@ -43,6 +43,8 @@ CRASH = Incident("crash", (2,))
         ([CRASH], "crash", [], "wrong"),
         ([CRASH], "members", [2], "wrong"),
         ([CRASH], "nothing", [], "wrong"),
+        ([Incident("one_way", (2, 3))], "cut", [3], "right"),
+        ([Incident("one_way", (2, 3))], "cut", [3, 4], "wrong"),
         ([CRASH], "unknown", [2], "unknown"),
         ([CRASH, Incident("freeze", (3,))], "hang", [3], "right"),
         ([CRASH, Incident("freeze", (3,))], "hang", [2], "wrong"),
@@ -54,7 +56,15 @@ CRASH = Incident("crash", (2,))
     ],
 )
 def test_the_first_problem_needs_the_right_cause_and_nodes(incidents, cause, nodes, expected):
-    assert score(Run(1, "managed", 5, 1, tuple(incidents)), {"cause": cause, "nodes": nodes}) == expected
+    assert (
+        score(Run(1, "managed", 5, 1, tuple(incidents)), {"cause": cause, "nodes": nodes, "sentence": ""}) == expected
+    )
+
+
+@pytest.mark.parametrize(("kind", "expected"), [("qnetd", "right"), ("qdevice", "wrong")])
+def test_the_sentence_decides_between_incidents_with_the_same_cause(kind, expected):
+    first = {"cause": "quorum_device", "nodes": [1], "sentence": "qnetd is unreachable"}
+    assert score(Run(1, "knet", 2, 1, (Incident(kind, (1,)),)), first) == expected
 
 
 def write(began, ended):
