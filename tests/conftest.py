@@ -11,6 +11,7 @@ from hypothesis import settings
 import inherited
 import lanes
 import suites
+from file_times import FileTimes
 from totemd_lab import copies
 
 # How long an example takes is the machine's affair (bench/ measures); a busy one must not fail a test.
@@ -41,9 +42,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="write what happens into tests/scenarios/*.txt")
     parser.addoption("--suite", choices=suites.NAMES, help="run only this suite (tests/lab/suites.py)")
     parser.addoption("--quick", action="store_true", help="a part: no daemons, nothing slow, few examples")
+    parser.addoption("--file-times", type=int, metavar="N", help="list the N test files that use the most CPU time")
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    if count := config.getoption("--file-times"):
+        config.pluginmanager.register(FileTimes(count))
     if config.getoption("--quick"):
         settings.load_profile("quick")
 

@@ -1,0 +1,44 @@
+"""The plugin behind `pytest --file-times N`: wall and CPU seconds of the N test files that use the most CPU.
+
+A child process counts once it has been waited for. Orphans, such as daemons that detach, are not counted.
+"""
+
+import os
+from collections import defaultdict
+
+import pytest
+
+
+def cpu_s() -> float:
+    """Return the user and system time of this process and its finished children."""
+    return sum(os.times()[:4])
+
+
+class FileTimes:
+    """Attaches the CPU time to each report, which also carries it from a worker to the main process."""
+
+    def __init__(self, count: int) -> None:
+        self.count = count
+        self.last_s = 0.0
+        self.wall: dict[str, float] = defaultdict(float)
+        self.cpu: dict[str, float] = defaultdict(float)
+
+    def pytest_collection_finish(self) -> None:
+        self.last_s = cpu_s()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self):
+        report = yield
+        before_s, self.last_s = self.last_s, cpu_s()
+        report.cpu_s = self.last_s - before_s
+        return report
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        self.wall[report.fspath] += report.duration
+        # The report of a crashed worker has no CPU time.
+        self.cpu[report.fspath] += getattr(report, "cpu_s", 0.0)
+
+    def pytest_terminal_summary(self, terminalreporter) -> None:
+        terminalreporter.section(f"all files: {sum(self.cpu.values()):.0f}s CPU, {sum(self.wall.values()):.0f}s wall")
+        for file in sorted(self.cpu, key=self.cpu.__getitem__, reverse=True)[: self.count]:
+            terminalreporter.line(f"{self.cpu[file]:7.1f}s CPU {self.wall[file]:7.1f}s wall  {file}")
