@@ -3,6 +3,7 @@
 import gc
 import os
 import sys
+from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -13,6 +14,7 @@ import lanes
 import suites
 from file_times import FileTimes
 from totemd_lab import copies
+from totemd_lab.network.reservations import release_ports
 
 # How long an example takes is the machine's affair (bench/ measures); a busy one must not fail a test.
 settings.register_profile("totemd", deadline=None, print_blob=True)
@@ -35,6 +37,12 @@ COPYING = ("tests/integration/test_copies.py", "tests/integration/managed/test_m
 def _ordinary_process() -> None:
     """Do not let the tests depend on how pytest was started."""
     inherited.reset()
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _ports() -> Iterator[None]:
+    yield
+    release_ports()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

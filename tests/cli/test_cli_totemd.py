@@ -19,12 +19,13 @@ from totemd import __version__
 from totemd.cli import daemon as command
 from totemd.cli.host_configuration import resolve
 from totemd_lab import native
+from totemd_lab.network.reservations import reserve_network, reserve_port
 from totemd_lab.places import Machine, Process
-from totemd_lab.ring import free_udp_port, wait_until
+from totemd_lab.ring import wait_until
 from worlds.small_configuration import small_text
 
 WAIT_S = 10.0
-NETWORK = f"127.{1 + os.getpid() % 200}.9"
+NETWORK = reserve_network()
 ABSENT = ("198.51.100.1", "198.51.100.2")
 """Addresses of no machine (RFC 5737)."""
 
@@ -255,7 +256,7 @@ class Totemd:
 
     path: Path
     address: str = f"{NETWORK}.1"
-    port: int = field(default_factory=free_udp_port)
+    port: int = field(default_factory=reserve_port)
     env: dict[str, str] = field(default_factory=dict)
     process: Process | None = None
 

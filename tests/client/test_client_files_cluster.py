@@ -5,7 +5,6 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ import pytest
 from store_process import stores
 from totemd.cli.developer.demo_cluster import Cluster
 from totemd.client import Refused, open_files
+from totemd_lab.network.reservations import reserve_port
 
 SERVICE = Path(__file__).parents[2] / "examples" / "one_node_service.py"
 
@@ -47,12 +47,6 @@ def test_all_replicas_are_equal(nodes):
     assert len({copy.digest for copy in copies}) == 1
 
 
-def free_port():
-    with closing(socket.socket()) as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
-
-
 def start(store):
     return subprocess.Popen([sys.executable, str(SERVICE), str(store.socket)], stdout=subprocess.PIPE, text=True)
 
@@ -67,7 +61,7 @@ def told(port):
 
 
 def test_a_service_runs_on_one_node_at_a_time(nodes):
-    port = free_port()
+    port = reserve_port()
     with open_files(nodes[2].socket) as files:
         files.put("/greeter.json", json.dumps({"port": port, "text": "hello"}).encode())
         with start(nodes[0]) as first:

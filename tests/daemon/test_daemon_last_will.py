@@ -13,8 +13,9 @@ import pytest
 
 from totemd.daemon.crash_notifier import PORT_S, REPEATED_S
 from totemd.daemon.last_will import PROGRAM, CrashNotice, CrashNotifier
+from totemd_lab.network.reservations import reserve_network
 
-ADDRESS = f"127.{1 + os.getpid() % 200}.9.1"
+ADDRESS = f"{reserve_network()}.1"
 SOON_S = 5.0
 IP_FREEBIND = 15
 

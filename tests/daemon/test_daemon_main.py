@@ -27,11 +27,11 @@ from totemd.host.logs import Logger
 from totemd.host.state import StateDirectory
 from totemd.node import Node, held_effects
 from totemd.node.effects import ConfigureLogs, PersistFile
-from totemd_lab.ring import free_udp_port
+from totemd_lab.network.reservations import reserve_network, reserve_port
 from worlds.small_configuration import small_configuration
 
 WAIT_S = 10.0
-ADDRESS = f"127.{1 + os.getpid() % 200}.8.1"
+ADDRESS = f"{reserve_network()}.1"
 QUICK = "token: 200\nconsensus: 240\njoin: 30"
 
 
@@ -40,7 +40,7 @@ class World:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        interface = f"mcastport: {free_udp_port()}"
+        interface = f"mcastport: {reserve_port()}"
         self.configuration = small_configuration(
             ADDRESS, totem=QUICK, interface=interface, quorum="expected_votes_tracking: 1"
         )

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd_lab.ring import free_udp_port
+from totemd_lab.network.reservations import reserve_port
 from worlds.small_configuration import small_text
 
 ABORT = "import os; os.abort()"
@@ -51,7 +51,7 @@ def test_no_core_dump_when_disabled(directory: Path) -> None:
 
 
 def test_no_core_dump_when_the_watchdog_aborts_the_daemon(directory: Path) -> None:
-    (directory / "conf").write_text(small_text("127.0.0.1", interface=f"mcastport: {free_udp_port()}"))
+    (directory / "conf").write_text(small_text("127.0.0.1", interface=f"mcastport: {reserve_port()}"))
     words = ["-m", "totemd.cli.daemon", "-c", "conf", "--state-dir", "state", "--run-dir", "run"]
     dumped, said = ended(directory, *words, wait_for="ready to provide service")
     assert not dumped

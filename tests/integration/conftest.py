@@ -11,9 +11,10 @@ import pytest
 
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import SOURCE, compile_client
+from totemd_lab.network.reservations import reserve_port
 from totemd_lab.players import LIBRARIES, compile_players
 from totemd_lab.requirements import require
-from totemd_lab.ring import Lab, LabMaker, free_udp_port
+from totemd_lab.ring import Lab, LabMaker
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -58,7 +59,7 @@ def make_loopback_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabM
     with ExitStack() as labs:
 
         def make(kinds: str, settings: RingSettings | None = None) -> Lab:
-            chosen = replace(settings or RingSettings(transport="udpu"), port=free_udp_port())
+            chosen = replace(settings or RingSettings(transport="udpu"), port=reserve_port())
             return labs.enter_context(closing(Lab(tmp_path_factory.mktemp("lab"), kinds, chosen, bridged=False)))
 
         yield make

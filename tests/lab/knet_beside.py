@@ -10,6 +10,7 @@ from libknet import RealKnet
 from totemd.config.model import KnetSettings, LinkMode
 from totemd.knet import Knet
 from totemd.knet.cipher import OPEN
+from totemd_lab.network.reservations import reserve_port
 from worlds.knet_paths import link_settings
 
 OURS, THEIRS = 1, 2
@@ -137,5 +138,5 @@ def _bound(own_address):
     opened = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 20)
     opened.setsockopt(socket.IPPROTO_IP, 10, 3)  # IP_MTU_DISCOVER: never in fragments
-    opened.bind((own_address, 0))
+    opened.bind((own_address, reserve_port()))
     return opened

@@ -2,7 +2,6 @@
 
 import json
 import os
-import random
 import signal
 import subprocess
 import sys
@@ -18,7 +17,8 @@ from totemd.managed.editing.nodelist import ListedNode, add_node, new_cluster
 from totemd.managed.identity import Identity, new_identity
 from totemd.seal.keys import KeyRing, new_key
 from totemd_lab import copies
-from totemd_lab.ring import free_udp_port, wait_until
+from totemd_lab.network.reservations import reserve_network, reserve_port
+from totemd_lab.ring import wait_until
 
 WAIT_S = 20.0
 NAMES = ("hake", "ling", "tope", "pike", "rudd")
@@ -130,7 +130,7 @@ class ManagedCluster:
     """Nodes 1 to `count`; a context manager that ends every daemon."""
 
     def __init__(self, directory: Path, count: int = 3, token_ms: int = 400) -> None:
-        net = f"127.{random.randrange(2, 250)}.{random.randrange(1, 250)}"
+        net = reserve_network()
         self.nodes = [ManagedNode(nodeid, directory, f"{net}.{nodeid}") for nodeid in range(1, count + 1)]
         self.keys = KeyRing(new_key(os.urandom)).to_bytes()
         self.cluster_text = self._text(token_ms)
@@ -143,7 +143,7 @@ class ManagedCluster:
             cluster_id=os.urandom(16),
             node=self.nodes[0].listed(),
             transport="udpu",
-            mcast_port=free_udp_port(),
+            mcast_port=reserve_port(),
             token_ms=token_ms,
         )
         for node in self.nodes[1:]:

@@ -8,9 +8,10 @@ from pathlib import Path
 
 from totemd_lab.clients import connect, one_order
 from totemd_lab.configuration import RingSettings
+from totemd_lab.network.reservations import reserve_port
 from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.released import Installed
-from totemd_lab.ring import Lab, free_udp_port, wait_until
+from totemd_lab.ring import Lab, wait_until
 
 SETTINGS = {
     "open": RingSettings("udp", token_ms=1000, token_coefficient_ms=0),
@@ -20,7 +21,7 @@ SETTINGS = {
 
 def ring_settings(name: str, directory: Path) -> RingSettings:
     """One of SETTINGS on a free port, with a new key in `directory` if it is encrypted."""
-    settings = replace(SETTINGS[name], port=free_udp_port())
+    settings = replace(SETTINGS[name], port=reserve_port())
     if "secauth" not in settings.totem:
         return settings
     key = directory / "key"

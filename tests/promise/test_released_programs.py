@@ -18,8 +18,9 @@ from by_hand import run_by, wait_quorate
 
 from kept_answers import MEASURED, Kept, blurred, changed_json, missing_lines
 from totemd_lab.configuration import RingSettings
+from totemd_lab.network.reservations import reserve_port
 from totemd_lab.released import FIRST_RELEASE, PRESENT, SECOND_RELEASE, Ended, Installed
-from totemd_lab.ring import Lab, free_udp_port
+from totemd_lab.ring import Lab
 
 FREE = (
     "version",
@@ -147,7 +148,7 @@ def said(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Install
 
     All rings have the same addresses and port, so only one runs at a time.
     """
-    port = free_udp_port()
+    port = reserve_port()
     with ExitStack() as running:
 
         @lru_cache(maxsize=1)

@@ -13,6 +13,7 @@ from totemd.daemon.managed.invitations import Invitations
 from totemd.daemon.managed.join_server import ProposeJoinChange
 from totemd.errors import OperatorError
 from totemd.managed.join.issued_tickets import ALL, Tickets
+from totemd_lab.network.reservations import reserve_port
 
 HOUR = 3600
 
@@ -21,9 +22,7 @@ class Place:
     """One member, whose clock is `now`."""
 
     def __init__(self, directory: Path) -> None:
-        with socket.socket() as free:
-            free.bind(("127.0.0.1", 0))
-            self.port = free.getsockname()[1]
+        self.port = reserve_port()
         self.now = 1_000_000
         self.logged: list[str] = []
         self.invitations = Invitations(

@@ -13,6 +13,7 @@ import trio
 from totemd.config import load
 from totemd.config.model import TransportSettings
 from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET, HostProber, endpoints_of
+from totemd_lab.network.reservations import reserve_port
 
 FILE = """
 totem {
@@ -51,10 +52,7 @@ def test_a_node_is_probed_on_each_knet_link() -> None:
 
 @pytest.fixture
 def transport() -> TransportSettings:
-    """With a port such that nobody has the one that is asked at, either."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
-        free.bind(("127.0.0.2", 0))
-        return replace(CONFIGURATION.transport, port=free.getsockname()[1] - UNUSED_PORT_OFFSET)
+    return replace(CONFIGURATION.transport, port=reserve_port())
 
 
 def test_an_answer_on_the_second_link_is_enough(transport: TransportSettings) -> None:

@@ -17,6 +17,7 @@ from totemd.config.model import Configuration
 from totemd.daemon.net.knet_transport import KnetTransport
 from totemd.errors import MachineError
 from totemd.knet.link import Link
+from totemd_lab.network.reservations import reserve_port
 from worlds.small_configuration import small_configuration
 
 
@@ -24,7 +25,7 @@ from worlds.small_configuration import small_configuration
 def other() -> Iterator[socket.socket]:
     """The other node's socket."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as opened:
-        opened.bind(("127.0.0.2", 0))
+        opened.bind(("127.0.0.2", reserve_port()))
         opened.settimeout(0.2)
         yield opened
 
@@ -68,15 +69,9 @@ def on_two_links(first_port: int, second_port: int) -> Configuration:
     return load(text, file="corosync.conf", resolve=lambda name, version: [], local_addresses=own, local_override="n1")
 
 
-def free_port() -> int:
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as opened:
-        opened.bind(("127.0.0.1", 0))
-        return int(opened.getsockname()[1])
-
-
 @pytest.mark.parametrize("address", ["127.0.0.1", "127.0.0.3"])
 def test_wake_ups_can_be_turned_off_on_every_link(other: socket.socket, address: str) -> None:
-    ports = {"127.0.0.1": free_port(), "127.0.0.3": free_port()}
+    ports = {"127.0.0.1": reserve_port(), "127.0.0.3": reserve_port()}
     with closing(select.epoll()) as epoll, closing(KnetTransport(on_two_links(*ports.values()), epoll)) as transport:
         other.sendto(b"message", (address, ports[address]))
         ((descriptor, _),) = epoll.poll(5)
@@ -94,13 +89,13 @@ def test_wake_ups_can_be_turned_off_on_every_link(other: socket.socket, address:
 def taken() -> Iterator[socket.socket]:
     """Somebody else's, with the port of link 1."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as opened:
-        opened.bind(("127.0.0.3", 0))
+        opened.bind(("127.0.0.3", reserve_port()))
         yield opened
 
 
 def test_a_port_in_use_is_named_and_the_other_ports_are_released(taken: socket.socket) -> None:
     port = taken.getsockname()[1]
-    configuration = on_two_links(free_port(), port)
+    configuration = on_two_links(reserve_port(), port)
     with closing(select.epoll()) as epoll:
         for _ in range(2):
             with pytest.raises(MachineError, match=f"cannot open link 1 on 127.0.0.3 port {port}: .* in use"):
@@ -109,7 +104,7 @@ def test_a_port_in_use_is_named_and_the_other_ports_are_released(taken: socket.s
 
 def test_a_link_that_fails_to_open_on_reload_is_skipped_and_retried(taken: socket.socket) -> None:
     port = taken.getsockname()[1]
-    both = on_two_links(free_port(), port)
+    both = on_two_links(reserve_port(), port)
     knet = both.transport.knet
     assert knet is not None
     first = replace(both, transport=replace(both.transport, knet=replace(knet, links=knet.links[:1])))

@@ -20,11 +20,12 @@ from totemd.host.addresses import address_is_up
 from totemd.ids import RingId
 from totemd.node.links.arrival import Datagram
 from totemd.wire.packets import OrfToken, PacketType, encode_orf_token
-from totemd_lab.ring import free_udp_port
+from totemd_lab.network.reservations import reserve_network, reserve_port
 from worlds.small_configuration import small_configuration
 
 WAIT_S = 5.0
-ADDRESSES = tuple(f"127.{1 + os.getpid() % 200}.7.{number}" for number in (1, 2, 3))
+NETWORK = reserve_network()
+ADDRESSES = tuple(f"{NETWORK}.{number}" for number in (1, 2, 3))
 GROUP = "239.255.79.9"
 Refused = list[tuple[str, str]]
 
@@ -86,7 +87,7 @@ def ends() -> Iterator[Ends]:
 
 @pytest.fixture
 def port() -> int:
-    return free_udp_port()
+    return reserve_port()
 
 
 def configurations(port: int, transport: str, interface: str = "") -> list[Configuration]:

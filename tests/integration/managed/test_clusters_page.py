@@ -8,7 +8,6 @@ until it does: a node that lost power is missed only after a while.
 
 import os
 import re
-import secrets
 import signal
 import subprocess
 import sys
@@ -21,6 +20,7 @@ from pathlib import Path
 
 import pytest
 
+from totemd_lab.network.reservations import reserve_network, reserve_port
 from totemd_lab.places import SLOWNESS
 
 PAGE = Path(__file__).parents[3] / "docs" / "clusters.md"
@@ -117,9 +117,9 @@ class Machines:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.network = f"127.{secrets.randbelow(200) + 20}.{secrets.randbelow(250) + 1}"
-        self.further_network = f"127.{secrets.randbelow(17) + 2}.{secrets.randbelow(250) + 1}"
-        self.port = 20_001 + 2 * secrets.randbelow(5_000)
+        self.network = reserve_network()
+        self.further_network = reserve_network()
+        self.port = reserve_port()
         self.ticket = "none"
         self.waiting: list[subprocess.Popen[bytes]] = []
 

@@ -4,13 +4,13 @@ import json
 import os
 import random
 import shlex
-import socket
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from totemd_lab import native, ring
+from totemd_lab.network.reservations import reserve_port
 from totemd_lab.places import PYTHON, SLOWNESS
 
 STOP_TIMEOUT_S = 10.0
@@ -167,7 +167,7 @@ class Machines:
         self.directory = directory
         self.python = python
         self.all: dict[str, Machine] = {}
-        self.port = free_port()
+        self.port = reserve_port()
 
     def add(self, name: str, number: int) -> Machine:
         machine = self.all[name] = Machine(self.directory, name, number, self.python)
@@ -228,22 +228,3 @@ def cluster_of(machines: Machines, *names: str) -> list[Machine]:
 def wait_until(condition: Callable[[], object], timeout_s: float, what: str) -> None:
     """AssertionError if `condition` does not come true in time."""
     assert ring.wait_until(lambda: bool(condition()), timeout_s), f"not within {timeout_s * SLOWNESS:.0f} s: {what}"
-
-
-def free_port() -> int:
-    """A port that nobody has, nor the one below it, for UDP and TCP."""
-    for _ in range(100):
-        port = random.randrange(20_001, 32_000, 2)
-        if all(_is_free(f"127.0.0.{n}", number) for n in (1, 2, 3, 4) for number in (port, port - 1)):
-            return port
-    raise AssertionError("no port is free")
-
-
-def _is_free(address: str, port: int) -> bool:
-    for kind in (socket.SOCK_DGRAM, socket.SOCK_STREAM):
-        with socket.socket(socket.AF_INET, kind) as probe:
-            try:
-                probe.bind((address, port))
-            except OSError:
-                return False
-    return True

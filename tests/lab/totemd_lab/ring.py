@@ -1,14 +1,14 @@
 """A ring under test: nodes of both kinds with one configuration on one network."""
 
-import os
-import socket
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 from typing import Protocol
 
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
+from totemd_lab.network.reservations import reserve_network
 from totemd_lab.nodes import CorosyncNode, Node, TotemdNode, View
 from totemd_lab.places import SLOWNESS, Bridge, LabError, Machine, Namespace, Place, run
 
@@ -209,21 +209,7 @@ def wait_until(condition: Callable[[], bool], timeout_s: float, poll_s: float = 
     return True
 
 
+@cache
 def _loopback_network() -> str:
-    """A /24 of 127.0.0.0/8 for this process alone, so that test runs side by side do not meet."""
-    pid = os.getpid()
-    return f"127.{1 + pid // 250 % 250}.{pid % 250}.{{}}"
-
-
-def free_udp_port() -> int:
-    """A port P such that P and P-1 are free now."""
-    while True:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as upper:
-            upper.bind(("127.0.0.1", 0))
-            port: int = upper.getsockname()[1]
-            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as lower:
-                try:
-                    lower.bind(("127.0.0.1", port - 1))
-                except OSError:
-                    continue
-                return port
+    """Return the address pattern that this process's rings share, so that their output can be compared."""
+    return reserve_network() + ".{}"
