@@ -36,7 +36,7 @@ ACCEPTED: Final = {
     "nat": {"nat"},
     "no_secauth": {"encryption"},
     "wrong_key": {"key"},
-    "reboot": {"left"},
+    "reboot": {"reboot"},
     "multicast": {"multicast"},
     # Both are true, provided that they name the observer.
     "firewalled": {"isolated", "firewall"},
@@ -64,13 +64,14 @@ def score(run: Run, first: Mapping[str, Any]) -> Score:
 
     A healed incident never counts. A wrong clock does not count while the ring has a fault, which matters more.
     """
-    if first["cause"] == "unknown":
+    cause = first.get("root_cause") or first["cause"]
+    if cause == "unknown":
         return "unknown"
     ring_fault = any(KINDS[each.kind].scope in (Scope.PEER, Scope.NETWORK) for each in run.incidents)
     matching = [
         each
         for each in run.incidents
-        if first["cause"] in ACCEPTED.get(each.kind, ())
+        if cause in ACCEPTED.get(each.kind, ())
         and re.search(REQUIRED_WORDS.get(each.kind, ""), first["sentence"])
         and not (ring_fault and each.kind == "clock")
     ]

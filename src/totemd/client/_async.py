@@ -421,6 +421,7 @@ class Client(BaseClient):
     nodes = awaited(requests.nodes)
     stats = awaited(requests.stats)
     metrics = awaited(requests.metrics)
+    link_matrix = awaited(requests.link_matrix)
     flight_record = awaited(requests.flight_record)
     renew_session = awaited(requests.renew_session)
     expected = awaited(requests.expected)

@@ -143,6 +143,7 @@ class BlockingClient(BlockingConnection):
     nodes = answered(requests.nodes)
     stats = answered(requests.stats)
     metrics = answered(requests.metrics)
+    link_matrix = answered(requests.link_matrix)
     flight_record = answered(requests.flight_record)
     renew_session = answered(requests.renew_session)
     expected = answered(requests.expected)

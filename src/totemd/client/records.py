@@ -329,6 +329,60 @@ class Vitals:
 
 
 @record
+class LinkMeasurement:
+    """The round-trip time between two members, and the loss from `sender` to `receiver`. None means unmeasured."""
+
+    sender: NodeId
+    receiver: NodeId
+    latency_ms: float | None
+    loss_percent: float | None
+
+
+@record
+class PathEvidence:
+    """The results of the daemon's automatic probes of another node. None means unmeasured or inconclusive."""
+
+    nodeid: NodeId
+    departure: str | None = None
+    """How the node left this node's ring, as in a membership event."""
+    absent_s: float | None = None
+    """Seconds for which the node has been absent; None for a member."""
+    heard_ago_s: float | None = None
+    """The age of the node's latest echo, if one has arrived since it left or joined."""
+    rounds: int = 0
+    """The number of recent rounds of probes on which the results are based."""
+    answered_rounds: int = 0
+    partial_rounds: int = 0
+    """The rounds in which only some of several identical probes were answered."""
+    outages: int = 0
+    round_trip_ms: float | None = None
+    """The shortest recent round trip."""
+    unicast: bool | None = None
+    """Whether small unicasts to the ring's port are answered."""
+    full_size: bool | None = None
+    multicast: bool | None = None
+    side_port: bool | None = None
+    """Whether the daemon answers on a UDP port other than the ring's."""
+    sends_steadily: bool = False
+    """Whether the node's own probes have kept arriving since it last answered."""
+    host: bool | None = None
+    """Whether the host answers with ICMP. None if it has never done so."""
+    port_closed: bool = False
+    prohibited: bool = False
+    """Whether probes of the ring's port get an ICMP "administratively prohibited"."""
+    stall_ms: int = 0
+    """The length of the daemon's latest stall, if it reports repeated stalls."""
+    new_hardware_address: str | None = None
+    """The MAC address for the node's IP address, if it has changed since the node last answered."""
+    other_address: str | None = None
+    """An unlisted address from which packets with the node's id have come."""
+    duplicate: bool = False
+    """Whether two daemons use the node's id."""
+    encrypts: bool | None = None
+    """Whether the node encrypts, if it differs from this node in that."""
+
+
+@record
 class Status:
     """The local node's view of the ring and of quorum. `ring` is None until the first ring is installed."""
 
@@ -373,6 +427,8 @@ class Status:
     """The members that service synchronization, which follows each membership change, is still waiting for."""
     vitals: Vitals | None = None
     """Measurements for the health checks. None if the daemon is too old to report them."""
+    paths: tuple[PathEvidence, ...] = ()
+    """Probe results for absent nodes and suspect members. Empty in a healthy cluster."""
 
 
 @record
@@ -611,6 +667,10 @@ def decode_history_event(value: object) -> HistoryEvent:
 
 def decode_nodes(value: object) -> tuple[Node, ...]:
     return decode_list(Node, value, "nodes")
+
+
+def decode_link_matrix(value: object) -> tuple[LinkMeasurement, ...]:
+    return decode_list(LinkMeasurement, value, "links")
 
 
 def decode_group_members(value: object) -> tuple[GroupMember, ...]:

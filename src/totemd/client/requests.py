@@ -70,6 +70,11 @@ def metrics() -> Request[tuple[Metric, ...]]:
     return Request("metrics", {}, decode_metrics)
 
 
+def link_matrix() -> Request[tuple[records.LinkMeasurement, ...]]:
+    """Return the latency and packet loss between all pairs of members. Unmeasured pairs are omitted."""
+    return Request("link_matrix", {}, records.decode_link_matrix)
+
+
 def flight_record() -> Request[dict[str, Any]]:
     """Return this node's token statistics for each second of the last ten minutes, oldest first."""
     return Request("flight_record", {}, records.as_map)

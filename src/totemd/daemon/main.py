@@ -26,7 +26,7 @@ from totemd.daemon.net.host_prober import HostProber, endpoints_of
 from totemd.daemon.net.transport import Transport
 from totemd.daemon.stalls import Stalls
 from totemd.errors import MachineError, TotemdError
-from totemd.host.addresses import AddressMonitor, address_is_up, interface_of
+from totemd.host.addresses import AddressMonitor, address_is_up, hardware_addresses, interface_of
 from totemd.host.allocator import keep_memory
 from totemd.host.listener import Listener
 from totemd.host.logs import Logger
@@ -53,6 +53,7 @@ from totemd.node.effects import (
     ReadConfiguration,
     ReopenLogs,
     SendNow,
+    SendToSidePort,
     StoreChange,
     UseNodelist,
     WriteConfiguration,
@@ -91,6 +92,9 @@ LOG_REPEAT_S = 600.0
 
 DISK_CHECK_S = 30.0
 """Interval for checking free disk space. A full disk would otherwise go unnoticed until the next write."""
+
+NEIGHBOURS_S = 1.0
+"""Delay between a host probe and reading the neighbour table, and so the minimum interval between reads."""
 
 FILES_MAX_S = 1.0
 """How long the daemon waits at shutdown for background writes of state files to finish."""
@@ -379,6 +383,8 @@ class Daemon:
             self._update_last_will()
         elif isinstance(effect, ProbeHosts):
             self._probe_hosts(effect)
+        elif isinstance(effect, SendToSidePort):
+            self._send_to_side_port(effect)
         elif isinstance(effect, ReopenLogs):
             self._logger.reopen()
         elif isinstance(effect, ConfigureLogs):
@@ -391,12 +397,17 @@ class Daemon:
 
     def _start_host_prober(self) -> None:
         self._host_prober: HostProber | None = None
+        self._neighbours_due = 0.0
         try:
             self._host_prober = HostProber(self._configuration.transport, self._on_host_reply)
         except OSError as error:
             text = f"cannot probe other hosts: {error.strerror}; detecting a failed host will take longer"
             self._logger.log("warning", "TOTEM", text)
+            self._node.paths.enable()
             return
+        self._node.paths.enable(self._host_prober.port)
+        self._host_prober.on_datagram = self._on_side_port
+        self._host_prober.on_prohibited = lambda nodeid: self._node.paths.peer(nodeid).prohibited(trio.current_time())
         self._opened.callback(self._host_prober.close)
         self._nursery.start_soon(self._host_prober.watch)
 
@@ -415,6 +426,29 @@ class Daemon:
         }
         packets = {nodeid: self._transport.wrap(nodeid, effect.data) for nodeid in endpoints if effect.data}
         self._host_prober.ask(endpoints, packets)
+        if trio.current_time() > self._neighbours_due:
+            self._neighbours_due = trio.current_time() + NEIGHBOURS_S
+            self._nursery.start_soon(self._read_neighbours)
+
+    def _send_to_side_port(self, effect: SendToSidePort) -> None:
+        configuration = self._node.configuration
+        node = configuration.node(effect.nodeid)
+        if self._host_prober is not None and node is not None:
+            for address, _ in endpoints_of(node, configuration.transport, configuration.local)[:1]:
+                self._host_prober.send(self._transport.wrap(node.nodeid, effect.data), (address, effect.port))
+
+    def _on_side_port(self, data: bytes, source: str) -> None:
+        self._node.receive_on_side_port(data, source, trio.current_time())
+        self._pump()
+
+    async def _read_neighbours(self) -> None:
+        """Tell the path prober the other nodes' MAC addresses, once the host probes have resolved them."""
+        await trio.sleep_until(self._neighbours_due)
+        with suppress(OSError):
+            found = hardware_addresses()
+            for node in self._node.configuration.nodes:
+                if node.address in found:
+                    self._node.paths.peer(node.nodeid).resolves_to(found[node.address], trio.current_time())
 
     def _on_host_reply(self, nodeid: NodeId, has_daemon: bool) -> None:
         self._node.machine_answered(nodeid, trio.current_time(), has_daemon=has_daemon)

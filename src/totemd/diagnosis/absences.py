@@ -7,7 +7,9 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
+from totemd.diagnosis.causes import current_state, path_to
 from totemd.diagnosis.detector_messages import QUARANTINE, next_attempt_text, quarantine_text
+from totemd.diagnosis.event_order import ring_seq_of
 from totemd.ids import NodeId
 from totemd.record import record
 
@@ -75,6 +77,11 @@ ABSENT: Final = {
         "have a different configuration",
         "compare its configuration file with that of a member, and reload",
     ),
+    "unknown": AbsenceTexts(
+        "is running but absent from the ring: cause unknown",
+        "are running but absent from the ring: cause unknown",
+        "run totemctl why there, and compare the logs: journalctl -u totemd",
+    ),
     "unseen": AbsenceTexts(
         "has not been seen since the daemon here started",
         "have not been seen since the daemon here started",
@@ -131,7 +138,8 @@ class Absence:
 def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Absence:
     """Diagnose why `node` is missing from the ring, using the local daemon's status and the event history."""
     nodeid = node.nodeid
-    departure = next(departures(nodeid, events), None)
+    path = path_to(nodeid, status)
+    departure = next(departures(nodeid, _since_last_presence(nodeid, events)), None)
     event = None if departure is None else departure[0]
     case = next((each for each in status.quarantined if each.nodeid == nodeid), None)
     waits = case is not None and case.state == "waiting"
@@ -152,12 +160,20 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
             return Absence(nodeid, "file", event, sentence, remedy)
     if case is not None:
         return Absence(nodeid, "quarantined", event, quarantine_text(case), repair)
-    if departure is None:
-        return Absence(nodeid, "unseen")
-    cause = _CAUSES.get(departure[1], "silence")
+    how = path.departure if departure is None else departure[1]
+    cause = current_state(path, "unseen" if how is None else _CAUSES.get(how, "silence"))
     # The event's text says which node cannot hear which.
-    sentence = next((part for part in departure[0].text.split("; ") if "cut off" in part), "") if cause == "cut" else ""
-    return Absence(nodeid, cause, departure[0], sentence)
+    parts = event.text.split("; ") if event and cause == "cut" else ()
+    return Absence(nodeid, cause, event, next((part for part in parts if "cut off" in part), ""))
+
+
+def _since_last_presence(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Sequence[HistoryEvent]:
+    """Return the events after the node last joined a ring. Earlier departures belong to other incidents."""
+    for position in reversed(range(len(events))):
+        joined = events[position].details.get("joined")
+        if events[position].node != nodeid and isinstance(joined, list) and nodeid in joined:
+            return events[position + 1 :]
+    return events
 
 
 def _broken_link_text(warning: ClusterWarning, status: Status) -> str:
@@ -192,11 +208,30 @@ def return_of(
     if departure is None:
         return None
     event, how = departure
-    begin, end = event.time - CLOCK_SKEW_S, joined.time + CLOCK_SKEW_S
-    own = [each for each in events if each.node == nodeid and begin <= each.time <= end]
+    own = _recorded_while_away(nodeid, event, joined, events)
     why, proof = _reason(own, _CAUSES.get(how, "silence"))
-    evidence = sorted({id(each): each for each in (event, *proof, joined)}.values(), key=lambda each: each.time)
+    evidence = sorted({id(each): each for each in (event, *proof, joined)}.values(), key=events.index)
     return f"node {nodeid} is back; {why}", tuple(evidence)
+
+
+def _recorded_while_away(
+    nodeid: NodeId, left: HistoryEvent, joined: HistoryEvent, events: Sequence[HistoryEvent]
+) -> list[HistoryEvent]:
+    """Return the node's own events from its last ring before it `left` until it `joined` again."""
+    shared = [
+        each
+        for each in events[: events.index(left)]
+        if isinstance(members := each.details.get("members"), list) and nodeid in members and left.node in members
+    ]
+    first, end = (ring_seq_of(shared[-1]) or 0) if shared else 0, ring_seq_of(joined)
+
+    def belongs(event: HistoryEvent) -> bool:
+        seq = ring_seq_of(event)
+        if seq is None or end is None:
+            return left.time - CLOCK_SKEW_S <= event.time <= joined.time + CLOCK_SKEW_S
+        return first <= seq < end and event not in shared[-1:]
+
+    return [each for each in events if each.node == nodeid and belongs(each)]
 
 
 def _reason(own: Sequence[HistoryEvent], cause: str) -> tuple[str, tuple[HistoryEvent, ...]]:

@@ -9,9 +9,26 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
-from totemd.diagnosis.absences import ABSENCE_WARNING_KINDS, ABSENT, Absence, absence_of, overloaded_resource, return_of
-from totemd.diagnosis.detector_messages import exclusion_text, forming_text, lease_text, quorum_blocker
+from totemd.client.records import ClusterWarning, HistoryEvent, Node, PathEvidence, Status
+from totemd.diagnosis.absences import (
+    ABSENCE_WARNING_KINDS,
+    ABSENT,
+    CLOCK_SKEW_S,
+    Absence,
+    absence_of,
+    overloaded_resource,
+    return_of,
+)
+from totemd.diagnosis.causes import RULES, Rule, path_to, rule_for, ruled_out
+from totemd.diagnosis.detector_messages import (
+    exclusion_text,
+    forming_text,
+    lease_text,
+    next_attempt_text,
+    quarantine_text,
+    quorum_blocker,
+)
+from totemd.diagnosis.event_order import in_ring_order
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.history.event_texts import listed
@@ -19,10 +36,8 @@ from totemd.services.history.event_texts import listed
 RECENT_S: Final = 600.0
 """How long after a daemon stall or a token loss the diagnosis still reports it."""
 
-# Lowering the expected votes is suggested only for these causes. Otherwise the node may still be running in a quorate
-# partition, and both sides would end up with quorum.
-_MAY_BE_LOST: Final = ("left", "crash", "silence", "unseen")
-"""The values of `Explanation.cause` which mean that an absent node may be gone for good."""
+TOGETHER_S: Final = 3.0
+"""Nodes that became unreachable within this time of each other are taken to share a cause."""
 
 STALL_S: Final = 1.0
 """The minimum length of a daemon stall that is reported even if no token was lost."""
@@ -69,6 +84,10 @@ class Explanation:
     """The affected nodes; empty if the whole ring is affected."""
     evidence: tuple[HistoryEvent, ...] = ()
     """The history events on which the diagnosis is based, oldest first."""
+    root_cause: str = ""
+    """A finer code than `cause`, such as "partition" for "silence"; empty if there is none."""
+    ruled_out: tuple[str, ...] = ()
+    """The faults that probes have disproved, if the cause is unknown."""
 
 
 def explain(
@@ -79,6 +98,7 @@ def explain(
     Return at least one explanation, the most important first. `events` are the latest history events, in order. `now`
     is the wall-clock time. Unless `all_checked` is true, the text does not claim that the cluster is healthy.
     """
+    events = in_ring_order(events)
     found = current_problems(status, nodes, events, now)
     stalls = tuple(host_stalls(events, now))
     if found:
@@ -89,7 +109,7 @@ def explain(
     lost = any(_lost_token(stall.evidence[0], events) for stall in others)
     if last.cause == "membership" and not last.nodes and lost:
         return (*others, last)
-    return tuple(sorted([last, *others], key=lambda each: [-event.time for event in each.evidence[-1:]]))
+    return tuple(sorted([last, *others], key=lambda each: [-events.index(event) for event in each.evidence[-1:]]))
 
 
 def current_problems(
@@ -97,22 +117,80 @@ def current_problems(
 ) -> tuple[Explanation, ...]:
     """Return the current problems, the most important first. The result is empty for a healthy cluster."""
     found = [each for area in problems_by_area(status, nodes, events, now).values() for each in area]
-    return tuple(found if status.quorate else _without_quorum(status, found))
+    return tuple(found if status.quorate else _without_quorum(status, found, _force_hint(status, nodes, events)))
 
 
 def problems_by_area(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> dict[str, list[Explanation]]:
     """Return the current problems other than lost quorum, by the id of the health check that reports them."""
+    events = in_ring_order(events)
     losses = [*_losses(status, events)]
+    # The beats' loss warning has figures, so it replaces the probes' finding. Other findings explain lost beats.
+    suspects = [*_findings(status, [path for path in status.paths if path.absent_s is None], len(nodes))]
+    suspects = [each for each in suspects if not any(_is_same(each, loss) for loss in losses)]
+    absences = [*_refusals(status), *_absences(status, nodes, events)]
     return {
-        "members": [*_refusals(status), *_absences(status, nodes, events)],
+        "members": absences,
         "state_disk": [*_disks(events)],
         "configuration_file": [*_refused_files(events)],
-        "links": [*_links(status, nodes, events), *losses],
+        "links": [*suspects, *_links(status, nodes, events), *losses],
         "daemon_warnings": [*_warnings(status, events)],
-        "ring_stability": [] if losses else [*_lost_tokens(events, now)],
+        "ring_stability": [] if losses or suspects else [*_lost_tokens(events, now)],
     }
+
+
+def is_measured(found: Explanation) -> bool:
+    """Return whether a problem is a measured fault that can stall the ring, as opposed to a symptom."""
+    return (found.root_cause or found.cause) in {rule.id for rule in RULES if not rule.refines}
+
+
+def _is_recent(event: HistoryEvent, now: float) -> bool:
+    return now - RECENT_S < event.time <= now + CLOCK_SKEW_S
+
+
+def _is_same(one: Explanation, other: Explanation) -> bool:
+    return one.cause == other.cause and one.nodes == other.nodes
+
+
+def _findings(status: Status, paths: Sequence[PathEvidence], node_count: int) -> Iterator[Explanation]:
+    """Yield the causes that the rules find in `paths`. Nodes with the same finding share an explanation."""
+    matched = [(rule_for(path), path) for path in paths]
+    for rule in RULES:
+        same = [path for found, path in matched if found is rule]
+        if rule.mutual and len(same) == node_count - 1 > 1:
+            yield _finding(rule, same[0], (status.nodeid,))
+        elif "{path." in rule.sentence:
+            yield from (_finding(rule, path, (path.nodeid,)) for path in same)
+        elif same:
+            yield _finding(rule, same[0], tuple(path.nodeid for path in same))
+
+
+def _finding(rule: Rule, path: PathEvidence, who: tuple[NodeId, ...]) -> Explanation:
+    sentence = rule.sentence.format(who=listed(who), path=path)
+    finer = rule.id if rule.refines else ""
+    return Explanation(rule.refines or rule.id, sentence, rule.remedy, rule.undecided, who, root_cause=finer)
+
+
+def _with_consequence(found: Explanation, status: Status, absences: Sequence[Absence]) -> Explanation:
+    """Add to a finding that it keeps nodes out of the ring, with the events of their departure."""
+    finer = found.root_cause or found.cause
+    if found.nodes == (status.nodeid,):
+        sentence = f"{found.sentence}; {exclusion_text(status) or 'this node is alone'}"
+        cause = "excluded" if status.excluded_by else "isolated"
+        return replace(found, cause=cause, root_cause=finer, sentence=sentence, evidence=_departure_events(absences))
+    found = replace(found, evidence=_departure_events([each for each in absences if each.nodeid in found.nodes]))
+    case = next((each for each in status.quarantined if (each.nodeid,) == found.nodes), None)
+    if case is None:
+        return found
+    sentence = f"node {case.nodeid} is quarantined: {found.sentence}; {next_attempt_text(case)}"
+    readmit = f"; after the repair, totemctl cluster readmit {case.nodeid} ends the wait" * (case.state == "waiting")
+    sentence = quarantine_text(case) if case.reason == finer else sentence
+    return replace(found, cause="quarantined", root_cause=finer, sentence=sentence, remedy=found.remedy + readmit)
+
+
+def _departure_events(absences: Collection[Absence]) -> tuple[HistoryEvent, ...]:
+    return tuple({(each.event.node, each.event.number): each.event for each in absences if each.event}.values())
 
 
 def _refusals(status: Status) -> Iterator[Explanation]:
@@ -135,19 +213,67 @@ def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEve
     absences = [
         absence_of(node, status, events) for node in nodes if node.nodeid not in members and node.state != "leaving"
     ]
-    if status.excluded_by:
+    probed = [path for each in absences if rule_for(path := path_to(each.nodeid, status))]
+    found = [_with_consequence(each, status, absences) for each in _findings(status, probed, len(nodes))]
+    rest = [each for each in absences if all(path.nodeid != each.nodeid for path in probed)]
+    if rest or not found:
+        found += [_refined(each, status) for each in _unprobed_absences(status, rest, len(nodes))]
+    yield from sorted(found, key=lambda each: "unknown" in (each.cause, each.root_cause))
+
+
+def _refined(found: Explanation, status: Status) -> Explanation:
+    """Name the fault behind a quarantine. If the cause is unknown, add what the probes have ruled out."""
+    if found.cause in ("quarantined", "excluded"):
+        reasons = [each.reason for each in status.quarantined if each.nodeid in found.nodes]
+        # The detector cannot tell a flapping link from a stalling daemon, or say why a node is unreachable.
+        known = [reason for reason in reasons if reason in ("loss", "delay", "mtu", "cut")]
+        found = replace(found, root_cause=known[0] if known else "unknown")
+    if "unknown" not in (found.cause, found.root_cause):
+        return found
+    return replace(found, ruled_out=ruled_out_for(status, set(found.nodes) - {status.nodeid}))
+
+
+def ruled_out_for(status: Status, nodes: Collection[NodeId] = ()) -> tuple[str, ...]:
+    """Return the faults that probes have disproved for all of `nodes`, by default for all probed nodes."""
+    lists = [ruled_out(path) for path in status.paths if not nodes or path.nodeid in nodes]
+    return tuple(fault for first in lists[:1] for fault in first if all(fault in each for each in lists))
+
+
+def _unprobed_absences(status: Status, absences: Sequence[Absence], node_count: int) -> Iterator[Explanation]:
+    """Explain the absences that no rule accounts for, from the failure detector's verdicts and their pattern."""
+    if status.excluded_by and not any(rule_for(path_to(nodeid, status)) for nodeid in status.excluded_by):
         # The others only seem absent. A broken link is the more precise reason, so it comes first.
         yield from _grouped([each for each in absences if each.cause == "cut"])
         yield _excluded(status)
         others = [each for each in absences if each.nodeid not in status.excluded_by]
         yield from _grouped([each for each in others if each.cause not in ("cut", "quarantined")])
         return
-    if len(members) < 2 and len(absences) == len(nodes) - 1 > 1:
+    if len(status.members) < 2 and len(absences) == node_count - 1 > 1:
         causes = {absence.cause for absence in absences}
-        if causes == {"silence"} or "key" in causes <= {"key", "unseen"}:
+        if causes <= {"silence", "hang"} or "key" in causes <= {"key", "unseen"}:
             yield _isolated(status.nodeid, [absence for absence in absences if absence.cause != "unseen"])
             return
+    unreachable = [each for each in absences if each.cause == "silence"]
+    if len(unreachable) > 1 and _left_together(status, unreachable):
+        yield _partition(status, unreachable)
+        absences = [each for each in absences if each.cause != "silence"]
     yield from _grouped(absences)
+
+
+def _left_together(status: Status, absences: Sequence[Absence]) -> bool:
+    ages = [age for each in absences if (age := path_to(each.nodeid, status).absent_s) is not None]
+    return max(ages) - min(ages) <= TOGETHER_S if ages else len(_departure_events(absences)) == 1
+
+
+def _partition(status: Status, absences: Sequence[Absence]) -> Explanation:
+    far, near = tuple(each.nodeid for each in absences), [member.nodeid for member in status.members]
+    sentence = (
+        f"{listed(far)} {ABSENT['silence'].of_several}, all since the same moment: "
+        f"most likely a network partition separates them from {listed(near)}"
+    )
+    remedy = "check the switches and links between the two groups; do not force quorum, as the others may be running"
+    undecided = "whether they run in a ring of their own, or lost power together"
+    return Explanation("silence", sentence, remedy, undecided, far, _departure_events(absences), "partition")
 
 
 def _excluded(status: Status) -> Explanation:
@@ -185,25 +311,48 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
     """
     # This is the likely cause, because several hosts rarely fail, or change keys, at the same time.
     others = listed(tuple(absence.nodeid for absence in absences))
-    evidence = tuple(
-        {(each.node, each.number): each for each in (absence.event for absence in absences) if each}.values()
-    )
+    evidence = _departure_events(absences)
     if all(absence.cause == "key" for absence in absences):
         sentence = f"node {me} uses a different key than {others}: it cannot decrypt the packets it receives"
         return Explanation("key", sentence, ABSENT["key"].remedy, "", (me,), evidence)
     sentence = f"node {me} cannot reach any other node: most likely its own network is cut, not that of {others}"
     remedy = "check this host's cable, switch port and firewall"
+    if all(absence.cause == "hang" for absence in absences):
+        sentence = (
+            f"node {me} hears no other daemon, although the hosts of {others} answer: "
+            "most likely its own firewall drops the ring's packets"
+        )
+        remedy = "allow the ring's UDP port and multicast on this host: nft list ruleset"
     undecided = "whether the other nodes continue without it; check on one of them"
     return Explanation("isolated", sentence, remedy, undecided, (me,), evidence)
 
 
-def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanation]:
+def _force_hint(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> str:
+    """Return the advice to lower the expected votes, but only if every absent daemon has announced its end.
+
+    Any other node may be running in another partition, and both sides would then have quorum. So may a node whose host
+    has become unreachable since.
+    """
+    members, events = {member.nodeid for member in status.members}, in_ring_order(events)
+    absent = [node for node in nodes if node.nodeid not in members]
+    for node in absent:
+        path = path_to(node.nodeid, status)
+        has_ended = path.departure in ("left", "crashed") and path.host and not rule_for(path)
+        if not has_ended or absence_of(node, status, events).cause not in ("left", "crash"):
+            return ""
+    return "; if those daemons are still stopped and will stay so: totemctl cluster expected N" if absent else ""
+
+
+def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list[Explanation]:
     """Return the list of diagnosed cluster problems (`found`) with an explanation of the lack of quorum at its head.
 
     The list is ordered by importance. If too few votes are present, its first problem, such as a crashed node, is
     assumed to be the cause and is merged into that explanation.
     """
     votes = status.votes
+    if votes.total >= votes.quorum > 0 and found and is_measured(found[0]):
+        sentence = f"there is no quorum ({quorum_blocker(status) or 'although enough votes are present'})"
+        return [replace(found[0], sentence=f"{sentence}: {found[0].sentence}"), *found[1:]]
     if lease := lease_text(status):
         remedy = "wait: quorum returns by itself when the votes are granted, or a new ring forms"
         return [Explanation("lease", f"there is no quorum although enough votes are present: {lease}", remedy), *found]
@@ -218,18 +367,8 @@ def _without_quorum(status: Status, found: list[Explanation]) -> list[Explanatio
         )
         return [Explanation("no_quorum", f"there is no quorum: {count}; {why}", "see totemctl cluster status")]
     first, *others = found
-    hint = "; if those nodes are permanently lost: totemctl cluster expected N" if first.cause in _MAY_BE_LOST else ""
-    return [
-        Explanation(
-            first.cause,
-            f"there is no quorum ({count}): {first.sentence}",
-            first.remedy + hint,
-            first.undecided,
-            first.nodes,
-            first.evidence,
-        ),
-        *others,
-    ]
+    sentence = f"there is no quorum ({count}): {first.sentence}"
+    return [replace(first, sentence=sentence, remedy=first.remedy + hint), *others]
 
 
 def _despite_votes(status: Status, found: list[Explanation]) -> list[Explanation]:
@@ -338,7 +477,7 @@ def _warning_evidence(warning: ClusterWarning, events: Sequence[HistoryEvent]) -
 
 def host_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:
     """Yield an explanation for each node whose daemon stalled recently, unless `totemctl pause` announced the stall."""
-    latest = {event.node: event for event in events if event.kind == "stalled" and event.time > now - RECENT_S}
+    latest = {event.node: event for event in events if event.kind == "stalled" and _is_recent(event, now)}
     for event in latest.values():
         seconds = event.details.get("seconds", 0)
         counts = seconds >= STALL_S or (seconds >= SHORT_STALL_S and _lost_token(event, events))
@@ -383,14 +522,12 @@ def stalled(event: HistoryEvent) -> Explanation:
 
 def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:
     """Yield a diagnosis of packet loss if the ring recently re-formed several times with no node joining or leaving."""
-    lost = tuple(
-        event for event in events if event.kind == "membership" and not event.nodes and event.time > now - RECENT_S
-    )
+    lost = tuple(event for event in events if event.kind == "membership" and not event.nodes and _is_recent(event, now))
     count = sum(map(times, lost))
     if count >= LOST_RINGS:
-        sentence = f"the ring re-formed {count} times in ten minutes with no node joining or leaving: packets are lost"
+        sentence = f"the ring re-formed {count} times in ten minutes with no node joining or leaving: cause unknown"
         remedy = "test the network: run totemctl cluster doctor on two nodes at once"
-        yield Explanation("loss", sentence, remedy, "which nodes are affected", (), lost)
+        yield Explanation("loss", sentence, remedy, "whether packets are lost or daemons stall", (), lost, "unknown")
 
 
 def times(event: HistoryEvent) -> int:

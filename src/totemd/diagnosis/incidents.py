@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from totemd.client.records import HistoryEvent
+from totemd.diagnosis.event_order import in_ring_order
 from totemd.diagnosis.explanation import RECENT_S, Explanation, host_stalls, returned
 from totemd.ids import NodeId
 
@@ -59,6 +60,7 @@ def _known_since(event: HistoryEvent, events: Sequence[HistoryEvent]) -> float:
 def returns(events: Sequence[HistoryEvent], since: float) -> Iterator[Explanation]:
     """For each node that rejoined the ring after the time `since`, yield an explanation of why it had left."""
     known: set[NodeId] = set()
+    events = in_ring_order(events)
     for event in reversed(events):
         joined = event.details.get("joined")
         if event.kind != "membership" or event.time <= since or not isinstance(joined, list):

@@ -8,6 +8,7 @@ import fcntl
 import socket
 import struct
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Final, TypeAlias
 
 from totemd.config.addresses import needs_zone, without_zone
@@ -19,6 +20,10 @@ NLMSG_ERROR: Final = 2
 NLMSG_DONE: Final = 3
 RTM_NEWADDR: Final = 20
 RTM_GETADDR: Final = 22
+RTM_NEWNEIGH: Final = 28
+RTM_GETNEIGH: Final = 30
+NDA_DST: Final = 1
+NDA_LLADDR: Final = 2
 NLM_F_REQUEST: Final = 1
 NLM_F_DUMP: Final = 0x300
 IFA_ADDRESS: Final = 1
@@ -28,6 +33,7 @@ IFA_LOCAL: Final = 2
 
 _HEADER: Final = struct.Struct("=IHHII")
 _MESSAGE: Final = struct.Struct("=BBBBI")
+_NEIGHBOUR_SIZE: Final = 12
 _ATTRIBUTE: Final = struct.Struct("=HH")
 _ERROR: Final = struct.Struct("=i")
 # At least twice the size of the largest datagram that the kernel sends.
@@ -201,11 +207,30 @@ def address_is_up(settings: TransportSettings) -> bool:
 
 def _interface_addresses() -> Iterator[tuple[int, bytes, int]]:
     """Yield (interface index, packed address, prefix length) for every IPv4 and IPv6 address. Raises OSError."""
+    for body in _dump(RTM_GETADDR, _MESSAGE.size, RTM_NEWADDR):
+        _, prefix, _, _, index = _MESSAGE.unpack_from(body)
+        address = _own_address(body[_MESSAGE.size :])
+        if address is not None:
+            yield index, address, prefix
+
+
+def hardware_addresses() -> dict[str, str]:
+    """Return the kernel's neighbour table (ARP and NDP) as MAC addresses by IP address. Raises OSError."""
+    found = {}
+    for body in _dump(RTM_GETNEIGH, _NEIGHBOUR_SIZE, RTM_NEWNEIGH):
+        attributes = _attributes(body[_NEIGHBOUR_SIZE:])
+        if body[0] in (socket.AF_INET, socket.AF_INET6) and NDA_DST in attributes and attributes.get(NDA_LLADDR):
+            with suppress(ValueError):
+                found[socket.inet_ntop(body[0], attributes[NDA_DST])] = attributes[NDA_LLADDR].hex(":")
+    return found
+
+
+def _dump(request: int, request_size: int, wanted: int) -> Iterator[bytes]:
+    """Request a kernel table for all address families, and yield the bodies of the replies of type `wanted`."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE) as netlink:
         netlink.settimeout(_TIMEOUT_S)
-        request = _MESSAGE.pack(socket.AF_UNSPEC, 0, 0, 0, 0)
-        size = _HEADER.size + len(request)
-        netlink.sendto(_HEADER.pack(size, RTM_GETADDR, NLM_F_REQUEST | NLM_F_DUMP, 1, 0) + request, (0, 0))
+        header = _HEADER.pack(_HEADER.size + request_size, request, NLM_F_REQUEST | NLM_F_DUMP, 1, 0)
+        netlink.sendto(header + bytes(request_size), (0, 0))
         while True:
             for kind, body in _messages(netlink.recv(_ANSWER_SIZE_MAX)):
                 if kind == NLMSG_DONE:
@@ -213,11 +238,8 @@ def _interface_addresses() -> Iterator[tuple[int, bytes, int]]:
                 if kind == NLMSG_ERROR:
                     (code,) = _ERROR.unpack_from(body)
                     raise OSError(-code, "the kernel rejected the netlink request for addresses")
-                if kind == RTM_NEWADDR:
-                    _, prefix, _, _, index = _MESSAGE.unpack_from(body)
-                    address = _own_address(body[_MESSAGE.size :])
-                    if address is not None:
-                        yield index, address, prefix
+                if kind == wanted:
+                    yield body
 
 
 def _messages(answer: bytes) -> Iterator[tuple[int, bytes]]:
@@ -230,7 +252,7 @@ def _messages(answer: bytes) -> Iterator[tuple[int, bytes]]:
         answer = answer[_aligned(length) :]
 
 
-def _own_address(attributes: bytes) -> bytes | None:
+def _attributes(attributes: bytes) -> dict[int, bytes]:
     found: dict[int, bytes] = {}
     while len(attributes) >= _ATTRIBUTE.size:
         length, kind = _ATTRIBUTE.unpack_from(attributes)
@@ -238,6 +260,11 @@ def _own_address(attributes: bytes) -> bytes | None:
             break
         found[kind] = attributes[_ATTRIBUTE.size : length]
         attributes = attributes[_aligned(length) :]
+    return found
+
+
+def _own_address(attributes: bytes) -> bytes | None:
+    found = _attributes(attributes)
     address = found.get(IFA_LOCAL, found.get(IFA_ADDRESS))
     return address if address is not None and len(address) in (4, 16) else None
 

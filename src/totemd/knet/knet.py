@@ -232,6 +232,18 @@ class Knet:
         self._handle(plain, peer, link, now)
         return None
 
+    def peek(self, data: bytes, source: str) -> tuple[bytes, NodeId] | None:
+        """Return the packet and sender of an unfragmented, uncompressed data datagram. No link state changes."""
+        plain = self._open(data)
+        if plain is None or len(plain) <= DATA_HEAD_SIZE:
+            return None
+        version, kind, sender, _, model, _, parts, _, _ = DATA_HEAD.unpack_from(plain)
+        peer = self.peers.get(sender)
+        if peer is None or version != VERSION or kind != DATA or model or parts != 1:
+            return None
+        is_listed = any(link.address == source for link in peer.links.values())
+        return (plain[DATA_HEAD_SIZE:], peer.nodeid) if is_listed else None
+
     def _report_unlisted(self, plain: bytes, source: str, number: int, sender: NodeId) -> None:
         # Report only pings: probes of silent hosts come from another socket, which may have a different address.
         if plain[1] == PING:

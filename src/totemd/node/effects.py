@@ -6,6 +6,7 @@ The daemon or the simulator performs all requests, including the ring protocol's
 from typing import TypeAlias
 
 from totemd.config.model import Configuration, LoggingSettings
+from totemd.ids import NodeId
 from totemd.record import record
 from totemd.totem.effects import RingEffect
 
@@ -96,6 +97,15 @@ class WriteConfiguration:
 
 
 @record
+class SendToSidePort:
+    """Send a packet from this node's host prober to that of another node, avoiding the ring's port."""
+
+    nodeid: NodeId
+    port: int
+    data: bytes
+
+
+@record
 class Exit:
     """Request to end the process with `status`, after all earlier IO requests have been performed."""
 
@@ -106,6 +116,7 @@ class Exit:
 NodeEffect: TypeAlias = (
     RingEffect
     | SendNow
+    | SendToSidePort
     | PersistFile
     | ReadConfiguration
     | LookForKey

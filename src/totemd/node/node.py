@@ -40,6 +40,7 @@ from totemd.node.links.reachability import LinkQuality
 from totemd.node.links.unlisted_peers import UnlistedPeers
 from totemd.node.nodelist.in_force import Nodelists
 from totemd.node.nodelist.service import NodelistService
+from totemd.node.paths.prober import PathProber
 from totemd.node.presence import Presence
 from totemd.node.registry import ServiceRegistry
 from totemd.node.reload import ReloadDone, Reloads, is_granted
@@ -70,7 +71,15 @@ from totemd.totem.ring import Ring
 from totemd.wire.cfg import RELOAD_RESULT_FUNCTION
 from totemd.wire.cpg import CpgFunction
 from totemd.wire.groups import SERVICE_GROUP, SYNC_GROUP
-from totemd.wire.packets import FEATURE_AT_ONCE, FEATURE_GAPS, PLAIN_TOKEN_HEAD, PLAIN_TOKEN_SIZE, Join
+from totemd.wire.packets import (
+    FEATURE_AT_ONCE,
+    FEATURE_GAPS,
+    HEADER_SIZE,
+    PLAIN_TOKEN_HEAD,
+    PLAIN_TOKEN_SIZE,
+    Join,
+    PacketType,
+)
 from totemd.wire.service import decode_service_header
 
 if TYPE_CHECKING:
@@ -216,6 +225,9 @@ class Node:
         self.kept_out = MtuExclusion(context, self.ring, self.gate, self.envelope)
         self.beats = LinkQuality(context, self.ring, self.envelope)
         self.whispers = UnorderedUnicasts(context, self.ring)
+        self.paths = PathProber(context, self.ring.core, self.unlisted_peers.sightings, self.incarnation)
+        self.beats.on_interval = self.paths.check
+        self.gate.on_echo = self.paths.heard
         self.gate.on_beat = self.beats.heard
         self.gate.on_whisper = self.whispers.heard
         self.gate.on_unlisted_join = lambda join: self.ring.note_release(join, context.now)
@@ -474,6 +486,7 @@ class Node:
                 source = sender if isinstance(sender, str) else self.address_of(sender) or f"node {sender}"
                 if error.reason != KEPT_OUT:
                     self.unlisted_peers.dropped(source, error.reason, str(error))
+                    self.unlisted_peers.inspect(data, source, error.reason)
                 self.log("debug", "TOTEM", f"datagram from {source} dropped: {error}")
                 continue
             if packet is None:
@@ -491,6 +504,18 @@ class Node:
                 self._shutdown.look()
         if exhausted:
             self.context.stale_joins = False
+
+    def receive_on_side_port(self, data: bytes, source: str, now: float) -> None:
+        """Handle a datagram that reached the host prober's socket. Only echoes are accepted there."""
+        self.context.now = now
+        opened = self.envelope.open_from_side_port(data, source, now)
+        if opened is None or len(opened[0]) < HEADER_SIZE or opened[0][3] != PacketType.ECHO:
+            self.gate.dropped["not an echo on the side port"] += 1
+            return
+        try:
+            self.gate.admit(opened[0], opened[1])
+        except BadPacket as error:
+            self.gate.dropped[error.reason] += 1
 
     def pass_plain_token(self, data: bytes, sender: Sender, now: float) -> bool:
         """Handle `data` and return True if it is a token without retransmit requests; otherwise return False.
@@ -626,6 +651,7 @@ class Node:
         """
         self.context.now = now
         self.ring.machine_answered(nodeid, now, has_daemon=has_daemon)
+        self.paths.peer(nodeid).host_answered(now, port_closed=not has_daemon)
 
     def interface_changed(self, *, up: bool, now: float) -> None:
         """Log that this node's IP address has disappeared or come back. If it is back, look for the other nodes."""
@@ -655,6 +681,7 @@ class Node:
         `pressure` gives the percentage of that time for which the host was short of each resource (Linux PSI).
         """
         self.context.now = now
+        self.paths.stalled(seconds)
         if self.reporter is not None:
             self.reporter.stalled(seconds, what, pressure)
 
@@ -774,6 +801,9 @@ class Node:
     def metrics(self) -> list[dict[str, object]]:
         return metrics.described(self)
 
+    def link_matrix(self) -> list[dict[str, object]]:
+        return self.beats.matrix()
+
     def flight_record(self) -> list[dict[str, object]]:
         return metrics.flight_record(self.ring, self.context.clock_ahead_s())
 
@@ -839,6 +869,7 @@ class Node:
             self.kept_out.ring_formed()
             self.beats.ring_formed(change)
             self.membership_at = self.context.now
+        self.paths.membership_changed(change)
         if self.reporter is not None:
             self.reporter.membership_changed(change)
         self._registry.membership_changed(change)

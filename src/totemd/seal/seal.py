@@ -103,6 +103,8 @@ class Seal:
         """
         self.on_resealed: Callable[[], None] = _ignore_change
         """Called when the keys or the session id change. Datagrams encrypted in advance must be encrypted again."""
+        self.on_second_session: Callable[[NodeId], None] = _ignore_node
+        """Called for each authentic datagram from a node of which another session is admitted."""
         self._log = log
         self._nodeid = nodeid
         self._session = session
@@ -168,6 +170,10 @@ class Seal:
             return None
         return opener.nodeid, plain
 
+    def open_admitted(self, data: bytes, now: float) -> tuple[NodeId, bytes] | None:
+        """Like `open`, but accept only packets of sessions already in use, so that no handshake can result."""
+        return self.open(data, now) if data[:PREFIX_SIZE] in self._openers else None
+
     def _open_other(self, data: bytes, now: float) -> tuple[NodeId, bytes] | None:
         """Decrypt a datagram that has no cached decryption context, such as a handshake message or a peer's first
         packet.
@@ -197,6 +203,8 @@ class Seal:
         plain = aead.decrypt(data[NONCE_AT:HEADER_SIZE], data[HEADER_SIZE:], data[:HEADER_SIZE])
         if session is not None and not session.window.take(header.counter):
             raise BadPacket("replayed")
+        if peer is not None and peer.full is not None and header.session != peer.full.ident:
+            self.on_second_session(header.sender)
         if header.kind.is_control:
             self._handle_control(header, plain, session, retired, now)
             return None
@@ -397,6 +405,10 @@ def _control_session(peer: Peer) -> Session | None:
     if peer.talking in sessions:
         return peer.talking
     return sessions[0] if sessions else None
+
+
+def _ignore_node(nodeid: NodeId) -> None:
+    pass
 
 
 def _ignore_change() -> None:

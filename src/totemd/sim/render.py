@@ -25,6 +25,7 @@ from totemd.node.effects import (
 from totemd.totem.api import RingMembership
 from totemd.totem.core import Core
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
+from totemd.wire.echo import Echo
 from totemd.wire.heartbeat import Heartbeat, Probe
 from totemd.wire.packets import (
     ENCAPSULATED,
@@ -94,6 +95,9 @@ def packet_line(packet: Packet) -> str:
         return f"heartbeat from={packet.sender} ring={ring_text(packet.ring)} flags={packet.flags} [{reports}]"
     if isinstance(packet, Probe):
         return f"probe from={packet.sender} number={packet.number} padding={packet.padding}"
+    if isinstance(packet, Echo):
+        kind = "reply" if packet.is_reply else "request"
+        return f"echo {kind} from={packet.sender} to={packet.target} round={packet.round} slot={packet.slot}"
     if isinstance(packet, Beat):
         heard = " ".join(f"{number}" for number, _, _ in packet.heard)
         return f"beat from={packet.sender} ring={ring_text(packet.ring)} number={packet.number} heard=[{heard}]"

@@ -160,7 +160,7 @@ def unpack_heartbeat(sender: NodeId, flags: int, body: bytes) -> Heartbeat:
 
 def pack_probe(probe: Probe) -> bytes:
     """Encode the body of a probe. The padding is incompressible, so that knet sends it at full size."""
-    return _PROBE.pack(probe.number) + _incompressible(probe.padding)
+    return _PROBE.pack(probe.number) + incompressible(probe.padding)
 
 
 def unpack_probe(sender: NodeId, body: bytes) -> Probe:
@@ -173,7 +173,7 @@ def unpack_probe(sender: NodeId, body: bytes) -> Probe:
 
 
 @lru_cache(maxsize=4)
-def _incompressible(size: int) -> bytes:
+def incompressible(size: int) -> bytes:
     """Return `size` pseudo-random bytes, as padding that cannot be compressed."""
     # hashlib is avoided because importing it loads OpenSSL.
     state, padding = 1, bytearray()

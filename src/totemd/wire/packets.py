@@ -16,6 +16,7 @@ from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
 from totemd.limits import MCAST_HEADER_SIZE, PROCESSOR_COUNT_MAX, RETRANSMIT_ENTRIES_MAX
 from totemd.record import record
+from totemd.wire.echo import Echo, pack_echo, unpack_echo
 from totemd.wire.hearing import heard_size, table_size
 from totemd.wire.heartbeat import Heartbeat, Probe, pack_heartbeat, pack_probe, unpack_heartbeat, unpack_probe
 
@@ -45,6 +46,7 @@ class PacketType(IntEnum):
     GAP = 70
     HEARTBEAT = 71
     PROBE = 72
+    ECHO = 73
 
 
 ENCAPSULATED: Final = 1
@@ -72,6 +74,7 @@ _ALIVE: Final = Struct("<HbbbIIIQHBH")
 _ALIVE_ENTRY: Final = Struct("<HB")
 _BEAT: Final = Struct("<HbbbIIIQIIH")
 _BEAT_ENTRY: Final = Struct("<IIB")
+_ROUND_TRIP: Final = Struct("<I")
 _WHISPER: Final = Struct("<HbbbIIIQIB")
 
 FEATURES_MAGIC: Final = 0x3A746F74
@@ -97,6 +100,8 @@ FEATURE_AT_ONCE: Final = 64
 another."""
 FEATURE_GAPS: Final = 128
 """Feature bit: the sender accepts `Gap` packets, which request retransmissions without waiting for the token."""
+FEATURE_ECHO: Final = 256
+"""Feature bit: the sender answers `Echo` packets, which test network paths for diagnosis."""
 
 # Header byte 4 of a join, which corosync and older versions leave 0 and ignore.
 JOIN_LEASE: Final = 1
@@ -370,6 +375,8 @@ class Beat:
     Each entry is (number of the last `Beat` received, its age in µs, loss rate). The loss rate is in units of 0.5 %, or
     255 if unknown.
     """
+    round_trips_us: tuple[int, ...] = ()
+    """The sender's round-trip time to each member, or 0 if unknown. Empty if omitted, as by older versions."""
 
 
 NOT_KNOWN: Final = 0xFF
@@ -404,6 +411,7 @@ Packet: TypeAlias = (
     | UnorderedUnicast
     | Heartbeat
     | Probe
+    | Echo
 )
 
 
@@ -751,7 +759,11 @@ def _decode_beat(data: bytes) -> Beat:
         raise BadPacket(
             "beat truncated", text=f"a link statistics packet of {len(data)} bytes declares too many members ({count})"
         )
-    return Beat(sender, RingId(rep, seq), number, asked_again, tuple(_BEAT_ENTRY.iter_unpack(data[_BEAT.size : end])))
+    heard = tuple(_BEAT_ENTRY.iter_unpack(data[_BEAT.size : end]))
+    size = count * _ROUND_TRIP.size
+    tail = data[end : end + size] if len(data) >= end + size else b""
+    round_trips_us = tuple([each[0] for each in _ROUND_TRIP.iter_unpack(tail)])
+    return Beat(sender, RingId(rep, seq), number, asked_again, heard, round_trips_us)
 
 
 def encode_beat(beat: Beat) -> bytes:
@@ -760,7 +772,8 @@ def encode_beat(beat: Beat) -> bytes:
         MAGIC, VERSION, PacketType.BEAT, 0, beat.sender, 0, ring.rep, ring.seq,
         beat.number, beat.asked_again, len(beat.heard),
     )  # fmt: skip
-    return head + b"".join(_BEAT_ENTRY.pack(*heard) for heard in beat.heard)
+    tail = b"".join([_ROUND_TRIP.pack(each) for each in beat.round_trips_us])
+    return head + b"".join(_BEAT_ENTRY.pack(*heard) for heard in beat.heard) + tail
 
 
 def _decode_whisper(data: bytes) -> UnorderedUnicast:
@@ -808,6 +821,15 @@ def encode_probe(probe: Probe) -> bytes:
     return _HEADER.pack(MAGIC, VERSION, PacketType.PROBE, 0, probe.sender, 0) + pack_probe(probe)
 
 
+def _decode_echo(data: bytes) -> Echo:
+    return unpack_echo(_HEADER.unpack_from(data)[4], data[HEADER_SIZE:])
+
+
+def encode_echo(echo: Echo) -> bytes:
+    """Encode an echo request or reply."""
+    return _HEADER.pack(MAGIC, VERSION, PacketType.ECHO, 0, echo.sender, 0) + pack_echo(echo)
+
+
 _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
     PacketType.ORF_TOKEN: _decode_token,
     PacketType.MCAST: _decode_mcast,
@@ -824,6 +846,7 @@ _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
     PacketType.WHISPER: _decode_whisper,
     PacketType.HEARTBEAT: _decode_heartbeat,
     PacketType.PROBE: _decode_probe,
+    PacketType.ECHO: _decode_echo,
 }
 
 

@@ -90,6 +90,8 @@ def explanation_lines(found: Sequence[Explanation], names: Mapping[int, str]) ->
     if first.evidence:
         yield "\nEvidence:"
         yield from (f"  {line(event, names)}" for event in first.evidence)
+    if first.ruled_out:
+        yield f"\nRuled out: {', '.join(first.ruled_out)}."
     if first.undecided:
         yield f"\nNot known yet: {with_names(first.undecided, names)}."
     if first.remedy:

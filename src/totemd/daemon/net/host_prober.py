@@ -2,6 +2,8 @@
 
 It sends a datagram to an unused port, which a live kernel answers with ICMP "port unreachable". Such a reply counts
 only as evidence that the host is up. Forging one therefore cannot get a live node declared failed.
+
+The prober's own port is the "side port", on which daemons exchange echo probes when the ring's port does not work.
 """
 
 import socket
@@ -31,6 +33,9 @@ MSG_ERRQUEUE: Final = 0x2000
 _ERROR: Final = Struct("=IBBBBII")
 """The layout of struct sock_extended_err, in which the kernel reports an ICMP error. Its first field is the errno."""
 _CONTROL_SIZE: Final = 512
+_PROHIBITED: Final = frozenset({(2, 3, 9), (2, 3, 10), (2, 3, 13), (3, 1, 1)})
+"""The (origin, type, code) of "administratively prohibited" in ICMP and ICMPv6."""
+_DATAGRAM_SIZE_MAX: Final = 512
 
 
 def endpoints_of(node: NodeEntry, settings: TransportSettings, local: NodeEntry | None = None) -> list[tuple[str, int]]:
@@ -73,6 +78,9 @@ class HostProber:
         above = settings.port + UNUSED_PORT_OFFSET
         self._unused_port = above if above <= PORT_MAX else settings.port - UNUSED_PORT_OFFSET
         self._answered = answered
+        self.on_prohibited: Callable[[NodeId], None] = lambda nodeid: None
+        self.on_datagram: Callable[[bytes, str], None] = lambda data, source: None
+        self._ring_ports: set[int] = set()
         self._nodes: dict[str, NodeId] = {}
         family = socket.AF_INET6 if settings.ipv6 else socket.AF_INET
         self._socket = socket.socket(family, socket.SOCK_DGRAM)
@@ -84,7 +92,10 @@ class HostProber:
                 # With several links, the first link's address may appear later.
                 enable_freebind(self._socket)
                 self._socket.bind(socket_address(settings.local_address, 0))
-            # On knet the socket stays unbound, so that each probe leaves from the address of its own link.
+            else:
+                # Each probe leaves from the address of its own link.
+                self._socket.bind(("", 0))
+            self.port: int = self._socket.getsockname()[1]
         except OSError:
             self._socket.close()
             raise
@@ -98,25 +109,22 @@ class HostProber:
         `places` maps each node id to the (address, port) pairs of its daemon. If `packets` has a packet for a node,
         that is also sent to the daemon's port, where the same ICMP error shows that the daemon is not running.
         """
-        self._nodes = {address: nodeid for nodeid, found in places.items() for address, _ in found}
+        self._nodes |= {address: nodeid for nodeid, found in places.items() for address, _ in found}
         for nodeid, found in places.items():
             for address, port in found:
-                self._send(b"", (address, self._unused_port))
+                self._ring_ports.add(port)
+                self.send(b"", (address, self._unused_port))
                 if nodeid in packets:
-                    self._send(packets[nodeid], (address, port))
+                    self.send(packets[nodeid], (address, port))
 
-    def _send(self, data: bytes, target: tuple[str, int]) -> None:
+    def send(self, data: bytes, target: tuple[str, int]) -> None:
+        """Send a datagram from the prober's port, ignoring errors."""
         address, _, zone = target[0].partition("%")
         for _attempt in range(2):
-            try:
+            # An error may be the ICMP reply to an earlier probe, which `watch` reads. So send once more.
+            with suppress(OSError):
                 self._socket.sendto(data, (address, target[1], 0, int(zone)) if zone else target)
-            except ConnectionRefusedError:
-                # This error is the reply to an earlier probe, which `watch` reads. Send again.
-                continue
-            except OSError:
-                # The host is not routable, so the probe gives no information.
-                pass
-            return
+                return
 
     async def watch(self) -> None:
         """Read the ICMP replies to host probes until cancelled, and report each to the `answered` callback."""
@@ -125,9 +133,11 @@ class HostProber:
             with suppress(BlockingIOError):
                 while True:
                     self._read()
-            # Discard any ordinary datagram, which would otherwise keep the socket readable forever.
-            with suppress(OSError):
-                self._socket.recv(1)
+            try:
+                data, source = self._socket.recvfrom(_DATAGRAM_SIZE_MAX)
+            except OSError:
+                continue
+            self.on_datagram(data, source[0].partition("%")[0])
 
     def _read(self) -> None:
         _, control, _, source = self._socket.recvmsg(1, _CONTROL_SIZE, MSG_ERRQUEUE)
@@ -135,5 +145,8 @@ class HostProber:
         for _, kind, data in control:
             if nodeid is None or kind not in (IP_RECVERR, IPV6_RECVERR) or len(data) < _ERROR.size:
                 continue
-            if _ERROR.unpack_from(data)[0] == ECONNREFUSED:
+            error, is_ring_port = _ERROR.unpack_from(data), source[1] in self._ring_ports
+            if error[1:4] in _PROHIBITED and is_ring_port:
+                self.on_prohibited(nodeid)
+            elif error[0] == ECONNREFUSED and (is_ring_port or source[1] == self._unused_port):
                 self._answered(nodeid, source[1] == self._unused_port)

@@ -34,6 +34,10 @@ def _flight_record(services: Services, client: Client, ident: int, given: Argume
     return {"seconds": services.node.flight_record()}
 
 
+def _link_matrix(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    return {"links": services.node.link_matrix()}
+
+
 def _renew_session(services: Services, client: Client, ident: int, given: Arguments) -> object:
     services.renew_session()
     return {}
@@ -74,6 +78,7 @@ NODE_REQUESTS = (
     Request("stats", (), _stats, for_readers=True),
     Request("metrics", (), _metrics, for_readers=True),
     Request("flight_record", (), _flight_record, for_readers=True),
+    Request("link_matrix", (), _link_matrix, for_readers=True),
     Request("renew_session", (), _renew_session, administrative=True),
     Request("track", (Argument("current", BOOLEAN, False, True),), _track, for_readers=True),
     Request("untrack", (Argument("id", IDENT),), _untrack, for_readers=True),

@@ -112,6 +112,9 @@ class NodePort(Protocol):
     def metrics(self) -> Sequence[Mapping[str, object]]:
         """Return the node's statistics as a list of metrics, each with its description."""
 
+    def link_matrix(self) -> Sequence[Mapping[str, object]]:
+        """Return the latency and packet loss between each pair of members."""
+
     def flight_record(self) -> Sequence[Mapping[str, object]]:
         """Return this node's flight recorder data: a summary of Totem token activity for each recent second."""
 

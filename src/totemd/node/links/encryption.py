@@ -23,12 +23,14 @@ from totemd.node.links.envelope import Datagram, Envelope, MonitoredLinks
 from totemd.node.links.link_messages import LinkChanged
 from totemd.node.links.networks import Networks
 from totemd.node.links.unlisted_peers import OTHER_KEY, OTHER_PROTECTION, UnlistedPeers
+from totemd.node.paths.sightings import Anomaly
 from totemd.seal.datagram import MAGIC, OVERHEAD_BYTES, is_control
 from totemd.seal.messages import Credentials
 from totemd.seal.seal import Seal
 from totemd.seal.verdict import Verdict
 from totemd.services.cfg import Cfg
 from totemd.totem.ring import Ring
+from totemd.wire.packets import PLAIN_TOKEN_HEAD
 
 FIRST_REPORT_S: Final = 5.0
 """Delay between the first dropped datagram and the first log summary of such drops."""
@@ -55,6 +57,7 @@ COPIED: Final = ("replayed", "answer to no challenge", "ruling on something else
 """The reasons given for dropping a second copy of a datagram. A ring with redundant networks does not log them."""
 
 _TIMER: Final = "seal"
+_TOTEM_MAGIC: Final = PLAIN_TOKEN_HEAD[:2]
 
 
 class SealMaker(Protocol):
@@ -111,6 +114,7 @@ class EncryptedEnvelope(Envelope):
         If the callback returns true, the datagram counts as handled instead of dropped.
         """
         self.seal.on_refused = self._was_refused
+        self.seal.on_second_session = self._saw_second_session
         self._reply_addresses: dict[NodeId, str] = {}
         self._reported: Counter[str] = Counter()
         self._reported_at: dict[str, float] = {}
@@ -163,6 +167,10 @@ class EncryptedEnvelope(Envelope):
             self.dropped[UNLISTED] += 1
         self._not_for_ring(data, source, now)
         return None
+
+    def open_from_side_port(self, data: bytes, source: str, now: float) -> Datagram | None:
+        opened = self.seal.open_admitted(data, now)
+        return None if opened is None else (opened[1], opened[0])
 
     def wrap(self, data: bytes, nodeid: NodeId | None = None) -> bytes:
         """Encrypt a packet for node `nodeid`, or for all nodes."""
@@ -217,6 +225,9 @@ class EncryptedEnvelope(Envelope):
         # Defer this, because encryption or decryption of a datagram may be in progress.
         self._context.timers.set("last will", self._context.now, self._ring.reissue_last_will)
 
+    def _saw_second_session(self, nodeid: NodeId) -> None:
+        self._unlisted_peers.sightings.note(nodeid, Anomaly.OTHER_DAEMON)
+
     def _was_refused(self, nodeid: NodeId, verdict: Verdict) -> None:
         if nodeid in self.refusals or len(self.refusals) < REFUSALS_MAX:
             self.refusals[nodeid] = verdict
@@ -232,6 +243,8 @@ class EncryptedEnvelope(Envelope):
         if data[: len(MAGIC)] != MAGIC and self.on_unencrypted(data, source):
             self.seal.counters[NOT_SEALED] -= 1
             return
+        if data.startswith(_TOTEM_MAGIC):
+            self._unlisted_peers.sightings.note_source(source, Anomaly.UNENCRYPTED)
         if self.seal.counters[UNKNOWN_KEY] != self._unknown_keys:
             self._unknown_keys = self.seal.counters[UNKNOWN_KEY]
             if source not in self._listed:
@@ -261,6 +274,8 @@ class EncryptedEnvelope(Envelope):
             if source is not None and source != address:
                 # The node is unlisted or at another address. Reply there, so that it learns why it is rejected.
                 self._remember(nodeid, source)
+                if source not in self._listed:
+                    self._unlisted_peers.sightings.note(nodeid, Anomaly.OTHER_ADDRESS, source)
                 emit(SendNow(source, data))
             elif address is None and nodeid in self._reply_addresses:
                 emit(SendNow(self._reply_addresses[nodeid], data))

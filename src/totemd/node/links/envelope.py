@@ -140,6 +140,10 @@ class Envelope:
         """
         return []
 
+    def open_from_side_port(self, data: bytes, source: str, now: float) -> Datagram | None:
+        """Authenticate and unwrap a datagram that reached the host prober, without affecting sessions or links."""
+        return data, source
+
     # Status
 
     def monitored_links(self) -> MonitoredLinks | None:

@@ -16,6 +16,7 @@ from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.node.links.envelope import Sender
 from totemd.totem.core import RING_SEQ_MAX
+from totemd.wire.echo import Echo
 from totemd.wire.packets import Beat, CommitToken, Join, Mcast, MergeDetect, Packet, UnorderedUnicast, decode_packet
 
 UNLISTED_SOURCE = "source address is not in the nodelist"
@@ -58,6 +59,7 @@ class Gate:
         """
         self.on_whisper: Callable[[UnorderedUnicast], None] = _ignore
         """Called for each whisper: a client's message that is unicast to this node, and so is not totally ordered."""
+        self.on_echo: Callable[[Echo], None] = _ignore
         self._shut = False
         self._me = nodeid
         self._senders: dict[Sender, NodeId] = {}
@@ -149,6 +151,9 @@ class Gate:
             raise BadPacket("node id does not belong to the source address", f"{sender} claims to be node {claimed}")
         if isinstance(packet, Beat):
             self.on_beat(packet)
+            return None
+        if isinstance(packet, Echo):
+            self.on_echo(packet)
             return None
         if isinstance(packet, UnorderedUnicast):
             self.on_whisper(packet)

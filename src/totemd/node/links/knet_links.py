@@ -15,6 +15,7 @@ from totemd.ids import NodeId
 from totemd.knet import Knet
 from totemd.knet.cipher import Protection
 from totemd.knet.link import Link
+from totemd.knet.packets import PING, PING_SIZE, VERSION
 from totemd.node.context import NodeContext
 from totemd.node.effects import LookForKey, SendNow
 from totemd.node.links.envelope import Datagram, Envelope, MonitoredLinks
@@ -25,10 +26,12 @@ from totemd.node.links.link_messages import LinkChanged, down_warnings, link_map
 from totemd.node.links.rekeying import Rekeying
 from totemd.node.links.unlisted_peers import OTHER_PROTECTION, UnlistedPeers
 from totemd.node.nodelist.report import RingWarning
+from totemd.node.paths.sightings import Anomaly
 from totemd.services.cfg import Cfg
 from totemd.services.cmap import Cmap, Statistics
 from totemd.services.links import Network
 from totemd.totem.ring import Ring
+from totemd.wire.packets import PLAIN_TOKEN_HEAD
 
 FIRST_SIGN_S: Final = 1.0
 """At startup, a node that has sent no knet packet for this long is assumed to be down and is not waited for."""
@@ -162,6 +165,9 @@ class KnetLinks(Envelope):
         # Drop packets until the ring starts: their sender may not be able to receive from us yet.
         return None if self._begin is not None else opened
 
+    def open_from_side_port(self, data: bytes, source: str, now: float) -> Datagram | None:
+        return self.knet.peek(data, source)
+
     def wrap(self, data: bytes, nodeid: NodeId | None, now: float) -> list[bytes]:
         """Encode a ring packet as one or more knet datagrams, for node `nodeid` or for all nodes if it is None."""
         wrapped = self.knet.wrap(data, nodeid, now)
@@ -178,6 +184,10 @@ class KnetLinks(Envelope):
         if not links:
             return
         self._undecryptable.append((data, source, number))
+        if len(data) == PING_SIZE and data[0] == VERSION and data[1] == PING:
+            self._unlisted_peers.sightings.note(links[0].nodeid, Anomaly.UNENCRYPTED)
+        elif self.knet.protection.hash == "none" and not data.startswith(PLAIN_TOKEN_HEAD[:2]):
+            self._unlisted_peers.sightings.note(links[0].nodeid, Anomaly.ENCRYPTED)
         if source in self._other_protection and not any(link.up for link in links):
             # If a link were up, the mismatch would have been fixed and this would be another key change.
             self._unlisted_peers.dropped(source, OTHER_PROTECTION)
@@ -189,6 +199,8 @@ class KnetLinks(Envelope):
         """Report a datagram whose sender is not in the nodelist, or is listed with another address."""
         if nodeid in self.knet.peers:
             reason = f"node {nodeid} has another address on link {number}"
+            if number == min(self._ports):
+                self._unlisted_peers.sightings.note(nodeid, Anomaly.OTHER_ADDRESS, source)
         elif self._context.configuration.node(nodeid) is None:
             reason = UNLISTED_SOURCE
         else:

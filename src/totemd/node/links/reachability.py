@@ -6,6 +6,8 @@ and report it in their own probes. Every member thus knows the loss between all 
 traffic.
 """
 
+from collections.abc import Callable
+from itertools import permutations
 from math import inf
 from typing import Final
 
@@ -15,7 +17,7 @@ from totemd.measures import Latencies, Losses
 from totemd.node.context import NodeContext
 from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
-from totemd.node.reporting.loss_report import Way, loss_warnings
+from totemd.node.reporting.loss_report import WARNING_LOSS, Way, loss_warnings
 from totemd.totem.api import RingMembership
 from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, Unicast
@@ -50,6 +52,9 @@ MISSED_MAX: Final = 10
 link was down, or the sender was in another ring.
 """
 
+MATRIX_NODES_MAX: Final = 64
+"""In larger rings, the link matrix has only this node's row and column, to limit the reply's size."""
+
 LOSS_SCALE: Final = 200
 """The wire value that stands for 100 % packet loss in a link quality report."""
 
@@ -66,6 +71,7 @@ class _Peer:
         """The moving average of packet loss from this peer to the local node, measured with link quality probes."""
         self.reported_loss: dict[NodeId, float] = {}
         """The packet loss that this peer has measured: sender's node id -> fraction lost on the way to the peer."""
+        self.reported_round_trips_us: dict[NodeId, int] = {}
 
     def heard(self, number: int, now: float) -> bool:
         """Update the loss estimate from the sequence number of a received link quality probe. Return False if the
@@ -101,6 +107,8 @@ class LinkQuality:
         # Kept when a node leaves the ring: it will return over the same cabling, so the measurements still apply.
         self._peers: dict[NodeId, _Peer] = {}
         """The packet loss and latency measurements for each other node."""
+        self.on_interval: Callable[[bool], None] = lambda is_lossy: None
+        """Called once per beat interval, with whether some member's beats are being lost."""
         self._number = 0
         self._sent: dict[int, float] = {}
         self._ring.core.membership.announce(FEATURE_BEATS)
@@ -133,6 +141,7 @@ class LinkQuality:
     def _beat(self) -> None:
         context = self._context
         context.timers.set("beat", context.now + self._every_s, self._beat)
+        self.on_interval(any((peer.loss or 0.0) >= WARNING_LOSS for _, peer in self._member_peers()))
         core = self._ring.core
         if core.membership.state is not State.OPERATIONAL or context.stopping:
             return
@@ -141,9 +150,12 @@ class LinkQuality:
         self._sent.pop(self._number - SENT_MAX, None)
         heard = tuple(self._feedback_for(nodeid) for nodeid in self._members)
         asked_again = core.stats.retransmits_requested & U32_MAX
-        data = encode_beat(Beat(context.nodeid, core.membership.ring, self._number, asked_again, heard))
-        if len(data) > core.parameters.netmtu_bytes - IP_UDP_HEADERS[True]:
-            data = encode_beat(Beat(context.nodeid, core.membership.ring, self._number, asked_again, ()))
+        measured = self._round_trips_us()
+        round_trips_us = tuple(measured.get(nodeid, 0) for nodeid in self._members)
+        for entries, tail in ((heard, round_trips_us), (heard, ()), ((), ())):
+            data = encode_beat(Beat(context.nodeid, core.membership.ring, self._number, asked_again, entries, tail))
+            if len(data) <= core.parameters.netmtu_bytes - IP_UDP_HEADERS[True]:
+                break
         if all(entry.nodeid in self._members for entry in context.configuration.nodes):
             context.emit(Broadcast(data))
             return
@@ -151,6 +163,16 @@ class LinkQuality:
         for nodeid in self._members:
             if nodeid != context.nodeid:
                 context.emit(Unicast(nodeid, data))
+
+    def _member_peers(self) -> list[tuple[NodeId, _Peer]]:
+        return [(nodeid, self._peers[nodeid]) for nodeid in self._members if nodeid in self._peers]
+
+    def _round_trips_us(self) -> dict[NodeId, int]:
+        return {
+            nodeid: min(max(round(peer.latencies.average_s * 1e6), 1), U32_MAX)
+            for nodeid, peer in self._member_peers()
+            if peer.latencies.count
+        }
 
     def _feedback_for(self, nodeid: NodeId) -> tuple[int, int, int]:
         peer = self._peers.get(nodeid)
@@ -169,6 +191,7 @@ class LinkQuality:
         if beat.ring != self._ring.ring or len(beat.heard) != len(self._members):
             return
         peer.reported_loss.clear()
+        peer.reported_round_trips_us = dict(zip(self._members, beat.round_trips_us, strict=False))
         for nodeid, (number, held_us, lost) in zip(self._members, beat.heard, strict=True):
             if lost <= LOSS_SCALE:
                 peer.reported_loss[nodeid] = lost / LOSS_SCALE
@@ -189,6 +212,21 @@ class LinkQuality:
             "heard_ago_s": round(self._context.now - peer.heard_at, 3),
             "asked_again": peer.asked_again,
         }
+
+    def matrix(self) -> list[dict[str, object]]:
+        """Return the round-trip time and loss of each measured (sender, receiver) pair of members."""
+        me, members = self._context.nodeid, self._context.members
+        rows = {nodeid: peer.reported_round_trips_us for nodeid, peer in self._member_peers()}
+        rows[me] = self._round_trips_us()
+        losses = self.losses()
+        found: list[dict[str, object]] = []
+        for sender, receiver in permutations(members, 2):
+            round_trip_us = rows.get(sender, {}).get(receiver) or rows.get(receiver, {}).get(sender)
+            loss = _percent(losses.get((sender, receiver)))
+            if (round_trip_us or loss is not None) and (len(members) <= MATRIX_NODES_MAX or me in (sender, receiver)):
+                latency_ms = round_trip_us / 1000 if round_trip_us else None
+                found.append({"sender": sender, "receiver": receiver, "latency_ms": latency_ms, "loss_percent": loss})
+        return found
 
     def losses(self) -> dict[Way, float]:
         """Return the fraction of packets lost for each measured (sender, receiver) pair."""

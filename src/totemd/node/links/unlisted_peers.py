@@ -4,12 +4,17 @@ For each source address, the first drop is logged at once. Later drops are summa
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
+from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.node.context import NodeContext
-from totemd.node.links.gate import UNLISTED_SOURCE
+from totemd.node.links.gate import SEALED, UNLISTED_SOURCE
 from totemd.node.nodelist.report import RingWarning
+from totemd.node.paths.sightings import Anomaly, Sightings
+from totemd.wire.nodelists import decode_nodelist
+from totemd.wire.packets import Join, MergeDetect, decode_packet
 
 PERIOD_S: Final = 3600.0
 HEARD_S: Final = 60.0
@@ -48,6 +53,24 @@ class UnlistedPeers:
         self._is_rejected_by = is_rejected_by
         self._drops: dict[tuple[str, str], _Drops] = {}
         self._period_ends = 0.0
+        self.sightings = Sightings(context)
+
+    def inspect(self, data: bytes, source: str, reason: str) -> None:
+        """Look for evidence about a listed node in a datagram that an unencrypted ring has dropped."""
+        if data.startswith(SEALED):
+            self.sightings.note_source(source, Anomaly.ENCRYPTED)
+        elif reason == UNLISTED_SOURCE:
+            with suppress(BadPacket):
+                packet = decode_packet(data)
+                if isinstance(packet, Join | MergeDetect) and self._is_meant_for_us(packet.nodelist):
+                    self.sightings.note(packet.system_from, Anomaly.OTHER_ADDRESS, source)
+
+    def _is_meant_for_us(self, nodelist: bytes) -> bool:
+        # Another cluster on the same multicast group has the same node ids, but does not list this node's address.
+        configuration = self._context.configuration
+        return configuration.transport.mcast_address is None or any(
+            node.address == configuration.local.address for node in decode_nodelist(nodelist).nodes
+        )
 
     def dropped(self, source: str, reason: str, text: str = "") -> None:
         """Count a dropped datagram by source and reason, and log the first of each kind, described by `text`."""

@@ -118,12 +118,18 @@ class Reporter:
         too fast, only the latest is recorded, with the number of occurrences.
         """
         at = self.history.unix_time()
+        details = self._with_ring(details)
 
         def note(times: int) -> None:
             found = {**details, "times": times} if times > 1 else details
             self.history.note(kind, text, nodes, found, at=at)
 
         self._repetitions.record_occurrence((what, tuple(nodes)), note)
+
+    def _with_ring(self, details: Mapping[str, object]) -> Mapping[str, object]:
+        """Add the ring's sequence number, by which readers can order events whatever the clocks say."""
+        installed = self._context.membership
+        return {**details, "ring_seq": self._ring.ring.seq if installed is None else installed.ring.seq}
 
     # Startup and shutdown
 
@@ -140,9 +146,16 @@ class Reporter:
             text = f"the daemon of node {me} did not shut down cleanly: it crashed or was killed"
             if machine == "restarted":
                 text = f"the host of node {me} was powered off or rebooted while the daemon was running"
-            self.history.note(EventKind.CRASHED, text, (me,), {"machine": machine, "last_event": last.time})
+            self.history.note(
+                EventKind.CRASHED, text, (me,), self._with_ring({"machine": machine, "last_event": last.time})
+            )
         details = {"version": __version__, "machine": machine, "boot": self._boot, "first": last is None}
-        self.history.note(EventKind.STARTED, f"the daemon of node {me} started (totemd {__version__})", (me,), details)
+        self.history.note(
+            EventKind.STARTED,
+            f"the daemon of node {me} started (totemd {__version__})",
+            (me,),
+            self._with_ring(details),
+        )
         # By then most nodes know their position in the ring.
         self._context.timers.set(_WARNINGS, self._context.now + CHECK_INTERVAL_S, self._schedule_warning_check)
 
@@ -150,7 +163,7 @@ class Reporter:
         """Record that the daemon is stopping, and why."""
         me = self._context.nodeid
         text = f"the daemon of node {me} stopped: {reason}"
-        self.history.note(EventKind.STOPPED, text, (me,), {"reason": reason, "status": exit_status})
+        self.history.note(EventKind.STOPPED, text, (me,), self._with_ring({"reason": reason, "status": exit_status}))
         self.history.store_others()
 
     # The ring

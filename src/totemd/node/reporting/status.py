@@ -9,6 +9,7 @@ from totemd.ipc.native.events import cause_map, ring_map
 from totemd.ipc.native.services import Services
 from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
+from totemd.node.paths.prober import PathProber
 from totemd.node.reporting import detector_report
 from totemd.node.reporting.link_report import latent_warnings
 from totemd.node.reporting.timeout_report import failure_timeout_warnings
@@ -94,6 +95,8 @@ class StatusSources(WarningSources, Protocol):
     def kept_out(self) -> _SelfExclusion: ...
     @property
     def api(self) -> Services: ...
+    @property
+    def paths(self) -> PathProber: ...
 
 
 def status(node: StatusSources) -> dict[str, object]:
@@ -148,6 +151,7 @@ def status(node: StatusSources) -> dict[str, object]:
         },
         "uptime_s": round(node.now - node.started_at, 3),
         "vitals": _vitals(node),
+        "paths": node.paths.report(),
     }
 
 

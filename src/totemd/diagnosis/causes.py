@@ -1,0 +1,196 @@
+"""The rules that derive the cause of a node's problem from the daemon's probes. The first matching rule applies."""
+
+from collections.abc import Callable
+from typing import Final
+
+from totemd.client.records import PathEvidence, Status
+from totemd.ids import NodeId
+from totemd.record import record
+
+HEARD_S: Final = 15.0
+"""A daemon counts as running for this long after its latest echo."""
+SLOW_ROUND_TRIP_MS: Final = 400.0
+SAMPLES_MIN: Final = 4
+PARTIAL_SHARE: Final = 0.25
+"""The share of answered rounds that must lack some replies for a path to count as lossy."""
+
+
+@record
+class Rule:
+    """A cause and the evidence that establishes it. Texts may use `{who}`, and `{path}` for the evidence."""
+
+    id: str
+    applies: Callable[[PathEvidence], object]
+    sentence: str
+    remedy: str
+    undecided: str = ""
+    members: bool = False
+    """Whether the rule also applies to a node that is still in the ring."""
+    mutual: bool = False
+    """Whether both ends of the path see the same evidence. If all paths show it, the fault is at this node."""
+    refines: str = ""
+    """The coarser cause that earlier releases report for this fault."""
+
+
+def _is_running(path: PathEvidence) -> bool:
+    return path.heard_ago_s is not None and path.heard_ago_s <= HEARD_S
+
+
+def _only_sends(path: PathEvidence) -> bool:
+    """Return whether the node's probes keep arriving, although it has long stopped answering ours."""
+    return path.unicast is False and path.sends_steadily and not path.side_port
+
+
+def _is_lossy(path: PathEvidence) -> bool:
+    return _is_running(path) and path.partial_rounds >= max(SAMPLES_MIN, PARTIAL_SHARE * path.answered_rounds)
+
+
+def _is_slow(path: PathEvidence) -> bool:
+    return bool(path.unicast or path.side_port) and (path.round_trip_ms or 0.0) >= SLOW_ROUND_TRIP_MS
+
+
+_SAME_ENCRYPTION: Final = "set the same secauth, crypto_cipher and crypto_hash on all nodes; restart those you change"
+_OPEN_PORT: Final = "allow the ring's UDP port in both directions (nft list ruleset; firewall-cmd --list-all)"
+_STOP_CLONE: Final = "stop the daemon on the cloned host, then add that host as a new node"
+
+RULES: Final = (
+    Rule(
+        "duplicate_id",
+        lambda path: path.duplicate and path.other_address,
+        "a second daemon, at {path.other_address}, uses the id of {who}",
+        _STOP_CLONE,
+        members=True,
+    ),
+    Rule("duplicate_id", lambda path: path.duplicate, "two daemons use the id of {who}", _STOP_CLONE, members=True),
+    Rule(
+        "nat",
+        lambda path: path.other_address and not path.unicast,
+        "packets of {who} come from {path.other_address}, which is not its address in the nodelist",
+        "remove the address translation (NAT) between the nodes, or correct the nodelist",
+        "whether NAT rewrites the address, or the daemon runs at another one",
+    ),
+    Rule(
+        "encryption",
+        lambda path: path.encrypts is False,
+        "encryption is enabled here, but disabled on {who}",
+        _SAME_ENCRYPTION,
+        refines="key",
+    ),
+    Rule(
+        "encryption",
+        lambda path: path.encrypts,
+        "encryption is disabled here, but enabled on {who}",
+        _SAME_ENCRYPTION,
+        refines="key",
+    ),
+    Rule(
+        "duplicate_address",
+        lambda path: _only_sends(path) and path.new_hardware_address,
+        "another host ({path.new_hardware_address}) has taken the IP address of {who}, whose daemon is still sending",
+        "find that MAC address on the switch, and give its host another IP address",
+        members=True,
+    ),
+    Rule(
+        "overload",
+        lambda path: path.stall_ms,
+        "the daemon of {who} stalls repeatedly, most recently for {path.stall_ms} ms",
+        "check the load and swapping on that host and its hypervisor: top; vmstat 1",
+        "whether the host is overloaded or is being paused",
+        members=True,
+    ),
+    Rule(
+        "loss",
+        _is_lossy,
+        "packets to or from {who} are lost at random",
+        "check the cable, switch port and interface there (ip -s link)",
+        members=True,
+        mutual=True,
+    ),
+    Rule(
+        "delay",
+        _is_slow,
+        "the network path to {who} is slow: a round trip takes {path.round_trip_ms:.0f} ms or more",
+        "look for congestion on the path; if it is slow by nature, raise totem.silence",
+        members=True,
+        mutual=True,
+    ),
+    Rule(
+        "firewall",
+        lambda path: path.unicast is False and path.side_port,
+        "a firewall blocks the ring's port to or from {who}: the daemons reach each other on another UDP port",
+        _OPEN_PORT,
+        mutual=True,
+    ),
+    Rule(
+        "firewall",
+        lambda path: path.prohibited or (_only_sends(path) and path.port_closed),
+        "packets to the ring's port of {who} are rejected by a firewall",
+        _OPEN_PORT,
+        "whether the rejection comes from that host, from a router, or from another host with the same address",
+    ),
+    Rule(
+        "multicast",
+        lambda path: path.unicast and path.multicast is False,
+        "multicast does not work between this node and {who}, although unicast does",
+        "enable an IGMP querier or turn off IGMP snooping on the switch, allow multicast, or use transport udpu",
+        members=True,
+    ),
+    Rule(
+        "mtu",
+        lambda path: path.unicast and path.full_size is False,
+        "full-size packets to or from {who} are dropped, although small ones arrive (MTU black hole)",
+        "correct the MTU of every hop, or lower totem.netmtu on all nodes",
+        members=True,
+        mutual=True,
+    ),
+    Rule(
+        "flapping",
+        lambda path: path.outages >= 2 and path.partial_rounds * 2 < path.answered_rounds,
+        "the link of {who} is flapping: it goes down and comes back repeatedly",
+        "check its cable, bonding and spanning tree: journalctl -k",
+        mutual=True,
+    ),
+    Rule(
+        "reboot",
+        lambda path: path.departure == "left" and path.host is False and not _is_running(path),
+        "{who} left cleanly, and the host went down: it is rebooting or was shut down",
+        "wait for the reboot; if it takes too long, check that host's console",
+        refines="left",
+    ),
+)
+
+
+def path_to(nodeid: NodeId, status: Status) -> PathEvidence:
+    """Return the evidence about a node. It is empty if the node was not probed, or the daemon is too old."""
+    return next((path for path in status.paths if path.nodeid == nodeid), PathEvidence(nodeid))
+
+
+def rule_for(path: PathEvidence) -> Rule | None:
+    """Return the rule that the evidence satisfies, if any."""
+    return next((rule for rule in RULES if (rule.members or path.absent_s is not None) and rule.applies(path)), None)
+
+
+def ruled_out(path: PathEvidence) -> tuple[str, ...]:
+    """Return the faults that the probes have disproved."""
+    disproved = {
+        "a host that is down": path.host or _is_running(path),
+        "a stopped daemon": _is_running(path),
+        "a blocked port": path.unicast,
+        "differing encryption": path.unicast,
+        "packet loss": path.unicast and not path.partial_rounds,
+        "delay": path.unicast and not _is_slow(path),
+        "an MTU black hole": path.unicast and path.full_size,
+        "broken multicast": path.unicast and path.multicast,
+    }
+    return tuple(fault for fault, found in disproved.items() if found)
+
+
+def current_state(path: PathEvidence, at_departure: str) -> str:
+    """Update the cause that was recorded when a node left the ring, such as "hang", with the latest probes."""
+    if path.unicast is None and not _is_running(path):
+        return at_departure
+    if _is_running(path):
+        return "cut" if _only_sends(path) or at_departure == "cut" else "unknown"
+    if path.host is None:
+        return at_departure
+    return "silence" if not path.host else "crash" if path.port_closed else "hang"

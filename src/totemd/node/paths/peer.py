@@ -1,0 +1,142 @@
+"""The evidence that the path prober has about one other node."""
+
+from collections import deque
+from itertools import pairwise
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.node.paths.rounds import VERDICT_ROUNDS, Rounds
+from totemd.node.paths.sightings import EXPIRES_S, Anomaly, Sightings
+from totemd.totem.causes import Departure
+from totemd.wire.echo import Echo
+
+GREETINGS: Final = 3
+"""The maximum number of attempts to exchange side ports with a new member."""
+HOST_PROBES: Final = 3
+"""The number of latest ICMP probes of which one must be answered. Kernels rate-limit their replies."""
+STALL_VALID_S: Final = 10.0
+INSTANCES_MAX: Final = 4
+JITTER: Final = 3.0
+"""The maximum ratio between the longest and shortest interval of probes that arrive steadily."""
+
+
+class Peer:
+    """Probe results and passive observations of one node."""
+
+    def __init__(self, nodeid: NodeId, sightings: Sightings, now: float) -> None:
+        self.nodeid = nodeid
+        self.rounds = Rounds()
+        self.greetings = 0
+        self.side_port = 0
+        self.probed_at = -inf
+        self.host_probes: deque[float] = deque(maxlen=HOST_PROBES)
+        self._sightings = sightings
+        self._departure: Departure | None = None
+        self._changed_at = now
+        """When the node last joined or left the ring."""
+        self._heard_at = self._answered_at = -inf
+        self._host_at = self._port_closed_at = self._prohibited_at = -inf
+        self._instances: deque[int] = deque(maxlen=INSTANCES_MAX)
+        self._stall_ms = 0
+        self._requests: deque[tuple[int, float]] = deque(maxlen=VERDICT_ROUNDS)
+        """The number and arrival time of the node's latest rounds of probes."""
+        self._hardware = ""
+        self._hardware_changed_at = -inf
+
+    def joined(self, now: float) -> None:
+        """Discard the evidence of the absence that has ended."""
+        self._departure, self._changed_at, self.greetings = None, now, GREETINGS
+        self.rounds.clear()
+        self.host_probes.clear()
+        self._sightings.forget(self.nodeid)
+
+    def left(self, departure: Departure, now: float) -> None:
+        """Record that the node has left the ring."""
+        self._departure, self._changed_at, self.greetings = departure, now, 0
+        if self.has_exited:
+            self.rounds.clear()
+            self._heard_at, self._stall_ms, self.side_port = -inf, 0, 0
+
+    @property
+    def has_exited(self) -> bool:
+        """Whether the daemon announced its end, and no successor has sent an echo. The successor may be corosync."""
+        return self._departure in (Departure.LEFT, Departure.CRASHED) and self._heard_at <= self._changed_at
+
+    @property
+    def has_sent_echo(self) -> bool:
+        return self._heard_at > -inf
+
+    def heard(self, echo: Echo, now: float) -> bool:
+        """Record an echo from the node. Return whether it answers a probe."""
+        self._heard_at, self.side_port, self._stall_ms = now, echo.side_port, echo.stall_ms
+        if not self._instances or echo.instance != self._instances[-1]:
+            # After a restart, the earlier instance never returns.
+            if echo.instance in self._instances:
+                self._sightings.note(self.nodeid, Anomaly.OTHER_DAEMON)
+            self._instances.append(echo.instance)
+        if not echo.is_reply and not (self._requests and self._requests[-1][0] == echo.round):
+            self._requests.append((echo.round, now))
+        if not echo.is_reply or not self.rounds.answered(echo.round, echo.slot, now):
+            return False
+        self._answered_at, self.greetings = now, 0
+        return True
+
+    def host_answered(self, now: float, *, port_closed: bool) -> None:
+        """Record an ICMP "port unreachable". `port_closed` means that it concerns the ring's port."""
+        self._host_at = now
+        if port_closed:
+            self._port_closed_at = now
+
+    def prohibited(self, now: float) -> None:
+        """Record an ICMP "administratively prohibited" for the ring's port."""
+        self._prohibited_at = now
+
+    def resolves_to(self, hardware: str, now: float) -> None:
+        """Record the MAC address that the kernel has for the node's IP address."""
+        if self._hardware not in ("", hardware):
+            self._hardware_changed_at = now
+        self._hardware = hardware
+
+    def evidence(self, now: float, *, is_member: bool) -> dict[str, object]:
+        """Return the fields of `totemd.client.PathEvidence`."""
+        asked_at = self.host_probes[0] if self.host_probes else inf
+        # A host that has never answered may just filter ICMP.
+        is_down = len(self.host_probes) == HOST_PROBES and self._host_at > -inf
+        return {
+            "nodeid": self.nodeid,
+            "departure": None if self._departure is None else self._departure.value,
+            "absent_s": None if is_member else round(now - self._changed_at, 1),
+            "heard_ago_s": round(now - self._heard_at, 1) if self._heard_at > self._changed_at else None,
+            **self.rounds.summary(now),
+            "sends_steadily": self._sends_steadily(now),
+            "host": True if self._host_at >= asked_at else False if is_down else None,
+            "port_closed": self._port_closed_at >= asked_at,
+            "prohibited": self._prohibited_at >= asked_at,
+            "stall_ms": self._stall_ms if now - self._heard_at <= STALL_VALID_S else 0,
+            "new_hardware_address": self._hardware if self._hardware_changed_at > self._answered_at else None,
+            **self._anomalies(now, is_member=is_member),
+        }
+
+    def _sends_steadily(self, now: float) -> bool:
+        """Return whether the node's probes have kept arriving, without gaps, since it last answered."""
+        times = [at for _, at in self._requests if at > self._answered_at]
+        gaps = [later - earlier for earlier, later in pairwise(times)]
+        return len(times) == VERDICT_ROUNDS and max(*gaps, now - times[-1]) <= JITTER * min(gaps)
+
+    def _anomalies(self, now: float, *, is_member: bool) -> dict[str, object]:
+        seen, nodeid = self._sightings, self.nodeid
+        is_heard = now - self._heard_at <= EXPIRES_S
+        # An encrypted ring looks at the source address only during the handshake.
+        moved = (seen.latest if is_heard else seen.current)(nodeid, Anomaly.OTHER_ADDRESS)
+        if is_member:
+            kinds = (Anomaly.OTHER_ADDRESS, Anomaly.OTHER_DAEMON)
+            duplicate = any(seen.lasts(nodeid, kind, self._changed_at) for kind in kinds)
+        else:
+            duplicate = is_heard and seen.lasts(nodeid, Anomaly.OTHER_DAEMON, -inf)
+        kinds_seen = [kind for kind in (Anomaly.UNENCRYPTED, Anomaly.ENCRYPTED) if seen.current(nodeid, kind)]
+        return {
+            "other_address": moved.source if moved and moved.last_at >= self._changed_at else None,
+            "duplicate": duplicate,
+            "encrypts": Anomaly.ENCRYPTED in kinds_seen if kinds_seen else None,
+        }

@@ -1,0 +1,211 @@
+"""Probes the paths to absent nodes, and to the members of a troubled ring (protocol/, chapter "Path probes").
+
+A healthy, complete ring sets no timer here. The results appear in `status`, where `diagnosis` interprets them.
+"""
+
+from collections import Counter
+from math import inf
+from typing import Final
+from zlib import crc32
+
+from totemd.config.model import TransportKind
+from totemd.ids import NodeId
+from totemd.limits import MCAST_HEADER_SIZE
+from totemd.node.context import NodeContext
+from totemd.node.effects import SendToSidePort
+from totemd.node.paths.peer import Peer
+from totemd.node.paths.rounds import FULL_SIZE, MULTICAST, SIDE_PORT, SLOTS, SMALL
+from totemd.node.paths.sightings import Sightings
+from totemd.totem.api import MembershipKind, RingMembership
+from totemd.totem.core import Core, State
+from totemd.totem.detector.heartbeats import FULL_SIZE_MAX, U16_MAX
+from totemd.totem.effects import Broadcast, ProbeHosts, Unicast
+from totemd.wire.echo import ECHO_SIZE, Echo
+from totemd.wire.packets import FEATURE_ECHO, HEADER_SIZE, encode_echo
+
+ROUND_S: Final = 0.5
+ROUND_PER_NODE_S: Final = 0.1
+"""Larger clusters probe less often, so that the rate at which one node is probed stays the same."""
+TARGETS_MAX: Final = 4
+SLOW_ROUND_S: Final = 5.0
+SLOW_AFTER_S: Final = 120.0
+"""Probing slows down after this long without a new ring or a reply."""
+HOST_PROBE_S: Final = 3.0
+"""The interval of ICMP probes. It leaves the kernel's burst allowance to the failure detector."""
+REPLIES_PER_S: Final = 4 * SLOTS
+STALL_MIN_S: Final = 0.5
+STALLS_WITHIN_S: Final = 20.0
+
+_TIMER: Final = "path probes"
+
+
+class PathProber:
+    """Sends and answers echo probes. It does nothing until `enable` is called."""
+
+    def __init__(self, context: NodeContext, core: Core, sightings: Sightings, incarnation: str) -> None:
+        self._context = context
+        self._core = core
+        self._sightings = sightings
+        self._instance = crc32(incarnation.encode())
+        self._enabled = self._running = self._is_lossy = False
+        self._side_port = 0
+        self._peers: dict[NodeId, Peer] = {}
+        self._round = 0
+        self._news_at = context.now
+        self._replies: Counter[NodeId] = Counter()
+        self._replies_since = -inf
+        self._stalled_at = -inf
+        self._stall_ms = 0
+
+    def enable(self, side_port: int = 0) -> None:
+        """Announce the feature. Call this before the node starts. `side_port` is the host prober's UDP port."""
+        self._enabled, self._side_port = True, side_port
+        self._core.membership.announce(FEATURE_ECHO)
+
+    def peer(self, nodeid: NodeId) -> Peer:
+        """Return the evidence about a listed node."""
+        if nodeid not in self._peers:
+            self._peers[nodeid] = Peer(nodeid, self._sightings, self._context.now)
+        return self._peers[nodeid]
+
+    def report(self) -> list[dict[str, object]]:
+        """Return the evidence about absent nodes, and about members that are being probed or behave oddly."""
+        context = self._context
+        found = [peer.evidence(context.now, is_member=context.in_ring(peer.nodeid)) for peer in self._listed()]
+        return [
+            each
+            for each in found
+            if each["absent_s"] is not None or each["rounds"] or each["duplicate"] or each["stall_ms"]
+        ]
+
+    def _listed(self) -> list[Peer]:
+        nodes = self._context.configuration.nodes if self._enabled else ()
+        return [self.peer(node.nodeid) for node in nodes if node.nodeid != self._context.nodeid]
+
+    # Symptoms
+
+    def membership_changed(self, change: RingMembership) -> None:
+        """Start probing the nodes that have left, and greet those that have joined."""
+        now = self._news_at = self._context.now
+        for nodeid, departure in zip(change.left, change.departures, strict=False):
+            self.peer(nodeid).left(departure, now)
+        if change.kind is MembershipKind.REGULAR:
+            for nodeid in change.joined:
+                self.peer(nodeid).joined(now)
+            self._peers = {peer.nodeid: peer for peer in self._listed()}
+            self._running = False
+            self.check(is_lossy=False)
+
+    def stalled(self, seconds: float) -> None:
+        """Record a stall of this daemon. Repeated stalls are reported to the other nodes."""
+        if seconds >= STALL_MIN_S:
+            repeated = self._context.now - self._stalled_at <= STALLS_WITHIN_S
+            self._stall_ms = min(round(seconds * 1000), U16_MAX) if repeated else 0
+            self._stalled_at = self._context.now
+            self.check(self._is_lossy)
+
+    def check(self, is_lossy: bool) -> None:
+        """Start probing if there is a symptom. `is_lossy` says whether beats are being lost."""
+        self._is_lossy = is_lossy
+        if not self._running and self._targets():
+            self._schedule()
+
+    def _current_stall_ms(self) -> int:
+        return self._stall_ms if self._context.now - self._stalled_at <= STALLS_WITHIN_S else 0
+
+    def _is_troubled(self) -> bool:
+        core = self._core
+        has_stalled = core.membership.state is not State.OPERATIONAL or self._context.now < core.detector.measure_until
+        return has_stalled or self._is_lossy or bool(self._current_stall_ms())
+
+    def _targets(self) -> list[Peer]:
+        troubled = self._is_troubled()
+        return [
+            peer
+            for peer in self._listed()
+            if not self._context.in_ring(peer.nodeid) or ((troubled or peer.greetings) and self._understands(peer))
+        ]
+
+    # Sending
+
+    def _schedule(self) -> None:
+        context = self._context
+        interval_s = SLOW_ROUND_S if context.now - self._news_at > SLOW_AFTER_S else ROUND_S
+        interval_s = max(interval_s, ROUND_PER_NODE_S * len(context.configuration.nodes))
+        self._running = True
+        context.timers.set(_TIMER, context.now + interval_s, self._run_round)
+
+    def _run_round(self) -> None:
+        context, targets = self._context, self._targets()
+        for peer in set(self._peers.values()).difference(targets):
+            peer.rounds.clear()
+        self._running = False
+        if not targets or context.stopping:
+            return
+        self._schedule()
+        self._round = (self._round + 1) % (1 << 32)
+        for peer in sorted(targets, key=lambda peer: peer.probed_at)[:TARGETS_MAX]:
+            peer.probed_at = context.now
+            if self._understands(peer):
+                self._probe_daemon(peer)
+            if not context.in_ring(peer.nodeid):
+                self._probe_host(peer)
+
+    def _understands(self, peer: Peer) -> bool:
+        features = self._core.membership.features.get(peer.nodeid)
+        return not peer.has_exited and (peer.has_sent_echo if features is None else bool(features & FEATURE_ECHO))
+
+    def _slots(self, peer: Peer) -> frozenset[int]:
+        if not peer.rounds.last_was_answered:
+            return SMALL | SIDE_PORT if peer.side_port and self._side_port and not peer.greetings else SMALL
+        uses_multicast = self._context.configuration.transport.kind is TransportKind.UDP
+        features = self._core.membership.features
+        if uses_multicast and all(features.get(nodeid, FEATURE_ECHO) & FEATURE_ECHO for nodeid in self._peers):
+            return SMALL | FULL_SIZE | MULTICAST
+        return SMALL | FULL_SIZE
+
+    def _probe_daemon(self, peer: Peer) -> None:
+        slots = self._slots(peer)
+        peer.greetings = max(0, peer.greetings - 1)
+        peer.rounds.begin(self._round, self._context.now, slots)
+        for slot in sorted(slots):
+            padding = self._full_padding() if slot in FULL_SIZE else 0
+            self._send(peer, slot, self._encode(peer, self._round, slot, padding, is_reply=False))
+
+    def _probe_host(self, peer: Peer) -> None:
+        now = self._context.now
+        if not peer.host_probes or now - peer.host_probes[-1] >= HOST_PROBE_S:
+            peer.host_probes.append(now)
+            # A reply that matches no probe tests the ring's port, and has no effect on a daemon there.
+            data = self._encode(peer, 0, SLOTS, 0, is_reply=True) if self._understands(peer) else b""
+            self._context.emit(ProbeHosts((peer.nodeid,), data))
+
+    def _full_padding(self) -> int:
+        return min(self._core.payload_size + MCAST_HEADER_SIZE, FULL_SIZE_MAX) - HEADER_SIZE - ECHO_SIZE
+
+    def _encode(self, peer: Peer, number: int, slot: int, padding: int, *, is_reply: bool) -> bytes:
+        about_me = self._instance, self._side_port, self._current_stall_ms()
+        return encode_echo(Echo(self._context.nodeid, peer.nodeid, number, slot, is_reply, *about_me, padding))
+
+    def _send(self, peer: Peer, slot: int, data: bytes) -> None:
+        if slot in SIDE_PORT:
+            self._context.emit(SendToSidePort(peer.nodeid, peer.side_port, data))
+        else:
+            self._context.emit(Broadcast(data) if slot in MULTICAST else Unicast(peer.nodeid, data))
+
+    # Receiving
+
+    def heard(self, echo: Echo) -> None:
+        """Handle an echo from a listed node. A reply takes the request's route, and is never larger."""
+        context = self._context
+        if not self._enabled or echo.target != context.nodeid or echo.slot >= SLOTS or context.stopping:
+            return
+        peer = self.peer(echo.sender)
+        if peer.heard(echo, context.now):
+            self._news_at = context.now
+        if context.now - self._replies_since >= 1.0:
+            self._replies, self._replies_since = Counter(), context.now
+        if not echo.is_reply and self._replies[echo.sender] < REPLIES_PER_S:
+            self._replies[echo.sender] += 1
+            padding = min(echo.padding, self._full_padding())
+            self._send(peer, echo.slot, self._encode(peer, echo.round, echo.slot, padding, is_reply=True))

@@ -1,0 +1,90 @@
+"""The results of the latest rounds of echo probes to one node (protocol/, chapter "Path probes")."""
+
+from collections import deque
+from collections.abc import Collection, Sequence
+from itertools import groupby
+from typing import Final
+
+# The slots of a round. Small probes go back to back: random loss drops some of them, and an outage drops all.
+SMALL: Final = frozenset({0, 1, 2})
+FULL_SIZE: Final = frozenset({3})
+MULTICAST: Final = frozenset({4})
+SIDE_PORT: Final = frozenset({5, 6, 7})
+SLOTS: Final = 8
+
+ROUNDS_MAX: Final = 60
+REPLY_S: Final = 3.0
+"""The time after which an unanswered probe counts as lost."""
+VERDICT_ROUNDS: Final = 8
+"""The number of consecutive rounds that must agree before a kind of probe counts as passing or failing."""
+OUTAGE_ROUNDS: Final = 2
+
+
+class Round:
+    """The probes that were sent to one node at one time."""
+
+    def __init__(self, number: int, sent_at: float, slots: Collection[int]) -> None:
+        self.number = number
+        self.sent_at = sent_at
+        self.sent = frozenset(slots)
+        self.answered: set[int] = set()
+        self.round_trip_s = 0.0
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether only some of several identical probes were answered."""
+        return any(0 < len(self.answered & slots) < len(slots) for slots in (SMALL, SIDE_PORT))
+
+
+class Rounds:
+    """A sliding window of rounds."""
+
+    def __init__(self) -> None:
+        self._rounds: deque[Round] = deque(maxlen=ROUNDS_MAX)
+
+    def begin(self, number: int, now: float, slots: Collection[int]) -> None:
+        """Record that probes were sent."""
+        self._rounds.append(Round(number, now, slots))
+
+    def answered(self, number: int, slot: int, now: float) -> bool:
+        """Record a reply, and return whether it matches a probe."""
+        for each in reversed(self._rounds):
+            if each.number == number and slot in each.sent:
+                if not each.answered:
+                    each.round_trip_s = now - each.sent_at
+                each.answered.add(slot)
+                return True
+        return False
+
+    def clear(self) -> None:
+        self._rounds.clear()
+
+    @property
+    def last_was_answered(self) -> bool:
+        """Whether a small probe of the latest round was answered on the ring's port."""
+        return bool(self._rounds and self._rounds[-1].answered & SMALL)
+
+    def summary(self, now: float) -> dict[str, object]:
+        """Return the probe results in `totemd.client.PathEvidence`."""
+        rounds = [each for each in self._rounds if now - each.sent_at >= REPLY_S]
+        answered = [each for each in rounds if each.answered]
+        # Size and multicast are judged only while small unicasts get through without loss.
+        clean = [each for each in rounds if each.answered >= SMALL]
+        runs = [(up, len([*run])) for up, run in groupby(bool(each.answered) for each in rounds)]
+        fastest_s = min((each.round_trip_s for each in answered[-VERDICT_ROUNDS:]), default=None)
+        return {
+            "rounds": len(rounds),
+            "answered_rounds": len(answered),
+            "partial_rounds": sum(each.is_partial for each in rounds),
+            "outages": sum(not up and length >= OUTAGE_ROUNDS for up, length in runs),
+            "round_trip_ms": None if fastest_s is None else round(fastest_s * 1000, 3),
+            "unicast": _verdict(rounds, SMALL),
+            "full_size": _verdict(clean, FULL_SIZE),
+            "multicast": _verdict(clean, MULTICAST),
+            "side_port": _verdict(rounds[-VERDICT_ROUNDS:], SIDE_PORT),
+        }
+
+
+def _verdict(rounds: Sequence[Round], slots: frozenset[int]) -> bool | None:
+    results = [bool(each.answered & slots) for each in rounds if each.sent & slots][-VERDICT_ROUNDS:]
+    return results[0] if len(results) == VERDICT_ROUNDS and len(set(results)) == 1 else None

@@ -1,0 +1,68 @@
+"""Evidence from packets that name a listed node, but have the wrong address, session or encryption."""
+
+from enum import Enum, auto
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.node.context import NodeContext
+from totemd.record import record
+
+EXPIRES_S: Final = 20.0
+LASTING_S: Final = 5.0
+"""The time for which an anomaly must recur to be more than the overlap at a daemon's restart."""
+
+
+class Anomaly(Enum):
+    """The way in which a packet differs from those expected of its node."""
+
+    OTHER_ADDRESS = auto()
+    OTHER_DAEMON = auto()
+    UNENCRYPTED = auto()
+    ENCRYPTED = auto()
+
+
+@record
+class Sighting:
+    """An unbroken series of anomalous packets, and the latest source address."""
+
+    first_at: float
+    last_at: float
+    source: str
+
+
+class Sightings:
+    """The latest series of each anomaly, for each listed node."""
+
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
+        self._seen: dict[tuple[NodeId, Anomaly], Sighting] = {}
+
+    def note(self, nodeid: NodeId, anomaly: Anomaly, source: str = "") -> None:
+        """Record an anomalous packet. Unlisted nodes are ignored, which bounds the memory."""
+        if self._context.configuration.node(nodeid) is not None:
+            now, before = self._context.now, self.current(nodeid, anomaly)
+            self._seen[nodeid, anomaly] = Sighting(before.first_at if before else now, now, source)
+
+    def note_source(self, source: str, anomaly: Anomaly) -> None:
+        """Record an anomalous packet for the node that has the address `source`."""
+        for node in self._context.configuration.nodes:
+            if node.address == source:
+                self.note(node.nodeid, anomaly, source)
+
+    def forget(self, nodeid: NodeId) -> None:
+        """Discard the anomalies that a node has disproved by joining the ring."""
+        for anomaly in (Anomaly.OTHER_ADDRESS, Anomaly.UNENCRYPTED, Anomaly.ENCRYPTED):
+            self._seen.pop((nodeid, anomaly), None)
+
+    def latest(self, nodeid: NodeId, anomaly: Anomaly) -> Sighting | None:
+        return self._seen.get((nodeid, anomaly))
+
+    def current(self, nodeid: NodeId, anomaly: Anomaly) -> Sighting | None:
+        """Return the series unless it has expired."""
+        found = self.latest(nodeid, anomaly)
+        return found if found and self._context.now - found.last_at <= EXPIRES_S else None
+
+    def lasts(self, nodeid: NodeId, anomaly: Anomaly, since: float) -> bool:
+        """Return whether the anomaly is current, and has recurred for LASTING_S after the time `since`."""
+        found = self.current(nodeid, anomaly)
+        return found is not None and found.last_at - max(found.first_at, since) >= LASTING_S

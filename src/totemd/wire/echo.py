@@ -1,0 +1,45 @@
+"""Encoding of echo packets, without the common packet header (protocol/, chapter "Path probes")."""
+
+from struct import Struct
+from typing import Final
+
+from totemd.errors import BadPacket
+from totemd.ids import NodeId
+from totemd.record import record
+from totemd.wire.heartbeat import incompressible
+
+_BODY: Final = Struct("<IIBBIHH")
+ECHO_SIZE: Final = _BODY.size
+
+
+@record
+class Echo:
+    """A request or reply that tests the network path to a node, for diagnosis only."""
+
+    sender: NodeId
+    target: NodeId
+    round: int
+    slot: int
+    """The probe's position in its round, which determines its size and route."""
+    is_reply: bool
+    instance: int
+    """A number that differs between runs of the sender's daemon."""
+    side_port: int
+    """The UDP port of the sender's host prober, or 0."""
+    stall_ms: int
+    """The length of the sender's latest event loop stall if it stalls repeatedly, or 0."""
+    padding: int = 0
+
+
+def pack_echo(echo: Echo) -> bytes:
+    """Encode the body of an echo."""
+    body = _BODY.pack(echo.target, echo.round, echo.slot, echo.is_reply, echo.instance, echo.side_port, echo.stall_ms)
+    return body + incompressible(echo.padding)
+
+
+def unpack_echo(sender: NodeId, body: bytes) -> Echo:
+    """Decode the body of an echo. Raise BadPacket if it is truncated."""
+    if len(body) < ECHO_SIZE:
+        raise BadPacket("echo truncated", f"body of {len(body)} bytes, expected at least {ECHO_SIZE}")
+    target, number, slot, is_reply, instance, side_port, stall_ms = _BODY.unpack_from(body)
+    return Echo(sender, target, number, slot, bool(is_reply), instance, side_port, stall_ms, len(body) - ECHO_SIZE)
