@@ -295,6 +295,8 @@ def _failure_detection() -> Iterator[tuple[str, str, dict[str, Any]]]:
     lossy |= {"loss_percent": 45, "condition": 6, "flags": 69}
     heartbeat = {"header": {**head, "encapsulated": 5}, "ring": ring, "number": 4242, "reports": [granted, lossy]}
     yield "heartbeat", "a grant to node 2, and node 3 fails its probation", heartbeat
+    echo = {"target": 3, "round": 9, "slot": 5, "is_reply": 1, "instance": 77, "side_port": 40000, "stall_ms": 1200}
+    yield "echo", "a stalling node replies on the side port", {"header": head, **echo, "padding": b""}
     yield "probe", "small", {"header": head, "number": 17, "padding": b""}
     states = accumulate(range(48), lambda state, _: (state * 1664525 + 1013904223) % 2**32, initial=1)
     yield "probe", "padded", {"header": head, "number": 18, "padding": bytes(state >> 24 for state in states)[1:]}

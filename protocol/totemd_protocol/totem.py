@@ -32,6 +32,7 @@ VERSION = 3
 HEADER_SIZE = 13
 
 ORF_TOKEN_TYPE, MCAST_TYPE, MERGE_DETECT_TYPE, JOIN_TYPE, COMMIT_TOKEN_TYPE, HOLD_CANCEL_TYPE = range(6)
+ECHO_TYPE = 73
 TOKEN_ASK_TYPE, TOKEN_LOAN_TYPE, TOKEN_TAKEN_TYPE, ALIVE_TYPE, BEAT_TYPE, WHISPER_TYPE, GAP_TYPE = range(64, 71)
 HEARTBEAT_TYPE, PROBE_TYPE = 71, 72
 
@@ -199,6 +200,7 @@ BEAT = Struct(
     "asked_again" / Int32ul,
     "count" / Rebuild(Int16ul, len_(this.members)),
     "members" / Array(this.count, Struct("number" / Int32ul, "held_us" / Int32ul, "lost" / Int8ub)),
+    "round_trips_us" / Optional(Array(this.count, Int32ul)),
 )
 
 WHISPER = Struct(
@@ -232,6 +234,18 @@ HEARTBEAT = Struct(
 )
 """The failure detector's heartbeat. `header.encapsulated` holds its flags (chapter "Failure detection")."""
 
+ECHO = Struct(
+    "header" / header(ECHO_TYPE),
+    "target" / Int32ul,
+    "round" / Int32ul,
+    "slot" / Int8ub,
+    "is_reply" / Int8ub,
+    "instance" / Int32ul,
+    "side_port" / Int16ul,
+    "stall_ms" / Int16ul,
+    "padding" / GreedyBytes,
+)
+
 PROBE = Struct("header" / header(PROBE_TYPE), "number" / Int16ul, "padding" / GreedyBytes)
 
 PACKETS: dict[int, tuple[str, Construct]] = {
@@ -250,5 +264,6 @@ PACKETS: dict[int, tuple[str, Construct]] = {
     GAP_TYPE: ("gap", GAP),
     HEARTBEAT_TYPE: ("heartbeat", HEARTBEAT),
     PROBE_TYPE: ("probe", PROBE),
+    ECHO_TYPE: ("echo", ECHO),
 }
 """The name and definition of each Totem packet, by the type byte of its header."""

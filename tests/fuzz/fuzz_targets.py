@@ -79,6 +79,7 @@ _ENCODERS: Final[dict[type, Callable[..., bytes]]] = {
     packets.Beat: packets.encode_beat,
     packets.UnorderedUnicast: packets.encode_unordered_unicast,
     heartbeat.Heartbeat: packets.encode_heartbeat,
+    packets.Echo: packets.encode_echo,
     heartbeat.Probe: packets.encode_probe,
 }
 

@@ -79,7 +79,7 @@ def test_configuration_and_host_events(cluster):
     cluster.run(1.0)
     told = {event.kind: event for event in cluster.events(1) if event.node == 2}
     assert told["configuration"].details["keys"] == ["totem.token"]
-    assert told["configuration_refused"].details == {"why": "line 3 is wrong"}
+    assert told["configuration_refused"].details["why"] == "line 3 is wrong"
     assert told["stalled"].text == "the daemon of node 2 was not scheduled for 2.5 s"
     assert told["stalled"].details["pressure"] == {"cpu": 99.0}
     assert len(cluster.events(1, "disk_failed", "disk_works")) == 2

@@ -341,6 +341,7 @@ CODECS: dict[str, Codec] = {
             f["number"],
             f["asked_again"],
             tuple((member["number"], member["held_us"], member["lost"]) for member in f["members"]),
+            tuple(f.get("round_trips_us") or ()),
         ),
     ),
     "whisper": Codec(
@@ -353,6 +354,15 @@ CODECS: dict[str, Codec] = {
         packets.decode_packet,
         packets.encode_probe,
         lambda f, _: heartbeat.Probe(f["header"]["nodeid"], f["number"], len(f["padding"])),
+    ),
+    "echo": Codec(
+        packets.decode_packet,
+        packets.encode_echo,
+        lambda f, _: packets.Echo(
+            f["header"]["nodeid"],
+            *(f[name] for name in ("target", "round", "slot", "is_reply", "instance", "side_port", "stall_ms")),
+            len(f["padding"]),
+        ),
     ),
     "pause": Codec(
         _read_pause,

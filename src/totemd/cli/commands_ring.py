@@ -118,7 +118,7 @@ def kill(arguments: Namespace) -> int:
         node = find_node(known, arguments.node)
         label = render.node_label(node.nodeid, names_of(known))
         if node.state not in ("member", "leaving"):
-            raise CommandError(f"cannot kill node {label}: it is not a member (its state is {node.state!r})")
+            raise CommandError(f"cannot kill node {label}: it is not a member")
         tracker = client.track()
         begin_s = time.monotonic()
         client.kill(node.nodeid, arguments.reason)

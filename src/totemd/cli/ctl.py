@@ -195,8 +195,8 @@ example:
         "`cluster nodes` without removed nodes",
         "Alias of `totemctl cluster nodes`: list the members by name, in the layout of `corosync-quorumtool -l`.",
         """\
---all (implied by --json) includes non-members and shows each node's state: member, dead, leaving, or never
-(listed in the configuration but not seen since this daemon started).""",
+--all (implied by --json) includes non-members and shows each node's state: member, leaving or absent.
+JSON calls an absent node dead, or never if it has not been seen since this daemon started.""",
     )
     nodes.add_argument("--all", action="store_true", help="include nodes that are down, and show each node's state")
     commands.add(

@@ -91,7 +91,9 @@ def all_nodes_text(nodes: Iterable[Node]) -> str:
     lines = [NODES_TABLE.header()]
     for node in known:
         local = " (local)" if node.local else ""
-        lines.append(NODES_TABLE.row(node.nodeid, node.votes, node.state, node.address, f"{node.name}{local}"))
+        lines.append(
+            NODES_TABLE.row(node.nodeid, node.votes, state_text(node.state), node.address, f"{node.name}{local}")
+        )
     if any(len(node.links) > 1 for node in known):
         lines += ["", _LINKS.header()]
         lines += [_link_row(node.nodeid, link) for node in known if not node.local for link in node.links]
@@ -222,6 +224,11 @@ def _escape_character(character: str) -> str:
     if character.isprintable():
         return character
     return "".join(f"\\x{byte:02x}" for byte in character.encode("utf-8", "surrogateescape"))
+
+
+def state_text(state: str) -> str:
+    """Return a node's state for people. votequorum's "dead" only means that the node is not in this ring."""
+    return "absent" if state in ("dead", "never") else state
 
 
 def node_label(nodeid: int, names: Mapping[int, str]) -> str:

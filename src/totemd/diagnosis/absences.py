@@ -210,8 +210,8 @@ def return_of(
     event, how = departure
     own = _recorded_while_away(nodeid, event, joined, events)
     why, proof = _reason(own, _CAUSES.get(how, "silence"))
-    evidence = sorted({id(each): each for each in (event, *proof, joined)}.values(), key=events.index)
-    return f"node {nodeid} is back; {why}", tuple(evidence)
+    evidence = (*proof, joined) if event == joined else (event, *proof, joined)
+    return f"node {nodeid} is back; {why}", evidence
 
 
 def _recorded_while_away(

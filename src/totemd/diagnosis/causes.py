@@ -148,6 +148,7 @@ RULES: Final = (
         lambda path: path.outages >= 2 and path.partial_rounds * 2 < path.answered_rounds,
         "the link of {who} is flapping: it goes down and comes back repeatedly",
         "check its cable, bonding and spanning tree: journalctl -k",
+        members=True,
         mutual=True,
     ),
     Rule(

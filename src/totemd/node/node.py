@@ -499,6 +499,8 @@ class Node:
                     self.nodelists.join_without_nodelist(packet.system_from)
                 if packet.is_leave:
                     self.envelope.left(packet.system_from)
+                else:
+                    self.paths.peer(packet.system_from).sent_join(packet.flags)
             self.ring.receive(packet, now)
             if self.context.stopping:
                 self._shutdown.look()

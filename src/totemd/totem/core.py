@@ -57,6 +57,8 @@ class Core:
         # A node processes its own joins and hold cancels like those of its peers. Tokens that it sends to itself bypass
         # the network.
         self.loopback: deque[bytes] = deque()
+        self.answers_echoes = False
+        """Whether joins announce that this node answers diagnostic path probes."""
         self.stats = RingStats()
         self.recorder = Recorder(self.stats)
         self.membership = Membership(nodeid, stored_ring_seq, ring_seq_margin)

@@ -100,8 +100,6 @@ FEATURE_AT_ONCE: Final = 64
 another."""
 FEATURE_GAPS: Final = 128
 """Feature bit: the sender accepts `Gap` packets, which request retransmissions without waiting for the token."""
-FEATURE_ECHO: Final = 256
-"""Feature bit: the sender answers `Echo` packets, which test network paths for diagnosis."""
 
 # Header byte 4 of a join, which corosync and older versions leave 0 and ignore.
 JOIN_LEASE: Final = 1
@@ -117,7 +115,9 @@ JOIN_UNILATERAL: Final = 4
 JOIN_QUORATE: Final = 8
 JOIN_FRESH: Final = 16
 """Join flag: the sender has not shared a ring with any other node since it started."""
-JOIN_FLAGS: Final = 31
+JOIN_ECHO: Final = 32
+"""Join flag: the sender answers `Echo` packets, which test network paths for diagnosis."""
+JOIN_FLAGS: Final = 63
 
 LEASES_MAGIC: Final = b"tot;"
 """The marker that starts totemd's extension of the commit token. Each member's failure timeout follows it."""

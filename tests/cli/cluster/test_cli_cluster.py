@@ -71,7 +71,7 @@ def test_status(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
         "                n3 (3), 1 vote, 192.0.2.3\n"
         "Versions:       totemd 0.1.0: n1 (1)\n"
         "                unknown (corosync or an older totemd): n2 (2), n3 (3)\n"
-        "Absent:         n4 (4) never\n"
+        "Absent:         n4 (4) never seen\n"
     )
 
 

@@ -18,6 +18,7 @@ RANKS = {
     PacketType.BEAT: 0,
     PacketType.HEARTBEAT: 0,
     PacketType.PROBE: 0,
+    PacketType.ECHO: 0,
     PacketType.WHISPER: 0,
     PacketType.ORF_TOKEN: 1,
     PacketType.TOKEN_LOAN: 1,

@@ -88,8 +88,8 @@ def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVer
     lines += [*_refusal_lines(status), *_ring_lines(status, known), *detector_lines(status), *_version_lines(status)]
     absent = [node for node in known if node.state != "member"]
     if absent:
-        names = names_of(absent)
-        listed = ", ".join(f"{render.node_label(node.nodeid, names)} {node.state}" for node in absent)
+        names, remarks = names_of(absent), {"never": " never seen", "leaving": " leaving"}
+        listed = ", ".join(render.node_label(node.nodeid, names) + remarks.get(node.state, "") for node in absent)
         lines.append(("Absent", listed))
     return "".join(_FIELDS.row(f"{label}:" if label else "", value) + "\n" for label, value in lines)
 
@@ -227,7 +227,7 @@ def _versions_text(nodes: Iterable[Node], local_version: str) -> str:
         # An older daemon omits versions from its node list, but its own version is known anyway.
         version = printable((local_version if node.local else node.version) or "unknown")
         name = (node.name or node.address) + (" (local)" if node.local else "")
-        lines.append(_VERSIONS.row(node.nodeid, node.votes, node.state, version, name))
+        lines.append(_VERSIONS.row(node.nodeid, node.votes, render.state_text(node.state), version, name))
     return "\n".join(lines) + "\n"
 
 

@@ -10,6 +10,7 @@ from totemd.node.paths.rounds import VERDICT_ROUNDS, Rounds
 from totemd.node.paths.sightings import EXPIRES_S, Anomaly, Sightings
 from totemd.totem.causes import Departure
 from totemd.wire.echo import Echo
+from totemd.wire.packets import JOIN_ECHO
 
 GREETINGS: Final = 3
 """The maximum number of attempts to exchange side ports with a new member."""
@@ -27,11 +28,14 @@ class Peer:
     def __init__(self, nodeid: NodeId, sightings: Sightings, now: float) -> None:
         self.nodeid = nodeid
         self.rounds = Rounds()
+        self.answers_echoes: bool | None = None
+        """Whether the node's daemon supports echoes; None if unknown."""
         self.greetings = 0
         self.side_port = 0
         self.probed_at = -inf
         self.host_probes: deque[float] = deque(maxlen=HOST_PROBES)
         self._sightings = sightings
+        self._announced = False
         self._departure: Departure | None = None
         self._changed_at = now
         """When the node last joined or left the ring."""
@@ -49,32 +53,32 @@ class Peer:
         self._departure, self._changed_at, self.greetings = None, now, GREETINGS
         self.rounds.clear()
         self.host_probes.clear()
+        self.answers_echoes = self._announced
         self._sightings.forget(self.nodeid)
 
     def left(self, departure: Departure, now: float) -> None:
         """Record that the node has left the ring."""
         self._departure, self._changed_at, self.greetings = departure, now, 0
-        if self.has_exited:
+        if departure in (Departure.LEFT, Departure.CRASHED):
+            # The next daemon on that host may be corosync.
+            self.answers_echoes = None
             self.rounds.clear()
             self._heard_at, self._stall_ms, self.side_port = -inf, 0, 0
 
-    @property
-    def has_exited(self) -> bool:
-        """Whether the daemon announced its end, and no successor has sent an echo. The successor may be corosync."""
-        return self._departure in (Departure.LEFT, Departure.CRASHED) and self._heard_at <= self._changed_at
-
-    @property
-    def has_sent_echo(self) -> bool:
-        return self._heard_at > -inf
+    def sent_join(self, flags: int) -> None:
+        """Record the flags of a join message from the node."""
+        self.answers_echoes = self._announced = bool(flags & JOIN_ECHO)
 
     def heard(self, echo: Echo, now: float) -> bool:
         """Record an echo from the node. Return whether it answers a probe."""
         self._heard_at, self.side_port, self._stall_ms = now, echo.side_port, echo.stall_ms
+        self.answers_echoes = self.answers_echoes is not False
         if not self._instances or echo.instance != self._instances[-1]:
             # After a restart, the earlier instance never returns.
             if echo.instance in self._instances:
                 self._sightings.note(self.nodeid, Anomaly.OTHER_DAEMON)
             self._instances.append(echo.instance)
+            self.greetings = GREETINGS
         if not echo.is_reply and not (self._requests and self._requests[-1][0] == echo.round):
             self._requests.append((echo.round, now))
         if not echo.is_reply or not self.rounds.answered(echo.round, echo.slot, now):
@@ -128,7 +132,9 @@ class Peer:
         seen, nodeid = self._sightings, self.nodeid
         is_heard = now - self._heard_at <= EXPIRES_S
         # An encrypted ring looks at the source address only during the handshake.
-        moved = (seen.latest if is_heard else seen.current)(nodeid, Anomaly.OTHER_ADDRESS)
+        moved = (seen.latest if is_heard or now - self._host_at > EXPIRES_S else seen.current)(
+            nodeid, Anomaly.OTHER_ADDRESS
+        )
         if is_member:
             kinds = (Anomaly.OTHER_ADDRESS, Anomaly.OTHER_DAEMON)
             duplicate = any(seen.lasts(nodeid, kind, self._changed_at) for kind in kinds)

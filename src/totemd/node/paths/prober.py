@@ -21,7 +21,7 @@ from totemd.totem.core import Core, State
 from totemd.totem.detector.heartbeats import FULL_SIZE_MAX, U16_MAX
 from totemd.totem.effects import Broadcast, ProbeHosts, Unicast
 from totemd.wire.echo import ECHO_SIZE, Echo
-from totemd.wire.packets import FEATURE_ECHO, HEADER_SIZE, encode_echo
+from totemd.wire.packets import HEADER_SIZE, encode_echo
 
 ROUND_S: Final = 0.5
 ROUND_PER_NODE_S: Final = 0.1
@@ -60,7 +60,7 @@ class PathProber:
     def enable(self, side_port: int = 0) -> None:
         """Announce the feature. Call this before the node starts. `side_port` is the host prober's UDP port."""
         self._enabled, self._side_port = True, side_port
-        self._core.membership.announce(FEATURE_ECHO)
+        self._core.answers_echoes = True
 
     def peer(self, nodeid: NodeId) -> Peer:
         """Return the evidence about a listed node."""
@@ -123,7 +123,7 @@ class PathProber:
         return [
             peer
             for peer in self._listed()
-            if not self._context.in_ring(peer.nodeid) or ((troubled or peer.greetings) and self._understands(peer))
+            if not self._context.in_ring(peer.nodeid) or ((troubled or peer.greetings) and peer.answers_echoes)
         ]
 
     # Sending
@@ -146,21 +146,16 @@ class PathProber:
         self._round = (self._round + 1) % (1 << 32)
         for peer in sorted(targets, key=lambda peer: peer.probed_at)[:TARGETS_MAX]:
             peer.probed_at = context.now
-            if self._understands(peer):
+            if peer.answers_echoes:
                 self._probe_daemon(peer)
             if not context.in_ring(peer.nodeid):
                 self._probe_host(peer)
 
-    def _understands(self, peer: Peer) -> bool:
-        features = self._core.membership.features.get(peer.nodeid)
-        return not peer.has_exited and (peer.has_sent_echo if features is None else bool(features & FEATURE_ECHO))
-
     def _slots(self, peer: Peer) -> frozenset[int]:
         if not peer.rounds.last_was_answered:
-            return SMALL | SIDE_PORT if peer.side_port and self._side_port and not peer.greetings else SMALL
+            return SMALL | SIDE_PORT if peer.side_port and self._side_port else SMALL
         uses_multicast = self._context.configuration.transport.kind is TransportKind.UDP
-        features = self._core.membership.features
-        if uses_multicast and all(features.get(nodeid, FEATURE_ECHO) & FEATURE_ECHO for nodeid in self._peers):
+        if uses_multicast and all(each.answers_echoes is not False for each in self._peers.values()):
             return SMALL | FULL_SIZE | MULTICAST
         return SMALL | FULL_SIZE
 
@@ -177,7 +172,7 @@ class PathProber:
         if not peer.host_probes or now - peer.host_probes[-1] >= HOST_PROBE_S:
             peer.host_probes.append(now)
             # A reply that matches no probe tests the ring's port, and has no effect on a daemon there.
-            data = self._encode(peer, 0, SLOTS, 0, is_reply=True) if self._understands(peer) else b""
+            data = self._encode(peer, 0, SLOTS, 0, is_reply=True) if peer.answers_echoes else b""
             self._context.emit(ProbeHosts((peer.nodeid,), data))
 
     def _full_padding(self) -> int:
@@ -203,6 +198,8 @@ class PathProber:
         peer = self.peer(echo.sender)
         if peer.heard(echo, context.now):
             self._news_at = context.now
+        if peer.greetings:
+            self.check(self._is_lossy)
         if context.now - self._replies_since >= 1.0:
             self._replies, self._replies_since = Counter(), context.now
         if not echo.is_reply and self._replies[echo.sender] < REPLIES_PER_S:

@@ -1,0 +1,193 @@
+"""Path probes and the rules that read them, on simulated nodes. bench/incidents.py does the same on real ones."""
+
+from dataclasses import replace
+
+import pytest
+
+from totemd.client.records import HistoryEvent, PathEvidence, decode_link_matrix
+from totemd.diagnosis.explanation import explain
+from totemd.node.paths.prober import REPLIES_PER_S
+from totemd.node.paths.sightings import Anomaly
+from totemd.wire.echo import Echo
+from totemd.wire.packets import HoldCancel, PacketType, encode_echo, encode_hold_cancel
+from worlds.node_world import World, lose
+from worlds.noting import Cluster
+
+
+class Probing(Cluster):
+    """A cluster whose nodes probe, except those in `old`. Packets for which `drops` is true are lost."""
+
+    def __init__(self, count=3, old=()):
+        self.drops = lambda **_: False
+        self.echoes = []
+        World.__init__(self, count, history=True, totem=(("token", "1000"),))
+        for nodeid in self.hosts:
+            self.start(nodeid)
+            if nodeid not in old:
+                self.lives[nodeid].node.paths.enable()
+        self.settle()
+        self.run(3.0)
+
+    def arrivals(self, network, source, target, data, *, unicast):
+        if data[3] == PacketType.ECHO:
+            self.echoes.append((source, target))
+        if self.drops(ends={source, target}, size=len(data), unicast=unicast, now=self.now):
+            return ()
+        return super().arrivals(network, source, target, data, unicast=unicast)
+
+    def diagnosis(self, nodeid=1):
+        first = self.explained(nodeid)[0]
+        return first.root_cause or first.cause, first.nodes
+
+
+@pytest.mark.parametrize(
+    ("cause", "drops"),
+    [
+        ("mtu", lambda ends, size, **_: 3 in ends and size > 900),
+        ("flapping", lambda ends, now, **_: 3 in ends and now % 5 < 3),
+    ],
+)
+def test_both_sides_blame_the_node_with_the_bad_link(cause, drops):
+    cluster = Probing()
+    cluster.drops = drops
+    cluster.send(1, 1200)
+    cluster.run(25.0)
+    assert cluster.diagnosis(1) == cluster.diagnosis(3) == (cause, (3,))
+
+
+def test_heavy_loss_is_not_flapping():
+    cluster = Probing()
+    lose(cluster, 3, 0.6)
+    cluster.run(30.0)
+    assert cluster.diagnosis() == ("loss", (3,))
+
+
+def test_stopped_multicast_is_named_until_it_works_again():
+    cluster = Probing()
+    cluster.drops = lambda unicast, **_: not unicast
+    cluster.send(1)
+    cluster.run(25.0)
+    assert cluster.diagnosis()[0] == "multicast"
+    cluster.drops = lambda **_: False
+    cluster.settle()
+    assert cluster.explained(1)[0].sentence.startswith("all is well")
+
+
+def test_neither_half_of_a_partition_is_advised_to_force_quorum():
+    cluster = Probing(4)
+    cluster.network.split("1,2|3,4")
+    cluster.run(15.0)
+    assert (cluster.diagnosis(1), cluster.diagnosis(4)) == (("partition", (3, 4)), ("partition", (1, 2)))
+    assert not any("cluster expected" in each.remedy for nodeid in (1, 4) for each in cluster.explained(nodeid))
+
+
+def test_forcing_quorum_is_advised_only_while_the_stopped_nodes_can_be_seen():
+    cluster = Probing()
+    cluster.leave(2)
+    cluster.run(3.0)
+    cluster.leave(3)
+    cluster.run(10.0)
+    assert "cluster expected" in cluster.explained(1)[0].remedy
+    cluster.network.split("1,2|3")
+    cluster.run(15.0)
+    assert cluster.diagnosis() == ("reboot", (3,))
+    assert "cluster expected" not in cluster.explained(1)[0].remedy
+
+
+def test_a_healthy_ring_sends_no_echoes_and_has_a_full_matrix():
+    cluster = Probing()
+    cluster.echoes.clear()
+    cluster.run(30.0)
+    assert not cluster.echoes
+    assert not cluster.seen(1)[0].paths
+    links = decode_link_matrix({"links": cluster.lives[1].node.link_matrix()})
+    assert len({(each.sender, each.receiver) for each in links}) == 6
+    assert all(0 < each.latency_ms < 50 and each.loss_percent == 0 for each in links)
+
+
+def test_an_older_node_gets_no_echoes():
+    cluster = Probing(old=(3,))
+    lose(cluster, 3, 0.5)
+    cluster.run(30.0)
+    assert {target for _, target in cluster.echoes} == {1, 2}
+
+
+def test_replies_are_rate_limited_and_the_side_port_takes_only_echoes():
+    cluster = Probing()
+    node = cluster.lives[1].node
+    sent = []
+    node.context.emit = sent.append
+    request = encode_echo(Echo(2, 1, 7, 5, False, 1, 40000, 0))
+    for data in (b"", request[:-1], encode_hold_cancel(HoldCancel(2, node.ring.ring))):
+        node.receive_on_side_port(data, node.address_of(2), node.now)
+    node.receive_on_side_port(request, node.address_of(3), node.now)
+    assert (sent, node.gate.dropped.total()) == ([], 4)
+    for _ in range(100):
+        node.receive_on_side_port(request, node.address_of(2), node.now)
+    assert [(each.nodeid, each.port) for each in sent] == [(2, 40000)] * REPLIES_PER_S
+
+
+def test_a_second_daemon_counts_only_while_it_keeps_sending():
+    cluster = Probing()
+    causes = []
+    for wait_s in (3.0, 3.0, 3.0, 25.0):
+        cluster.lives[1].node.unlisted_peers.sightings.note(2, Anomaly.OTHER_DAEMON)
+        cluster.run(wait_s)
+        causes.append(cluster.diagnosis()[0] == "duplicate_id")
+    assert causes == [False, False, True, False]
+
+
+@pytest.fixture(scope="module")
+def without_node_3():
+    cluster = Probing()
+    cluster.crash(3)
+    cluster.run(8.0)
+    return cluster.seen(1)
+
+
+DEAF = {"unicast": False, "sends_steadily": True, "heard_ago_s": 0.2}
+
+
+@pytest.mark.parametrize(
+    ("cause", "evidence"),
+    [
+        ("nat", {"other_address": "10.9.9.9"}),
+        ("encryption", {"encrypts": False}),
+        ("duplicate_address", {**DEAF, "port_closed": True, "new_hardware_address": "02:00:00:00:00:99"}),
+        ("firewall", {**DEAF, "port_closed": True}),
+        ("cut", DEAF),
+        ("firewall", {"unicast": False, "side_port": True, "host": True, "port_closed": True}),
+        ("crash", {"unicast": False, "side_port": False, "host": True, "port_closed": True}),
+        ("hang", {"unicast": False, "host": True}),
+        ("overload", {"stall_ms": 2000, "unicast": True, "round_trip_ms": 900.0}),
+        ("delay", {"unicast": True, "round_trip_ms": 900.0}),
+        ("unknown", {"unicast": True, "full_size": True, "heard_ago_s": 0.2}),
+    ],
+)
+def test_evidence_selects_the_cause(without_node_3, cause, evidence):
+    status, nodes = without_node_3
+    (found,) = explain(replace(status, paths=(PathEvidence(3, "silent", 20.0, **evidence),)), nodes, (), 0.0)
+    assert (found.root_cause or found.cause, found.nodes) == (cause, (3,))
+    assert ("an MTU black hole" in found.ruled_out) == (cause == "unknown")
+    assert "broken multicast" not in found.ruled_out
+
+
+def test_an_earlier_incident_dated_tomorrow_is_no_evidence(without_node_3):
+    status, nodes = without_node_3
+    latest = HistoryEvent(1, 9, 50.0, "membership", (3,), "", {"ring_seq": 20, "left": {"left": [3]}})
+    earlier = HistoryEvent(2, 4, 86400.0, "membership", (3,), "", {"ring_seq": 12, "left": {"crashed": [3]}})
+    (found,) = explain(replace(status, paths=()), nodes, (latest, earlier), 60.0)
+    assert (found.cause, found.evidence) == ("left", (latest,))
+
+
+def test_a_cut_soon_after_a_crash_is_not_blamed_on_the_crash():
+    cluster = Cluster()
+    cluster.crash(3)
+    cluster.run(5.0)
+    cluster.start(3)
+    cluster.settle()
+    cluster.network.split("1,2|3")
+    cluster.run(5.0)
+    cluster.network.heal()
+    cluster.settle()
+    assert "its network had been cut" in cluster.explained(1)[0].sentence
