@@ -91,7 +91,7 @@ def test_nodes(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert ctl_run("nodes") == 0
     assert capsys.readouterr().out.startswith("\nMembership information\n")
     assert ctl_run("nodes", "--all") == 0
-    assert " never " in capsys.readouterr().out
+    assert " absent " in capsys.readouterr().out
     assert ctl_run("--json", "nodes") == 0
     assert [node["state"] for node in json.loads(capsys.readouterr().out)["nodes"]] == ["member"] * 3 + ["never"]
 

@@ -355,6 +355,8 @@ class PathEvidence:
     partial_rounds: int = 0
     """The rounds in which only some of several identical probes were answered."""
     outages: int = 0
+    dropouts: bool = False
+    """Whether the node has dropped out of the ring as unreachable three times in 30 s."""
     round_trip_ms: float | None = None
     """The shortest recent round trip."""
     unicast: bool | None = None

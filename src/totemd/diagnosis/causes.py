@@ -145,7 +145,7 @@ RULES: Final = (
     ),
     Rule(
         "flapping",
-        lambda path: path.outages >= 2 and path.partial_rounds * 2 < path.answered_rounds,
+        lambda path: path.dropouts or (path.outages >= 2 and path.partial_rounds * 2 < path.answered_rounds),
         "the link of {who} is flapping: it goes down and comes back repeatedly",
         "check its cable, bonding and spanning tree: journalctl -k",
         members=True,

@@ -142,7 +142,7 @@ def problems_by_area(
 
 def is_measured(found: Explanation) -> bool:
     """Return whether a problem is a measured fault that can stall the ring, as opposed to a symptom."""
-    return (found.root_cause or found.cause) in {rule.id for rule in RULES if not rule.refines}
+    return (found.root_cause or found.cause) in {"cut", *(rule.id for rule in RULES if not rule.refines)}
 
 
 def _is_recent(event: HistoryEvent, now: float) -> bool:
@@ -552,7 +552,13 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Explan
         text, _, remedy = warning.text.rpartition("; ")
         cause, sentence = warning.kind.replace(" ", "_"), text or warning.text
         yield Explanation(
-            cause, sentence, remedy if text else "", "", warning.nodes, _warning_evidence(warning, events)
+            cause,
+            sentence,
+            remedy if text else "",
+            "",
+            warning.nodes,
+            _warning_evidence(warning, events),
+            "cut" if warning.kind == "link" else "",
         )
 
 

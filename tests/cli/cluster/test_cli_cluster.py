@@ -231,7 +231,7 @@ def test_nodes_shows_versions(run: Run, daemon: FakeDaemon, capsys: pytest.Captu
         "    Nodeid      Votes      State Version         Name",
         "         1          1     member 0.2.0           n1 (local)",
         "         2          1     member 0.3.1           n2",
-        "         3          1       dead unknown         n3",
+        "         3          1     absent unknown         n3",
         "         5          0    removed -               pike (in version 6)",
     ]
     assert run("nodes", "--versions") == 0

@@ -17,7 +17,7 @@ from totemd.measures import Latencies, Losses
 from totemd.node.context import NodeContext
 from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
-from totemd.node.reporting.loss_report import WARNING_LOSS, Way, loss_warnings
+from totemd.node.reporting.loss_report import Way, loss_warnings
 from totemd.totem.api import RingMembership
 from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, Unicast
@@ -52,6 +52,10 @@ MISSED_MAX: Final = 10
 link was down, or the sender was in another ring.
 """
 
+OVERDUE_BEATS: Final = 1.5
+CUT_BEATS: Final = 4
+"""A path counts as cut after this many intervals without a beat."""
+
 MATRIX_NODES_MAX: Final = 64
 """In larger rings, the link matrix has only this node's row and column, to limit the reply's size."""
 
@@ -66,6 +70,9 @@ class _Peer:
         self.number = 0
         self.heard_at = -inf
         self.asked_again = 0
+        self.gap_at = -inf
+        self.reported_ages_s: dict[NodeId, float] = {}
+        """The age of the last beat that this peer had received from each member."""
         self.latencies = Latencies()
         self.losses = Losses(WINDOW)
         """The moving average of packet loss from this peer to the local node, measured with link quality probes."""
@@ -82,6 +89,7 @@ class _Peer:
             return False
         if self.number and 0 <= missed <= MISSED_MAX:
             for _ in range(missed):
+                self.gap_at = now
                 self.losses.add(lost=True)
             self.losses.add(lost=False)
         self.number, self.heard_at = number, now
@@ -109,6 +117,7 @@ class LinkQuality:
         """The packet loss and latency measurements for each other node."""
         self.on_interval: Callable[[bool], None] = lambda is_lossy: None
         """Called once per beat interval, with whether some member's beats are being lost."""
+        self._formed_at = -inf
         self._number = 0
         self._sent: dict[int, float] = {}
         self._ring.core.membership.announce(FEATURE_BEATS)
@@ -122,6 +131,7 @@ class LinkQuality:
             context.timers.cancel("beat")
             return
         self._members = members
+        self._formed_at = context.now
         listed = {entry.nodeid for entry in context.configuration.nodes}.union(members)
         self._peers = {nodeid: peer for nodeid, peer in self._peers.items() if nodeid in listed}
         for nodeid in members:
@@ -141,7 +151,7 @@ class LinkQuality:
     def _beat(self) -> None:
         context = self._context
         context.timers.set("beat", context.now + self._every_s, self._beat)
-        self.on_interval(any((peer.loss or 0.0) >= WARNING_LOSS for _, peer in self._member_peers()))
+        self.on_interval(any(self._misses_beats(peer) for _, peer in self._member_peers()))
         core = self._ring.core
         if core.membership.state is not State.OPERATIONAL or context.stopping:
             return
@@ -163,6 +173,10 @@ class LinkQuality:
         for nodeid in self._members:
             if nodeid != context.nodeid:
                 context.emit(Unicast(nodeid, data))
+
+    def _misses_beats(self, peer: _Peer) -> bool:
+        since = self._context.now - OVERDUE_BEATS * self._every_s
+        return peer.gap_at > since or max(peer.heard_at, self._formed_at + self._every_s) < since
 
     def _member_peers(self) -> list[tuple[NodeId, _Peer]]:
         return [(nodeid, self._peers[nodeid]) for nodeid in self._members if nodeid in self._peers]
@@ -191,8 +205,10 @@ class LinkQuality:
         if beat.ring != self._ring.ring or len(beat.heard) != len(self._members):
             return
         peer.reported_loss.clear()
+        peer.reported_ages_s.clear()
         peer.reported_round_trips_us = dict(zip(self._members, beat.round_trips_us, strict=False))
         for nodeid, (number, held_us, lost) in zip(self._members, beat.heard, strict=True):
+            peer.reported_ages_s[nodeid] = held_us / 1e6 if number else inf
             if lost <= LOSS_SCALE:
                 peer.reported_loss[nodeid] = lost / LOSS_SCALE
             if nodeid == self._context.nodeid and number in self._sent:
@@ -227,6 +243,20 @@ class LinkQuality:
                 latency_ms = round_trip_us / 1000 if round_trip_us else None
                 found.append({"sender": sender, "receiver": receiver, "latency_ms": latency_ms, "loss_percent": loss})
         return found
+
+    def cuts(self) -> set[Way]:
+        """Return the (sender, receiver) pairs of members whose beats have stopped, while other members get them."""
+        now, me = self._context.now, self._context.nodeid
+        overdue_s, cut_s = OVERDUE_BEATS * self._every_s, CUT_BEATS * self._every_s
+        if now - self._formed_at <= cut_s:
+            return set()
+        ages: dict[Way, float] = {}
+        for nodeid, peer in self._member_peers():
+            ages[nodeid, me] = now - peer.heard_at
+            if now - peer.heard_at <= overdue_s:
+                ages |= {(sender, nodeid): age for sender, age in peer.reported_ages_s.items() if sender != nodeid}
+        sending = {sender for (sender, _), age in ages.items() if age <= overdue_s}
+        return {way for way, age in ages.items() if age > cut_s and way[0] in sending}
 
     def losses(self) -> dict[Way, float]:
         """Return the fraction of packets lost for each measured (sender, receiver) pair."""

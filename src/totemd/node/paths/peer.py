@@ -17,6 +17,8 @@ GREETINGS: Final = 3
 HOST_PROBES: Final = 3
 """The number of latest ICMP probes of which one must be answered. Kernels rate-limit their replies."""
 STALL_VALID_S: Final = 10.0
+DROPOUTS: Final = 3
+DROPOUTS_S: Final = 30.0
 INSTANCES_MAX: Final = 4
 JITTER: Final = 3.0
 """The maximum ratio between the longest and shortest interval of probes that arrive steadily."""
@@ -36,6 +38,7 @@ class Peer:
         self.host_probes: deque[float] = deque(maxlen=HOST_PROBES)
         self._sightings = sightings
         self._announced = False
+        self._dropouts: deque[float] = deque(maxlen=DROPOUTS)
         self._departure: Departure | None = None
         self._changed_at = now
         """When the node last joined or left the ring."""
@@ -59,6 +62,8 @@ class Peer:
     def left(self, departure: Departure, now: float) -> None:
         """Record that the node has left the ring."""
         self._departure, self._changed_at, self.greetings = departure, now, 0
+        if departure in (Departure.SILENT, Departure.MACHINE_SILENT):
+            self._dropouts.append(now)
         if departure in (Departure.LEFT, Departure.CRASHED):
             # The next daemon on that host may be corosync.
             self.answers_echoes = None
@@ -114,6 +119,7 @@ class Peer:
             "heard_ago_s": round(now - self._heard_at, 1) if self._heard_at > self._changed_at else None,
             **self.rounds.summary(now),
             "sends_steadily": self._sends_steadily(now),
+            "dropouts": sum(now - at <= DROPOUTS_S for at in self._dropouts) == DROPOUTS,
             "host": True if self._host_at >= asked_at else False if is_down else None,
             "port_closed": self._port_closed_at >= asked_at,
             "prohibited": self._prohibited_at >= asked_at,

@@ -75,7 +75,7 @@ class PathProber:
         return [
             each
             for each in found
-            if each["absent_s"] is not None or each["rounds"] or each["duplicate"] or each["stall_ms"]
+            if each["absent_s"] is not None or any(each[key] for key in ("rounds", "duplicate", "stall_ms", "dropouts"))
         ]
 
     def _listed(self) -> list[Peer]:
@@ -123,7 +123,8 @@ class PathProber:
         return [
             peer
             for peer in self._listed()
-            if not self._context.in_ring(peer.nodeid) or ((troubled or peer.greetings) and peer.answers_echoes)
+            if not self._context.in_ring(peer.nodeid)
+            or ((troubled or peer.greetings or peer.rounds.shows_fault(self._context.now)) and peer.answers_echoes)
         ]
 
     # Sending

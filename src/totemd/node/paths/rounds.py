@@ -64,6 +64,11 @@ class Rounds:
         """Whether a small probe of the latest round was answered on the ring's port."""
         return bool(self._rounds and self._rounds[-1].answered & SMALL)
 
+    def shows_fault(self, now: float) -> bool:
+        """Return whether one of the latest probes on the ring's port was lost, or is late."""
+        latest = [*self._rounds][-VERDICT_ROUNDS:]
+        return any(each.sent_at < now and not each.answered >= each.sent - SIDE_PORT for each in latest)
+
     def summary(self, now: float) -> dict[str, object]:
         """Return the probe results in `totemd.client.PathEvidence`."""
         rounds = [each for each in self._rounds if now - each.sent_at >= REPLY_S]

@@ -8,6 +8,7 @@ from totemd.ids import NodeId
 from totemd.ipc.native.events import cause_map, ring_map
 from totemd.ipc.native.services import Services
 from totemd.node.links.envelope import Envelope
+from totemd.node.links.reachability import LinkQuality
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.paths.prober import PathProber
 from totemd.node.reporting import detector_report
@@ -59,7 +60,7 @@ class WarningSources(Protocol):
     @property
     def links(self) -> _PeerMonitor | None: ...
     @property
-    def beats(self) -> _PeerMonitor: ...
+    def beats(self) -> LinkQuality: ...
     @property
     def processor(self) -> _CpuMonitor: ...
     @property
@@ -201,7 +202,7 @@ def _link_warnings(node: WarningSources) -> Iterator[RingWarning]:
     """Yield a warning for each network fault that keeps a node out of the ring, or may when the ring next re-forms."""
     core = node.ring.core
     yield from detector_report.warnings(core, node.now)
-    yield from latent_warnings(core.detector.roll_call.cuts(node.now))
+    yield from latent_warnings({*core.detector.roll_call.cuts(node.now), *node.beats.cuts()})
 
 
 def refusals(node: WarningSources, members: tuple[int, ...]) -> list[dict[str, object]]:
