@@ -51,8 +51,15 @@ def test_both_sides_blame_the_node_with_the_bad_link(cause, drops):
     cluster = Probing()
     cluster.drops = drops
     cluster.send(1, 1200)
-    cluster.run(25.0)
+    cluster.run(30.0)
     assert cluster.diagnosis(1) == cluster.diagnosis(3) == (cause, (3,))
+
+
+def test_all_members_see_a_cut_that_the_ring_survives():
+    cluster = Probing(4)
+    cluster.network.cut("1>3")
+    cluster.run(25.0)
+    assert {cluster.diagnosis(nodeid)[0] for nodeid in cluster.hosts} == {"cut"}
 
 
 def test_heavy_loss_is_not_flapping():

@@ -28,7 +28,7 @@ from totemd.diagnosis.detector_messages import (
     quarantine_text,
     quorum_blocker,
 )
-from totemd.diagnosis.event_order import in_ring_order
+from totemd.diagnosis.event_order import in_ring_order, ring_seq_of
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.history.event_texts import listed
@@ -181,7 +181,7 @@ def _with_consequence(found: Explanation, status: Status, absences: Sequence[Abs
         return replace(found, cause=cause, root_cause=finer, sentence=sentence, evidence=_departure_events(absences))
     found = replace(found, evidence=_departure_events([each for each in absences if each.nodeid in found.nodes]))
     case = next((each for each in status.quarantined if (each.nodeid,) == found.nodes), None)
-    if case is None:
+    if case is None or found.root_cause:
         return found
     sentence = f"node {case.nodeid} is quarantined: {found.sentence}; {next_attempt_text(case)}"
     readmit = f"; after the repair, totemctl cluster readmit {case.nodeid} ends the wait" * (case.state == "waiting")
@@ -477,6 +477,7 @@ def _warning_evidence(warning: ClusterWarning, events: Sequence[HistoryEvent]) -
 
 def host_stalls(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:
     """Yield an explanation for each node whose daemon stalled recently, unless `totemctl pause` announced the stall."""
+    events = in_ring_order(events)
     latest = {event.node: event for event in events if event.kind == "stalled" and _is_recent(event, now)}
     for event in latest.values():
         seconds = event.details.get("seconds", 0)
@@ -490,6 +491,9 @@ def _lost_token(stall: HistoryEvent, events: Sequence[HistoryEvent]) -> bool:
 
     In the cluster's event history (`events`), a token loss appears as a new ring with unchanged members.
     """
+    if ring_seq_of(stall) is not None:
+        following = next((each for each in events[events.index(stall) :] if each.kind == "membership"), None)
+        events = [following] if following else []
     return any(
         event.kind == "membership" and not event.nodes and abs(event.time - stall.time) < LOST_TOKEN_S
         for event in events

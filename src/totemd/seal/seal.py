@@ -103,7 +103,7 @@ class Seal:
         """
         self.on_resealed: Callable[[], None] = _ignore_change
         """Called when the keys or the session id change. Datagrams encrypted in advance must be encrypted again."""
-        self.on_second_session: Callable[[NodeId], None] = _ignore_node
+        self.on_second_session: Callable[[NodeId, bytes], None] = _ignore_session
         """Called for each authentic datagram from a node of which another session is admitted."""
         self._log = log
         self._nodeid = nodeid
@@ -204,7 +204,7 @@ class Seal:
         if session is not None and not session.window.take(header.counter):
             raise BadPacket("replayed")
         if peer is not None and peer.full is not None and header.session != peer.full.ident:
-            self.on_second_session(header.sender)
+            self.on_second_session(header.sender, header.session)
         if header.kind.is_control:
             self._handle_control(header, plain, session, retired, now)
             return None
@@ -407,7 +407,7 @@ def _control_session(peer: Peer) -> Session | None:
     return sessions[0] if sessions else None
 
 
-def _ignore_node(nodeid: NodeId) -> None:
+def _ignore_session(nodeid: NodeId, session: bytes) -> None:
     pass
 
 

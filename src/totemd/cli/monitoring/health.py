@@ -53,5 +53,6 @@ def _facts(result: Result) -> dict[str, object]:
         "nodes": seen.nodes,
         "evidence": seen.evidence,
         "advice": advice_for_unit(seen.advice),
+        "cause": seen.explanation and (seen.explanation.root_cause or seen.explanation.cause),
         "manual": result.manual,
     }

@@ -4,7 +4,15 @@ from collections.abc import Callable, Sequence
 from enum import IntEnum
 from typing import Final
 
-from totemd.diagnosis.explanation import Explanation, current_problems, explain, host_stalls, problems_by_area
+from totemd.diagnosis.explanation import (
+    Explanation,
+    current_problems,
+    explain,
+    host_stalls,
+    is_measured,
+    problems_by_area,
+    ruled_out_for,
+)
 from totemd.diagnosis.health import checks
 from totemd.diagnosis.health.model import Measured, Observation, Outcome, Result, Severity
 from totemd.record import record
@@ -45,6 +53,14 @@ def _quorum(state: Measured) -> Observation:
     return Observation(Outcome.PASSED, f"quorate with {status.votes.total} of {status.votes.expected} votes")
 
 
+def _ring_progress(state: Measured) -> Observation:
+    seen = checks.ring_progress(state)
+    if seen.outcome is not Outcome.FAILED:
+        return seen
+    ruled_out = ruled_out_for(state.status)
+    return _failure(Explanation("ring_progress", seen.evidence, seen.advice, "", seen.nodes, (), "unknown", ruled_out))
+
+
 def _diagnosed(area: str, passed: str) -> Check:
     """Build a check that fails once for each problem that `problems_by_area` finds in `area`."""
 
@@ -60,7 +76,7 @@ DAEMON: Final = Check("daemon", Severity.CRITICAL, lambda _: Observation(Outcome
 CHECKS: Final = (
     DAEMON,
     Check("quorum", Severity.CRITICAL, _quorum),
-    Check("ring_progress", Severity.CRITICAL, checks.ring_progress),
+    Check("ring_progress", Severity.CRITICAL, _ring_progress),
     Check("files_store", Severity.CRITICAL, lambda state: state.store_reply),
     Check("files_writable", Severity.CRITICAL, checks.files_writable),
     _diagnosed("members", "all nodes are in the ring"),
@@ -96,9 +112,16 @@ def without_daemon(reason: Observation) -> tuple[Result, ...]:
 
 
 def concerns(results: Sequence[Result]) -> list[Result]:
-    """Return the failed results or, if there are none, the unknown ones."""
+    """Return the failed results, causes before symptoms, or, if there are none, the unknown ones."""
     failed = [each for each in results if each.observation.outcome is Outcome.FAILED]
-    return failed or [each for each in results if each.observation.outcome is Outcome.UNKNOWN]
+    return sorted(failed, key=_rank) or [each for each in results if each.observation.outcome is Outcome.UNKNOWN]
+
+
+def _rank(result: Result) -> tuple[bool, bool]:
+    # The explanation of lost quorum names its cause. A stalled ring and read-only files are often just symptoms.
+    found = result.observation.explanation
+    is_cause = found is not None and (result.id == "members" or is_measured(found))
+    return result.id != "quorum", not is_cause
 
 
 def verdict(results: Sequence[Result]) -> Verdict:
@@ -113,8 +136,7 @@ def verdict(results: Sequence[Result]) -> Verdict:
 
 def diagnose(state: Measured, results: Sequence[Result]) -> tuple[Explanation, ...]:
     """Explain the results, the most important first. If no check failed, start with the latest change."""
-    # Lost quorum and missing members are causes. A stalled ring and read-only files are often their symptoms.
-    ordered = sorted(concerns(results), key=lambda each: each.id not in ("quorum", "members"))
+    ordered = concerns(results)
     found = [_explanation(each) for each in ordered]
     if verdict(results) in (Verdict.OK, Verdict.UNKNOWN):
         return (*explain(state.status, state.nodes, state.events, state.time, all_checked=not found), *found)

@@ -225,8 +225,8 @@ class EncryptedEnvelope(Envelope):
         # Defer this, because encryption or decryption of a datagram may be in progress.
         self._context.timers.set("last will", self._context.now, self._ring.reissue_last_will)
 
-    def _saw_second_session(self, nodeid: NodeId) -> None:
-        self._unlisted_peers.sightings.note(nodeid, Anomaly.OTHER_DAEMON)
+    def _saw_second_session(self, nodeid: NodeId, session: bytes) -> None:
+        self._unlisted_peers.sightings.note(nodeid, Anomaly.OTHER_SESSION, session.hex())
 
     def _was_refused(self, nodeid: NodeId, verdict: Verdict) -> None:
         if nodeid in self.refusals or len(self.refusals) < REFUSALS_MAX:

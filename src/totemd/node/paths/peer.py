@@ -125,7 +125,7 @@ class Peer:
             "prohibited": self._prohibited_at >= asked_at,
             "stall_ms": self._stall_ms if now - self._heard_at <= STALL_VALID_S else 0,
             "new_hardware_address": self._hardware if self._hardware_changed_at > self._answered_at else None,
-            **self._anomalies(now, is_member=is_member),
+            **self._anomalies(now),
         }
 
     def _sends_steadily(self, now: float) -> bool:
@@ -134,21 +134,16 @@ class Peer:
         gaps = [later - earlier for earlier, later in pairwise(times)]
         return len(times) == VERDICT_ROUNDS and max(*gaps, now - times[-1]) <= JITTER * min(gaps)
 
-    def _anomalies(self, now: float, *, is_member: bool) -> dict[str, object]:
+    def _anomalies(self, now: float) -> dict[str, object]:
         seen, nodeid = self._sightings, self.nodeid
         is_heard = now - self._heard_at <= EXPIRES_S
         # An encrypted ring looks at the source address only during the handshake.
         moved = (seen.latest if is_heard or now - self._host_at > EXPIRES_S else seen.current)(
             nodeid, Anomaly.OTHER_ADDRESS
         )
-        if is_member:
-            kinds = (Anomaly.OTHER_ADDRESS, Anomaly.OTHER_DAEMON)
-            duplicate = any(seen.lasts(nodeid, kind, self._changed_at) for kind in kinds)
-        else:
-            duplicate = is_heard and seen.lasts(nodeid, Anomaly.OTHER_DAEMON, -inf)
         kinds_seen = [kind for kind in (Anomaly.UNENCRYPTED, Anomaly.ENCRYPTED) if seen.current(nodeid, kind)]
         return {
             "other_address": moved.source if moved and moved.last_at >= self._changed_at else None,
-            "duplicate": duplicate,
+            "duplicate": seen.is_duplicate(nodeid),
             "encrypts": Anomaly.ENCRYPTED in kinds_seen if kinds_seen else None,
         }

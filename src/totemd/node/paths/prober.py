@@ -149,7 +149,8 @@ class PathProber:
             peer.probed_at = context.now
             if peer.answers_echoes:
                 self._probe_daemon(peer)
-            if not context.in_ring(peer.nodeid):
+            # While a ring forms, the failure detector may be waiting for replies to its own probes of that host.
+            if not context.in_ring(peer.nodeid) and self._core.membership.state is State.OPERATIONAL:
                 self._probe_host(peer)
 
     def _slots(self, peer: Peer) -> frozenset[int]:

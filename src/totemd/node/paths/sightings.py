@@ -1,6 +1,7 @@
 """Evidence from packets that name a listed node, but have the wrong address, session or encryption."""
 
 from enum import Enum, auto
+from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
@@ -17,13 +18,14 @@ class Anomaly(Enum):
 
     OTHER_ADDRESS = auto()
     OTHER_DAEMON = auto()
+    OTHER_SESSION = auto()
     UNENCRYPTED = auto()
     ENCRYPTED = auto()
 
 
 @record
 class Sighting:
-    """An unbroken series of anomalous packets, and the latest source address."""
+    """An unbroken series of anomalous packets, and their source: an address, or a session id."""
 
     first_at: float
     last_at: float
@@ -36,12 +38,19 @@ class Sightings:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._seen: dict[tuple[NodeId, Anomaly], Sighting] = {}
+        self._duplicate_at: dict[NodeId, float] = {}
 
     def note(self, nodeid: NodeId, anomaly: Anomaly, source: str = "") -> None:
         """Record an anomalous packet. Unlisted nodes are ignored, which bounds the memory."""
-        if self._context.configuration.node(nodeid) is not None:
-            now, before = self._context.now, self.current(nodeid, anomaly)
-            self._seen[nodeid, anomaly] = Sighting(before.first_at if before else now, now, source)
+        if self._context.configuration.node(nodeid) is None:
+            return
+        now, before = self._context.now, self.current(nodeid, anomaly)
+        first_at = before.first_at if before and before.source == source else now
+        self._seen[nodeid, anomaly] = Sighting(first_at, now, source)
+        # Another address or session shows a second daemon only while the first one is in the ring.
+        beside_member = anomaly in (Anomaly.OTHER_ADDRESS, Anomaly.OTHER_SESSION) and self._context.in_ring(nodeid)
+        if now - first_at >= LASTING_S and (beside_member or anomaly is Anomaly.OTHER_DAEMON):
+            self._duplicate_at[nodeid] = now
 
     def note_source(self, source: str, anomaly: Anomaly) -> None:
         """Record an anomalous packet for the node that has the address `source`."""
@@ -62,7 +71,6 @@ class Sightings:
         found = self.latest(nodeid, anomaly)
         return found if found and self._context.now - found.last_at <= EXPIRES_S else None
 
-    def lasts(self, nodeid: NodeId, anomaly: Anomaly, since: float) -> bool:
-        """Return whether the anomaly is current, and has recurred for LASTING_S after the time `since`."""
-        found = self.current(nodeid, anomaly)
-        return found is not None and found.last_at - max(found.first_at, since) >= LASTING_S
+    def is_duplicate(self, nodeid: NodeId) -> bool:
+        """Return whether two daemons have recently used the node's id at the same time."""
+        return self._context.now - self._duplicate_at.get(nodeid, -inf) <= EXPIRES_S
