@@ -31,7 +31,7 @@ class Probing(Cluster):
     def arrivals(self, network, source, target, data, *, unicast):
         if data[3] == PacketType.ECHO:
             self.echoes.append((source, target))
-        if self.drops(ends={source, target}, size=len(data), unicast=unicast, now=self.now):
+        if self.drops(ends={source, target}, size=len(data), unicast=unicast):
             return ()
         return super().arrivals(network, source, target, data, unicast=unicast)
 
@@ -40,19 +40,22 @@ class Probing(Cluster):
         return first.root_cause or first.cause, first.nodes
 
 
-@pytest.mark.parametrize(
-    ("cause", "drops"),
-    [
-        ("mtu", lambda ends, size, **_: 3 in ends and size > 900),
-        ("flapping", lambda ends, now, **_: 3 in ends and now % 5 < 3),
-    ],
-)
-def test_both_sides_blame_the_node_with_the_bad_link(cause, drops):
+def test_both_sides_blame_the_node_behind_an_mtu_black_hole():
     cluster = Probing()
-    cluster.drops = drops
+    cluster.drops = lambda ends, size, **_: 3 in ends and size > 900
     cluster.send(1, 1200)
-    cluster.run(30.0)
-    assert cluster.diagnosis(1) == cluster.diagnosis(3) == (cause, (3,))
+    cluster.run(25.0)
+    assert cluster.diagnosis(1) == cluster.diagnosis(3) == ("mtu", (3,))
+
+
+def test_both_sides_blame_the_flapping_node():
+    cluster = Probing()
+    for _ in range(5):
+        cluster.network.split("1,2|3")
+        cluster.run(3.0)
+        cluster.network.heal()
+        cluster.run(2.0)
+    assert cluster.diagnosis(1) == cluster.diagnosis(3) == ("flapping", (3,))
 
 
 def test_all_members_see_a_cut_that_the_ring_survives():

@@ -117,7 +117,7 @@ class LinkQuality:
         """The packet loss and latency measurements for each other node."""
         self.on_interval: Callable[[bool], None] = lambda is_lossy: None
         """Called once per beat interval, with whether some member's beats are being lost."""
-        self._formed_at = -inf
+        self._formed_at = self._beating_since = -inf
         self._number = 0
         self._sent: dict[int, float] = {}
         self._ring.core.membership.announce(FEATURE_BEATS)
@@ -132,6 +132,8 @@ class LinkQuality:
             return
         self._members = members
         self._formed_at = context.now
+        if change.joined or context.now - self._sent.get(self._number, -inf) > OVERDUE_BEATS * self._every_s:
+            self._beating_since = context.now
         listed = {entry.nodeid for entry in context.configuration.nodes}.union(members)
         self._peers = {nodeid: peer for nodeid, peer in self._peers.items() if nodeid in listed}
         for nodeid in members:
@@ -248,7 +250,7 @@ class LinkQuality:
         """Return the (sender, receiver) pairs of members whose beats have stopped, while other members get them."""
         now, me = self._context.now, self._context.nodeid
         overdue_s, cut_s = OVERDUE_BEATS * self._every_s, CUT_BEATS * self._every_s
-        if now - self._formed_at <= cut_s:
+        if now - self._beating_since <= cut_s:
             return set()
         ages: dict[Way, float] = {}
         for nodeid, peer in self._member_peers():
