@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from totemd.client.metrics import Metric
     from totemd.client.records import (
         Cause,
+        ClientBacklog,
         ClusterWarning,
         CmapChanged,
         CmapValue,
@@ -101,6 +102,7 @@ __all__ = [
     "ChangeProgress",
     "ChangeState",
     "Client",
+    "ClientBacklog",
     "ClusterWarning",
     "CmapChanged",
     "CmapValue",

@@ -313,6 +313,16 @@ class LastChange:
 
 
 @record
+class ClientBacklog:
+    """The output that the daemon has queued for one client."""
+
+    name: str
+    """The name that the client gave when it connected or, with corosync's libraries, its process name."""
+    pid: int
+    backlog_bytes: int
+
+
+@record
 class Vitals:
     """The daemon's measurements for the health checks."""
 
@@ -326,6 +336,8 @@ class Vitals:
     """One of "none", "unregistered", "unresponsive", "not_voting" and "voting". More values may be added."""
     client_backlog_bytes: int
     """The output that is queued for all clients together."""
+    client_backlogs: tuple[ClientBacklog, ...] = ()
+    """Up to five clients with the most queued output, largest first."""
 
 
 @record

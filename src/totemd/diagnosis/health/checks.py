@@ -5,12 +5,15 @@ from typing import Final
 
 from totemd.diagnosis.detector_messages import forming_text
 from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreStatus
+from totemd.errors import printable
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
 from totemd.services.history.event_texts import listed
 
 SLOW_WRITE_S: Final = 1.0
 CLOCK_SKEW_S: Final = 10.0
 SLOW_CLIENT_BYTES: Final = CLIENT_BACKLOG_BYTES_MAX // 2
+SLOW_CLIENT_SHARE: Final = 0.1
+"""A client is named as slow if its backlog is at least this fraction of the largest one."""
 
 _NO_PROVIDER: Final = Observation(Outcome.NOT_APPLICABLE, "no quorum provider is configured")
 
@@ -100,7 +103,15 @@ def slow_clients(state: Measured) -> Observation:
     text = f"{vitals.client_backlog_bytes} bytes are queued for the daemon's clients"
     if vitals.client_backlog_bytes < SLOW_CLIENT_BYTES:
         return Observation(Outcome.PASSED, text)
-    advice = "look for a stopped or overloaded process among those in totemctl cpg groups"
+    # A client that keeps up can also have some output queued at this moment.
+    largest_bytes = max((each.backlog_bytes for each in vitals.client_backlogs), default=0)
+    named = [
+        f"{printable(each.name) or 'an unnamed client'} (pid {each.pid}) is {each.backlog_bytes / 2**20:.1f} MiB behind"
+        for each in vitals.client_backlogs
+        if each.backlog_bytes >= largest_bytes * SLOW_CLIENT_SHARE
+    ]
+    text = ", ".join(named) or text
+    advice = "check whether the client is stopped or overloaded (ps -l PID), and resume or restart it"
     return Observation(Outcome.FAILED, f"clients read too slowly: {text}", advice, (state.status.nodeid,))
 
 

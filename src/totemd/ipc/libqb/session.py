@@ -117,6 +117,7 @@ class QbSession:
         with_work: dict["QbSession", None],
         *,
         reads_only: bool = False,
+        process_name: str = "",
     ) -> None:
         """Create the session for a newly accepted client. `reads_only` marks a client with read-only access."""
         # The session adds itself to `with_work` when it needs the daemon's attention: it has queued output, has
@@ -127,7 +128,7 @@ class QbSession:
         self.closing: str | None = None
         """The reason for closing the connection; "" if the client requested it, None while it is open."""
         self._backlog = services.backlog
-        self._account = Account(services.backlog, credentials.uid, self.cut)
+        self._account = Account(services.backlog, credentials.uid, self.cut, credentials.pid, process_name)
         # 0 if the client is not throttled. Throttling also ends after THROTTLE_MAX_S.
         self._unread_bytes = 0
         """Bytes that a slow client still has to read before the daemon resumes handling its requests."""

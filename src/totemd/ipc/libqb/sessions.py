@@ -72,7 +72,14 @@ class QbSessions:
         # the ring get TRY_AGAIN.
         reads_only = self._services.access.reads_only(credentials)
         session = QbSession(
-            service, self._services, credentials, channel, self._node, self.with_work, reads_only=reads_only
+            service,
+            self._services,
+            credentials,
+            channel,
+            self._node,
+            self.with_work,
+            reads_only=reads_only,
+            process_name=process_name,
         )
         if reads_only:
             self._services.readers[session] = None

@@ -38,6 +38,10 @@ class Backlog:
         client."""
         return self.total_bytes > CLIENTS_BACKLOG_BYTES_MAX
 
+    def largest(self, count: int) -> list["Account"]:
+        """Return the accounts of the `count` clients with the most queued output, largest first."""
+        return sorted(self._waiting, key=lambda account: -account.queued_bytes)[:count]
+
     def enforce(self) -> None:
         """Disconnect clients until the total of their queued output is within the limit.
 
@@ -78,9 +82,9 @@ class Backlog:
 class Account:
     """The count of output bytes queued for one client, which runs as user `uid`."""
 
-    __slots__ = ("_backlog", "_closed", "_cut", "_stalled_since", "queued_bytes", "uid")
+    __slots__ = ("_backlog", "_closed", "_cut", "_stalled_since", "name", "pid", "queued_bytes", "uid")
 
-    def __init__(self, backlog: Backlog, uid: int, cut: Callable[[str], None]) -> None:
+    def __init__(self, backlog: Backlog, uid: int, cut: Callable[[str], None], pid: int = 0, name: str = "") -> None:
         """Start counting a client's queued output towards the total in `backlog`.
 
         `cut(reason)` disconnects the client. It may queue a final message, and must be safe to call at any time.
@@ -94,6 +98,8 @@ class Account:
         Too much means more than CLIENT_BACKLOG_BYTES_MAX. Any read by the client resets this to None.
         """
         self.uid = uid
+        self.pid = pid
+        self.name = name
         self.queued_bytes = 0
 
     @property

@@ -62,7 +62,7 @@ class Client:
         """The ids of this client's requests that are still in progress, each with a callback to run if the client
         disconnects.
         """
-        self._account = Account(backlog, credentials.uid, self.close)
+        self._account = Account(backlog, credentials.uid, self.close, credentials.pid)
         self._outbox = Outbox(self._account)
         self._disconnected = False
 

@@ -172,7 +172,7 @@ class Session(Client):
         name = hello.get("client", "")
         if type(name) is not str:
             return self._refuse_protocol(f"invalid client name in the hello: {shown(name)}; it must be a string")
-        self.client_name = name[:255]
+        self.client_name = self._account.name = name[:255]
         self._greeted = True
         node = self.services.node
         greeting = {

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     # A node with an unencrypted ring never loads this module.
     pass
 
+BACKLOGS_LISTED_MAX = 5
+
 
 class _Monitor(Protocol):
     def warnings(self) -> Iterable[RingWarning]: ...
@@ -164,6 +166,10 @@ def _vitals(node: StatusSources) -> dict[str, object]:
         "waiting_for_all": node.votequorum is not None and node.votequorum.electorate.waiting_for_all,
         "quorum_device": _quorum_device(node),
         "client_backlog_bytes": node.api.backlog.total_bytes,
+        "client_backlogs": [
+            {"name": each.name, "pid": each.pid, "backlog_bytes": each.queued_bytes}
+            for each in node.api.backlog.largest(BACKLOGS_LISTED_MAX)
+        ],
     }
 
 
