@@ -354,7 +354,9 @@ class BaseClient:
             await anyio.sleep(delay_s)
             delay_s = min(2 * delay_s, RECONNECT_DELAY_MAX_S)
             try:
-                connection = await open_connection(self._path, self._name, self._backlog, self.end)
+                connection = await open_connection(
+                    self._path, self._name, self._backlog, self.end, keepalive=self._reconnect
+                )
                 break
             except CannotConnect:
                 pass
@@ -500,7 +502,8 @@ async def open_client(
     call after the loss raises ConnectionLost.
 
     A reconnecting client reports the loss of its connection at once to each `track` subscription, as an inquorate
-    QuorumStatus without nodes.
+    QuorumStatus without nodes. It reports a frozen daemon in the same way after a timeout, and delivers the real
+    state when the daemon resumes.
     """
     async with connected(Client(socket_path(path), name, reconnect=reconnect)) as client:
         yield client
@@ -509,7 +512,9 @@ async def open_client(
 @asynccontextmanager
 async def connected(client: C) -> AsyncIterator[C]:
     """Connect the client, and run its socket IO in a background task until the `async with` block ends."""
-    connection = await open_connection(client._path, client._name, client._backlog, client.end)
+    connection = await open_connection(
+        client._path, client._name, client._backlog, client.end, keepalive=client._reconnect
+    )
     client.welcome = connection.welcome
     client._set_connection(connection)
     async with in_background(lambda: client._run(connection)):

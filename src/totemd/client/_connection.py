@@ -283,6 +283,10 @@ class Connection:
                     self._dispatch(incoming)
                 while self._backlog.queued_bytes > QUEUED_BYTES_PAUSE and not self._reads_required:
                     await self._backlog.wait()
+                timeout_s = self._protocol.silence_timeout_s
+                if timeout_s is not None and await self._stream.stays_silent(timeout_s):
+                    for event in self._protocol.events_at_silence():
+                        self._dispatch(event)
                 await _receive(self._stream, self._protocol)
         except TotemdClientError as error:
             return error
@@ -313,7 +317,9 @@ class Connection:
         self._stream.close()
 
 
-async def open_connection(path: str, name: str, backlog: Backlog, end: ServerInfo = TOTEMD) -> Connection:
+async def open_connection(
+    path: str, name: str, backlog: Backlog, end: ServerInfo = TOTEMD, *, keepalive: bool = False
+) -> Connection:
     """Connect to the server's Unix socket at `path`, and perform the protocol handshake.
 
     Raises CannotConnect, ProtocolError, or Refused (code "access") if the user lacks permission.
@@ -321,7 +327,7 @@ async def open_connection(path: str, name: str, backlog: Backlog, end: ServerInf
     try:
         with anyio.fail_after(HELLO_TIMEOUT_S):
             stream = await open_stream(path, end.buffer_bytes)
-            protocol = ClientProtocol(name, end)
+            protocol = ClientProtocol(name, end, keepalive=keepalive)
             try:
                 welcome = await _hello(stream, protocol)
             except BaseException:

@@ -5,6 +5,7 @@ close, or (until anyio 4.15) if the reading task was just cancelled. This module
 relies on anyio only to wait until the socket is readable or writable.
 """
 
+import select
 import socket
 
 import anyio
@@ -29,6 +30,18 @@ class LocalStream:
                 return self._socket.recv(size_bytes)
             except BlockingIOError:
                 continue
+
+    async def stays_silent(self, timeout_s: float) -> bool:
+        """Wait until there is something to receive. Return True if there is still nothing after `timeout_s`."""
+        poll = select.poll()
+        poll.register(self._socket, select.POLLIN)
+        if poll.poll(0):
+            return False
+        with anyio.move_on_after(timeout_s):
+            await anyio.wait_readable(self._socket)
+            return False
+        # If this process was stalled, the timeout can fire although data has arrived.
+        return not poll.poll(0)
 
     def send_now(self, data: bytes) -> int:
         """Send without blocking and return the number of bytes sent. No other task may be sending."""

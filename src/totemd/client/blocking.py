@@ -87,12 +87,13 @@ def connect(
     executed. Later requests wait up to `timeout_s` for the daemon and then raise CannotConnect.
 
     A reconnecting client reports the loss of its connection at once to each `track` subscription, as an inquorate
-    QuorumStatus without nodes.
+    QuorumStatus without nodes. It reports a frozen daemon in the same way after a timeout, and delivers the real
+    state when the daemon resumes.
 
     Raises CannotConnect, ProtocolError or Refused ("access").
     """
     if reconnect:
-        return _ReconnectingClient.connected(path, ClientProtocol(name), timeout_s)
+        return _ReconnectingClient.connected(path, ClientProtocol(name, keepalive=True), timeout_s)
     return BlockingClient.connected(path, ClientProtocol(name), timeout_s)
 
 
@@ -234,8 +235,8 @@ class BlockingClient(BlockingConnection):
         """Return a descriptor for `select` or `selectors` that is readable when data has arrived.
 
         The descriptor never changes. Before each wait, drain the queued events by calling `next_event(timeout_s=0)`
-        until it returns None. The descriptor is not readable while a reconnecting client is disconnected, so wait with
-        a timeout of a few seconds and then call `next_event` again.
+        until it returns None. The descriptor is not readable while a reconnecting client is disconnected or its daemon
+        is frozen, so wait with a timeout of a few seconds and then call `next_event` again.
         """
         if self._poll is None:
             self._poll = select.epoll()

@@ -8,6 +8,7 @@ import os
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
+from totemd.client._liveness import KEEPALIVE, Liveness
 from totemd.client.errors import ConnectionLost, CutOff, ProtocolError, Refused, refusal
 from totemd.client.records import QuorumStatus, Welcome, decode_event, decode_welcome
 from totemd.client.requests import Request
@@ -18,6 +19,9 @@ from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, FRAME_SIZE_MAX
 from totemd.record import record
 
 PROTOCOL_VERSION: Final = 1
+
+# One vote is needed and none is present, so an application that compares the counts sees no quorum either.
+_NO_QUORUM: Final = QuorumStatus(quorate=False, ring=NO_RING, expected_votes=0, total_votes=0, quorum=1, nodes=())
 
 POST: Final = 0
 """The request id of every fire-and-forget request ("post"). The daemon replies to those only on error."""
@@ -108,7 +112,11 @@ def socket_path(path: str | os.PathLike[str] | None, end: ServerInfo = TOTEMD) -
 class ClientProtocol:
     """The protocol state of one connection, from the hello until it closes."""
 
-    def __init__(self, client_name: str, end: ServerInfo = TOTEMD, first_id: int = 1) -> None:
+    def __init__(
+        self, client_name: str, end: ServerInfo = TOTEMD, first_id: int = 1, *, keepalive: bool = False
+    ) -> None:
+        """With `keepalive`, ask the daemon for keepalives on each `track` subscription, if it supports them."""
+        self._liveness = Liveness() if keepalive else None
         self.end = end
         self._name = client_name
         self._decoder = FrameDecoder(REPLY_BOUNDS)
@@ -124,7 +132,7 @@ class ClientProtocol:
         """Return a fresh protocol state for a reconnect. Its request ids continue from this connection's, so none is
         reused.
         """
-        return ClientProtocol(self._name, self.end, self._next_id)
+        return ClientProtocol(self._name, self.end, self._next_id, keepalive=self._liveness is not None)
 
     @property
     def is_closing(self) -> bool:
@@ -141,7 +149,23 @@ class ClientProtocol:
         """
         request_id = self._next_id
         self._next_id += 1
+        if self._liveness is not None and self.welcome is not None and KEEPALIVE in self.welcome.features:
+            if request.do == "track":
+                self._liveness.add(request_id)
+                request = Request(request.do, {**request.arguments, KEEPALIVE: True}, request.decode)
+            elif request.do == "untrack" and isinstance(ended := request.arguments.get("id"), int):
+                self._liveness.remove(ended)
         return request_id, _encode(request_id, request)
+
+    @property
+    def silence_timeout_s(self) -> float | None:
+        """How long the daemon may send nothing before `events_at_silence` is due; None if there is no limit."""
+        return None if self._liveness is None else self._liveness.timeout_s
+
+    def events_at_silence(self) -> list[Pushed]:
+        """Return the events that report a frozen daemon. Its next keepalive restores the quorum state."""
+        assert self._liveness is not None
+        return [Pushed(ident, _NO_QUORUM, EVENT_COST_BYTES) for ident in self._liveness.suspend()]
 
     def post(self, request: Request[None]) -> bytes:
         """Encode a fire-and-forget request, to which the daemon replies only on error. Return the bytes to send."""
@@ -191,6 +215,11 @@ class ClientProtocol:
             return self._read_event(frame, size_bytes)
         if isinstance(frame.get("id"), int):
             error = _error(frame["error"]) if "error" in frame else None
+            if self._liveness is not None:
+                if error is None:
+                    self._liveness.replied(frame["id"], frame.get("ok"))
+                else:
+                    self._liveness.remove(frame["id"])
             return Reply(frame["id"], frame.get("ok"), error)
         if "error" in frame:
             raise CutOff(str(_error(frame["error"])))
@@ -222,12 +251,17 @@ class ClientProtocol:
             reason = data.get("reason") if isinstance(data, dict) else None
             self._closing_reason = str(reason or "no reason given")
             return None
+        of = frame.get("of")
+        if self._liveness is not None and name == KEEPALIVE and isinstance(of, int):
+            restored = self._liveness.keepalive(of, data)
+            return None if restored is None else Pushed(of, restored, EVENT_COST_BYTES)
         event = self.end.decode_event(str(name), data)
         if event is None:
             return None
-        of = frame.get("of")
         if not isinstance(of, int):
             raise ProtocolError(f"invalid message from the server: event {name!r} has no subscription id")
+        if self._liveness is not None:
+            self._liveness.pushed(of, event)
         return Pushed(of, event, size_bytes + EVENT_COST_BYTES)
 
 
@@ -249,10 +283,7 @@ def _error(value: object) -> Refused:
 
 def events_at_disconnect(begin: Request[Any]) -> tuple[QuorumStatus, ...]:
     """Return the events with which a reconnecting client reports a lost connection to the subscription `begin`."""
-    if begin.do != "track":
-        return ()
-    # One vote is needed and none is present, so an application that compares the counts sees no quorum either.
-    return (QuorumStatus(quorate=False, ring=NO_RING, expected_votes=0, total_votes=0, quorum=1, nodes=()),)
+    return (_NO_QUORUM,) if begin.do == "track" else ()
 
 
 def too_many_events() -> ConnectionLost:

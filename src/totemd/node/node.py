@@ -58,6 +58,7 @@ from totemd.services.base import Listener, Service, ServiceId
 from totemd.services.cfg import Cfg
 from totemd.services.cmap import Cmap
 from totemd.services.cpg import Cpg
+from totemd.services.keepalives import Keepalives
 from totemd.services.links import Network, OneLink
 from totemd.services.pauses import PAUSE_FUNCTION, Pauses
 from totemd.services.quorum import Quorum, QuorumView
@@ -348,6 +349,7 @@ class Node:
             pauses=self.pauses,
             readmissions=self.readmissions,
             presence=self.presence,
+            keepalives=Keepalives(self.service_host("MAIN"), self._failure_timeout_s),
             history=None if self.reporter is None else self.reporter.history,
         )
         self.qb = QbSessions(self.api, self)
@@ -915,7 +917,14 @@ class Node:
         if self.reporter is not None:
             self.reporter.quorum_changed()
 
+    def _failure_timeout_s(self) -> float:
+        """Return how long this node can stall before the other members suspect it."""
+        core = self.ring.core
+        return core.detector.timing.timeout_s if core.detector.timeouts else core.parameters.token_timeout_s
+
     def _pause_announced(self, nodeid: NodeId, seconds: int) -> None:
+        if nodeid == self.nodeid and self.api.keepalives is not None:
+            self.api.keepalives.pause_announced(seconds)
         if self.reporter is not None:
             self.reporter.pauses(nodeid, seconds)
 

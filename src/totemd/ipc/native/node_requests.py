@@ -48,6 +48,8 @@ def _track(services: Services, client: Client, ident: int, given: Arguments) -> 
     subscription = TrackSubscription(services, client, ident)
     subscription.start()
     client.subscriptions[ident] = subscription
+    if given["keepalive"] and services.keepalives is not None:
+        services.keepalives.subscribe(subscription)
     if not given["current"]:
         return {"membership": None, "quorum": None}
     membership = services.node.current_membership()
@@ -80,6 +82,11 @@ NODE_REQUESTS = (
     Request("flight_record", (), _flight_record, for_readers=True),
     Request("link_matrix", (), _link_matrix, for_readers=True),
     Request("renew_session", (), _renew_session, administrative=True),
-    Request("track", (Argument("current", BOOLEAN, False, True),), _track, for_readers=True),
+    Request(
+        "track",
+        (Argument("current", BOOLEAN, False, True), Argument("keepalive", BOOLEAN, False, False)),
+        _track,
+        for_readers=True,
+    ),
     Request("untrack", (Argument("id", IDENT),), _untrack, for_readers=True),
 )

@@ -23,6 +23,7 @@ from totemd.services.cfg import Cfg
 from totemd.services.cmap import Cmap
 from totemd.services.cpg import Cpg
 from totemd.services.history.service import History
+from totemd.services.keepalives import Keepalives
 from totemd.services.pauses import Pauses
 from totemd.services.quorum import Quorum
 from totemd.services.readmissions import Readmissions
@@ -70,6 +71,7 @@ class Services:
         history: History | None = None,
         readmissions: Readmissions | None = None,
         presence: PresencePort | None = None,
+        keepalives: Keepalives | None = None,
     ) -> None:
         self.node = node
         self.access = access
@@ -81,6 +83,7 @@ class Services:
         self.pauses = pauses
         self.readmissions = readmissions
         self.presence = presence
+        self.keepalives = keepalives
         self.history = history
         # This default rejects every file. The daemon replaces it with a real implementation.
         self.shared_buffers: SharedBuffers = NoSharedBuffers()

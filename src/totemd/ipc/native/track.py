@@ -6,6 +6,7 @@ from totemd.ipc.native.client import Client
 from totemd.ipc.native.events import membership_map, ring_map
 from totemd.ipc.native.ports import Synchronized
 from totemd.ipc.native.services import Services
+from totemd.services.keepalives import Keepalive
 from totemd.services.votequorum.electorate import VoterState
 from totemd.services.votequorum.events import ExpectedVotesChanged, NodeVotes, QuorumChanged
 from totemd.totem.api import RingMembership
@@ -20,6 +21,7 @@ class TrackSubscription:
         self._services = services
         self._client = client
         self._ident = ident
+        self._keepalive: Keepalive | None = None
 
     def start(self) -> None:
         """Subscribe to all future membership changes and, if there is a quorum provider, quorum changes."""
@@ -32,6 +34,8 @@ class TrackSubscription:
         """End the subscription."""
         services = self._services
         services.node.unsubscribe_membership(self)
+        if services.keepalives is not None:
+            services.keepalives.unsubscribe(self)
         if services.votequorum is not None:
             services.votequorum.track_stop(self)
 
@@ -47,6 +51,10 @@ class TrackSubscription:
             self._client.event(self._ident, "quorum", quorum)
         elif type(event) is ExpectedVotesChanged:
             self._client.event(self._ident, "expected_votes", {"expected_votes": event.expected_votes})
+        elif type(event) is Keepalive and (event != self._keepalive or not self._client.backlog_bytes):
+            # Repeated keepalives must not pile up for a client that does not read.
+            self._keepalive = event
+            self._client.event(self._ident, "keepalive", {"timeout_s": event.timeout_s})
 
 
 def quorum_now(services: Services) -> dict[str, object]:
