@@ -16,6 +16,7 @@ from construct import (
     Int16ul,
     Int32sl,
     Int32ul,
+    Int64sl,
     Int64ul,
     Optional,
     Rebuild,
@@ -201,6 +202,7 @@ BEAT = Struct(
     "count" / Rebuild(Int16ul, len_(this.members)),
     "members" / Array(this.count, Struct("number" / Int32ul, "held_us" / Int32ul, "lost" / Int8ub)),
     "round_trips_us" / Optional(Array(this.count, Int32ul)),
+    "wall_clock_us" / Optional(Int64sl),
 )
 
 WHISPER = Struct(

@@ -64,7 +64,6 @@ def test_each_fault_fails_only_its_check(healthy):
         *(("quorum_margin", status(votes=Votes(n, n, n // 2 + 1, n // 2 + 1))) for n in range(3, 33)),
         ("slow_clients", status(vitals=replace(VITALS, client_backlog_bytes=1 << 24))),
         ("versions", status(members=[replace(each, version=str(each.nodeid)) for each in healthy.status.members])),
-        ("clock_skew", replace(healthy, events=(HistoryEvent(2, 1, 60.0, "started", (), "", {}),))),
         ("files_disk", store(disk_write_s=8.0)),
         ("files_disk", store(disk_error="full")),
         ("files_replicas", store(copies=(ReplicaStatus(2, True, True),))),

@@ -67,6 +67,10 @@ class Hearing:
     heard_ago_s: float
     asked_again: int
     """The number of message retransmissions that the remote node has requested since its daemon started."""
+    clock_offset_s: float | None = None
+    """How far the other member's wall clock is ahead of this node's; negative if it is behind."""
+    clock_error_s: float | None = None
+    """The largest possible error of `clock_offset_s`, in either direction."""
 
 
 @record

@@ -75,6 +75,7 @@ _ALIVE_ENTRY: Final = Struct("<HB")
 _BEAT: Final = Struct("<HbbbIIIQIIH")
 _BEAT_ENTRY: Final = Struct("<IIB")
 _ROUND_TRIP: Final = Struct("<I")
+_WALL_CLOCK: Final = Struct("<q")
 _WHISPER: Final = Struct("<HbbbIIIQIB")
 
 FEATURES_MAGIC: Final = 0x3A746F74
@@ -377,6 +378,8 @@ class Beat:
     """
     round_trips_us: tuple[int, ...] = ()
     """The sender's round-trip time to each member, or 0 if unknown. Empty if omitted, as by older versions."""
+    wall_clock_us: int = 0
+    """The sender's Unix time, or 0 if unknown. It is sent only together with `round_trips_us`."""
 
 
 NOT_KNOWN: Final = 0xFF
@@ -763,7 +766,9 @@ def _decode_beat(data: bytes) -> Beat:
     size = count * _ROUND_TRIP.size
     tail = data[end : end + size] if len(data) >= end + size else b""
     round_trips_us = tuple([each[0] for each in _ROUND_TRIP.iter_unpack(tail)])
-    return Beat(sender, RingId(rep, seq), number, asked_again, heard, round_trips_us)
+    has_clock = count > 0 and len(data) >= end + size + _WALL_CLOCK.size
+    wall_clock_us = _WALL_CLOCK.unpack_from(data, end + size)[0] if has_clock else 0
+    return Beat(sender, RingId(rep, seq), number, asked_again, heard, round_trips_us, wall_clock_us)
 
 
 def encode_beat(beat: Beat) -> bytes:
@@ -773,6 +778,8 @@ def encode_beat(beat: Beat) -> bytes:
         beat.number, beat.asked_again, len(beat.heard),
     )  # fmt: skip
     tail = b"".join([_ROUND_TRIP.pack(each) for each in beat.round_trips_us])
+    if tail and beat.wall_clock_us:
+        tail += _WALL_CLOCK.pack(beat.wall_clock_us)
     return head + b"".join(_BEAT_ENTRY.pack(*heard) for heard in beat.heard) + tail
 
 

@@ -70,17 +70,32 @@ def quorum_device(state: Measured) -> Observation:
 
 
 def clock_skew(state: Measured) -> Observation:
-    """Check that no other member's latest history event is dated in this node's future."""
-    others = {member.nodeid for member in state.status.members if not member.local}
-    latest = {each.node: each for each in sorted(state.events, key=lambda each: each.number) if each.node in others}
-    if not latest:
-        return Observation(Outcome.NOT_APPLICABLE, "the recent history has no events of other members")
-    ahead = {node: each.time - state.time for node, each in latest.items() if each.time > state.time + CLOCK_SKEW_S}
-    if not ahead:
-        return Observation(Outcome.PASSED, "no member's latest event is dated in the future")
-    nodes = tuple(sorted(ahead))
-    text = f"clock skew: the latest events of {listed(nodes)} are up to {max(ahead.values()):.0f} s in the future"
-    return Observation(Outcome.FAILED, text, "synchronize the clocks of all nodes (chrony, ntpd)", nodes)
+    """Check that no member's wall clock differs from at least half of the measured clocks."""
+    offsets, errors = {state.status.nodeid: 0.0}, {state.status.nodeid: 0.0}
+    for member in state.status.members:
+        hearing = member.hearing
+        if hearing is not None and hearing.clock_offset_s is not None and hearing.clock_error_s is not None:
+            offsets[member.nodeid], errors[member.nodeid] = hearing.clock_offset_s, hearing.clock_error_s
+    if len(offsets) == 1:
+        return Observation(Outcome.NOT_APPLICABLE, "no other member's clock has been measured")
+    skewed = {}
+    for node in sorted(offsets):
+        gaps = {other: offsets[node] - offsets[other] for other in offsets}
+        certain = [gap for other, gap in gaps.items() if abs(gap) - errors[node] - errors[other] > CLOCK_SKEW_S]
+        if 2 * len(certain) >= len(offsets):
+            skewed[node] = sorted(certain)[len(certain) // 2]
+    spread_s = max(offsets[n] + errors[n] for n in offsets) - min(offsets[n] - errors[n] for n in offsets)
+    if not skewed:
+        return Observation(Outcome.PASSED, f"the clocks of {len(offsets)} members differ by at most {spread_s:.3f} s")
+    if 2 * len(skewed) >= len(offsets):
+        text = f"the clocks of {listed(tuple(skewed))} differ by up to {spread_s:.0f} s, and no majority agrees"
+    else:
+        text = "; ".join(
+            f"the clock of node {node} is {abs(gap):.0f} s {'ahead of' if gap > 0 else 'behind'} the others"
+            for node, gap in skewed.items()
+        )
+    advice = "check the time synchronization there (timedatectl, chronyc tracking)"
+    return Observation(Outcome.FAILED, f"clock skew: {text}", advice, tuple(skewed))
 
 
 def versions(state: Measured) -> Observation:

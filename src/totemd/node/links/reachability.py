@@ -15,6 +15,7 @@ from totemd.ids import NodeId
 from totemd.limits import IP_UDP_HEADERS
 from totemd.measures import Latencies, Losses
 from totemd.node.context import NodeContext
+from totemd.node.links.clock_offset import ClockOffset
 from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.loss_report import Way, loss_warnings
@@ -74,6 +75,7 @@ class _Peer:
         self.reported_ages_s: dict[NodeId, float] = {}
         """The age of the last beat that this peer had received from each member."""
         self.latencies = Latencies()
+        self.clock = ClockOffset()
         self.losses = Losses(WINDOW)
         """The moving average of packet loss from this peer to the local node, measured with link quality probes."""
         self.reported_loss: dict[NodeId, float] = {}
@@ -142,6 +144,7 @@ class LinkQuality:
                 if nodeid in change.joined:
                     # Beats that the node sent in another ring do not count as lost.
                     peer.number = 0
+                    peer.clock = ClockOffset()
         # Stagger the members' beats.
         place = members.index(context.nodeid) / len(members)
         context.timers.set("beat", context.now + self._every_s * (1 + place), self._beat)
@@ -164,8 +167,11 @@ class LinkQuality:
         asked_again = core.stats.retransmits_requested & U32_MAX
         measured = self._round_trips_us()
         round_trips_us = tuple(measured.get(nodeid, 0) for nodeid in self._members)
+        clock_us = round(self._wall_clock() * 1e6)
         for entries, tail in ((heard, round_trips_us), (heard, ()), ((), ())):
-            data = encode_beat(Beat(context.nodeid, core.membership.ring, self._number, asked_again, entries, tail))
+            data = encode_beat(
+                Beat(context.nodeid, core.membership.ring, self._number, asked_again, entries, tail, clock_us)
+            )
             if len(data) <= core.parameters.netmtu_bytes - IP_UDP_HEADERS[True]:
                 break
         if all(entry.nodeid in self._members for entry in context.configuration.nodes):
@@ -214,7 +220,15 @@ class LinkQuality:
             if lost <= LOSS_SCALE:
                 peer.reported_loss[nodeid] = lost / LOSS_SCALE
             if nodeid == self._context.nodeid and number in self._sent:
-                peer.latencies.add(max(now - self._sent[number] - held_us / 1e6, 0.0), WINDOW)
+                round_trip_s = max(now - self._sent[number] - held_us / 1e6, 0.0)
+                peer.latencies.add(round_trip_s, WINDOW)
+                if beat.wall_clock_us and (received := self._wall_clock()):
+                    peer.clock.add(beat.wall_clock_us / 1e6, received, round_trip_s)
+
+    def _wall_clock(self) -> float:
+        """Return the Unix time of the input being handled, or 0 if this node has no wall clock."""
+        ahead_s = self._context.clock_ahead_s()
+        return self._context.now + ahead_s if ahead_s else 0.0
 
     # Status reporting
 
@@ -229,6 +243,7 @@ class LinkQuality:
             "lost_to_percent": _percent(peer.reported_loss.get(self._context.nodeid)),
             "heard_ago_s": round(self._context.now - peer.heard_at, 3),
             "asked_again": peer.asked_again,
+            **peer.clock.report(),
         }
 
     def matrix(self) -> list[dict[str, object]]:

@@ -1,0 +1,26 @@
+"""Measures the offset of another member's wall clock (protocol/, chapter "Partial connectivity", [CUT-30])."""
+
+from collections import deque
+from typing import Final
+
+SAMPLES: Final = 2
+"""Number of measurements that an estimate covers. A single one is wrong if a daemon stalls while reading its clocks."""
+
+
+class ClockOffset:
+    """Bounds on how far a peer's wall clock is ahead of this node's. Delays widen the bounds, but do not shift them."""
+
+    def __init__(self) -> None:
+        self._bounds: deque[tuple[float, float]] = deque(maxlen=SAMPLES)
+
+    def add(self, sent: float, received: float, round_trip_s: float) -> None:
+        """Record a packet that was `sent` by the peer's clock and `received` by this node's."""
+        # The packet took between no time and the whole round trip.
+        self._bounds.append((sent - received, sent - received + round_trip_s))
+
+    def report(self) -> dict[str, float | None]:
+        """Return the status fields: the estimated offset and its largest possible error."""
+        if len(self._bounds) < SAMPLES:
+            return {"clock_offset_s": None, "clock_error_s": None}
+        low, high = min(low for low, _ in self._bounds), max(high for _, high in self._bounds)
+        return {"clock_offset_s": round((low + high) / 2, 6), "clock_error_s": round((high - low) / 2, 6)}
