@@ -41,6 +41,7 @@ METHODS = [OTHER_NAMES.get(name, name) for name in REQUESTS if name not in NO_ME
 EVENTS_FOR_OTHERS = {
     "ready": "the clients ask again by themselves",
     "closing": "it becomes the exception CutOff",
+    "keepalive": "its absence becomes an inquorate QuorumStatus",
     "fragment": "only programs on corosync's library send in parts",
 }
 

@@ -342,6 +342,7 @@ CODECS: dict[str, Codec] = {
             f["asked_again"],
             tuple((member["number"], member["held_us"], member["lost"]) for member in f["members"]),
             tuple(f.get("round_trips_us") or ()),
+            f.get("wall_clock_us") or 0,
         ),
     ),
     "whisper": Codec(

@@ -34,7 +34,7 @@ class Liveness:
         timeout_s = expect_map(data, KEEPALIVE).get("timeout_s")
         if not isinstance(timeout_s, int | float) or not timeout_s > 0:
             raise ProtocolError("invalid message from the server: a keepalive needs a positive timeout_s")
-        self._timeout_s = timeout_s
+        self._timeout_s = float(timeout_s)
         if ident not in self._suspended:
             return None
         self._suspended.remove(ident)
