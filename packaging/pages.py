@@ -26,6 +26,7 @@ from totemd.config.schema import Directive, Reload, Status
 from totemd.config.transport import link_port
 from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
 from totemd.diagnosis.doctor.network import PORT_DISTANCE
+from totemd.diagnosis.health.metrics import GAUGES
 from totemd.node.reporting.metrics import METRICS, description
 from totemd.web.paths import PORT as PAGE_PORT
 
@@ -379,12 +380,14 @@ def metrics_page() -> str:
     sections = {
         "Compatible with ha_cluster_exporter": "For dashboards and alerts that were written for corosync.",
         "The ring and its links": "The view of the node that is queried.",
+        "Health, files and locks": "The results and inputs of the [health checks](health.md).",
         "Counters": "Counters (`..._total`) start at 0 when the daemon starts. The other metrics are gauges.",
     }
     compatible = [family for family in FAMILIES if family.name.startswith("ha_cluster_")]
     rows = [
         [(family.name, family.labels, family.help) for family in compatible],
         [(family.name, family.labels, family.help) for family in FAMILIES if family not in compatible],
+        [(gauge.name, gauge.labels, gauge.help) for gauge in GAUGES],
         [(name_of(metric), labels_of(metric), metric.help) for metric in told],
     ]
     lines = [METRICS_HEAD]

@@ -138,3 +138,25 @@ groups:
         annotations:
           summary: "{{ $labels.cluster }}: nodes have different configuration versions"
           description: "In a ring configured by hand, make the files identical and reload. Otherwise run totemctl cluster status."
+
+      - alert: TotemdCheckFailed
+        # The rules above cover the excluded checks. Without quorum, most other checks fail as a consequence.
+        expr: |
+          max by (cluster, check, severity, subject) (
+            totemd_problem{check!~"quorum|quorum_margin|members|links|daemon_warnings"}
+              * on (job, instance) group_left (cluster) totemd_info
+            and on (job, instance) ha_cluster_corosync_quorate == 1
+          )
+        for: 2m
+        annotations:
+          summary: "{{ $labels.cluster }}: health check {{ $labels.check }} fails for {{ $labels.subject }}"
+          description: "Run totemctl health for the evidence and advice."
+
+      - alert: TotemdHealthUnknown
+        expr: totemd_health * on (job, instance) group_left (cluster, node) totemd_info == 3
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.cluster }}: {{ $labels.node }} cannot evaluate all health checks"
+          description: "Run totemctl health on that node."

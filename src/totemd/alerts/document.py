@@ -23,6 +23,7 @@ def document(alert: Alert, status: Status, names: Mapping[int, str]) -> dict[str
     return {
         "id": alert.ident,
         "state": alert.state,
+        "check": alert.check,
         "since": alert.since,
         "time": time.time(),
         "cluster": status.cluster_name,
@@ -56,6 +57,7 @@ def sample_alert(cluster: str, nodeid: int, names: Mapping[int, str]) -> dict[st
     return {
         "id": "test",
         "state": "test",
+        "check": "",
         "since": now,
         "time": now,
         "cluster": cluster,

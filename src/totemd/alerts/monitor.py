@@ -6,6 +6,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
@@ -15,11 +16,16 @@ from totemd.alerts.document import document
 from totemd.alerts.policy import Alert, AlertPolicy
 from totemd.alerts.programs import Outcome, outcome_lines
 from totemd.cli.command import counted, names_of
+from totemd.cli.monitoring.health_state import store_socket
 from totemd.client import Client, Subscription, open_client
 from totemd.client.errors import CannotConnect, ConnectionLost
-from totemd.client.records import HistoryEvent, MembersChanged, Status, WatchEvent
+from totemd.client.records import HistoryEvent, MembersChanged, Node, Status, WatchEvent
+from totemd.diagnosis.health import model
+from totemd.diagnosis.health.measure import measure
+from totemd.diagnosis.health.registry import evaluate, without_daemon
 from totemd.errors import MachineError, OperatorError, printable
 from totemd.ipc.native.access import ALERTS
+from totemd.record import replace
 
 EVENTS: Final = 1000
 """The number of recent history events that the monitor keeps to diagnose problems.
@@ -29,6 +35,8 @@ EVENTS: Final = 1000
 
 RECONNECT_S: Final = 5.0
 """The delay before the alert monitor reconnects to the daemon, or to the service that runs the handlers."""
+
+REPLY_TIMEOUT_S: Final = 30.0
 
 TRIES: Final = 3
 
@@ -77,7 +85,7 @@ class AlertMonitor:
             while True:
                 try:
                     async with open_client(socket, name="totemd-alerts") as client:
-                        await self._follow(client)
+                        await self._follow(client, socket)
                 except (CannotConnect, ConnectionLost):
                     pass
                 except BaseExceptionGroup as group:
@@ -86,11 +94,12 @@ class AlertMonitor:
                     if others is not None:
                         raise others from None
                 self._connected = False
+                self._evaluate_without_daemon()
                 await trio.sleep(RECONNECT_S)
 
     # Following the cluster
 
-    async def _follow(self, client: Client) -> None:
+    async def _follow(self, client: Client, socket: str | None) -> None:
         if self._policy is None:
             self._policy = AlertPolicy(client.welcome.nodeid)
             self._restore(self._policy)
@@ -102,7 +111,7 @@ class AlertMonitor:
             nursery.start_soon(self._collect_events, events)
             joined = False
             while True:
-                await self._evaluate(client, policy)
+                await self._evaluate(client, policy, socket)
                 if not joined and policy.may_send_alerts(time.time()):
                     joined = True
                     nursery.start_soon(self._track_monitors, client, policy)
@@ -123,13 +132,28 @@ class AlertMonitor:
                 if isinstance(event, MembersChanged):
                     self._enqueue(policy.set_monitors([member.nodeid for member in event.members], time.time()))
 
-    async def _evaluate(self, client: Client, policy: AlertPolicy) -> None:
-        status, nodes = await client.status(), await client.nodes()
-        if status.syncing:
-            return
+    async def _evaluate(self, client: Client, policy: AlertPolicy, socket: str | None) -> None:
+        status, nodes = await _ask(client)
+        measuring = partial(
+            measure, status, nodes, (), daemon_socket=socket, store_socket=store_socket(socket), probe=False
+        )
+        state = await trio.to_thread.run_sync(measuring, abandon_on_cancel=True)
+        # Measuring a stalled ring takes seconds, in which the membership may have changed.
+        status, nodes = await _ask(client)
+        events = tuple(sorted(self._events, key=lambda event: event.time))
+        state = replace(state, time=time.time(), status=status, nodes=nodes, events=events)
         self._snapshot = status, names_of(nodes)
-        events = sorted(self._events, key=lambda event: event.time)
-        self._enqueue(policy.look(status, nodes, events, time.time()))
+        self._enqueue(policy.look(status, nodes, events, state.time, evaluate(state)))
+        self._save()
+
+    def _evaluate_without_daemon(self) -> None:
+        if self._policy is None or self._snapshot is None:
+            return
+        status, names = self._snapshot
+        self._snapshot = replace(status, quorate=False), names
+        text = f"the daemon of node {status.nodeid} is not running or does not answer"
+        results = without_daemon(model.Observation(model.Outcome.FAILED, text, "run totemctl why there"))
+        self._enqueue(self._policy.look(status, (), (), time.time(), results))
         self._save()
 
     def _enqueue(self, alerts: Iterable[Alert]) -> None:
@@ -200,6 +224,12 @@ class AlertMonitor:
             # Carry on, because a full disk may be the very problem to alert about.
             self._log(f"cannot write {self._file}, alerts may be repeated after a restart: {error.strerror}")
         self._saved, self._saved_at = text, time.time()
+
+
+async def _ask(client: Client) -> tuple[Status, tuple[Node, ...]]:
+    with trio.move_on_after(REPLY_TIMEOUT_S):
+        return await client.status(), await client.nodes()
+    raise ConnectionLost(f"the daemon has not answered within {REPLY_TIMEOUT_S:g} s")
 
 
 def _line(alert: Mapping[str, Any]) -> str:

@@ -2,12 +2,12 @@
 
 Each node's alert monitor watches the cluster and applies these rules. All monitors in a partition arrive at the same
 alerts, but only the one with the lowest node id sends them. If it disappears, another resends the last minute's alerts,
-since a duplicate is better than a lost alert.
+since a duplicate is better than a lost alert. A problem that only one node can see is sent by that node.
 
 The node that sent an alert also sends the matching "resolved" notice, unless it has left. After a network split, the
 alerts from both sides therefore get resolved.
 
-Problems are deduplicated by kind and subject (`Key`). One alert can cover several. A problem that clears and returns
+Problems are deduplicated by health check and subject (`Key`). One alert can cover several. A problem that clears and returns
 fires a new alert, even if its previous alert is still open. Each alert stays open until all its problems are over.
 
 This module does no I/O; callers supply the current time.
@@ -18,8 +18,22 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any, Final, TypeAlias
 
+from totemd.alerts.problems import (
+    ABSENT,
+    DIAGNOSED,
+    LOCAL,
+    QUORUM,
+    Key,
+    Problem,
+    absent_nodes,
+    inhibited,
+    is_local,
+    problems,
+)
 from totemd.client.records import HistoryEvent, Node, Status
-from totemd.diagnosis.explanation import Explanation, current_problems, paused
+from totemd.diagnosis.explanation import Explanation, paused
+from totemd.diagnosis.health.model import Outcome, Result
+from totemd.diagnosis.health.registry import without_probes
 from totemd.diagnosis.incidents import rescues, returns, transient_incidents
 from totemd.ids import NodeId
 from totemd.record import record
@@ -27,6 +41,9 @@ from totemd.record import record
 # Problems that appear within this time share one alert. A problem that ends sooner counts as a transient incident.
 SETTLE_S: Final = 5.0
 """How long a problem must last before an alert fires for it."""
+
+MEASURED_S: Final = 15.0
+"""Replaces SETTLE_S for checks that rest on momentary measurements, which a restart or a load peak fails briefly."""
 
 LEFT_S: Final = 600.0
 """How long a node that left cleanly must be absent before an alert is sent. Most such nodes are just restarting."""
@@ -53,7 +70,7 @@ TAKEOVER_S: Final = 60.0
 CLOCK_SKEW_S: Final = 60.0
 """The margin for clock differences when timestamps of history events from different nodes are compared."""
 
-IDLE_S: Final = 30.0
+IDLE_S: Final = 15.0
 """The longest interval between two checks of the cluster's state, which applies while no events arrive."""
 
 LOOK_MIN_S: Final = 0.5
@@ -68,13 +85,6 @@ USED_IDENTS_MAX: Final = 1000
 # The alerts of a flapping problem resolve together, and their notices must fit into the monitor's queue.
 OPEN_PER_PROBLEM_MAX: Final = 20
 
-# A missing node has the kind "absent" whatever the cause, so that a revised diagnosis does not count as a new problem.
-Key: TypeAlias = tuple[str, NodeId]
-"""The identity of a problem: its kind and the id of the affected node (0 for the whole cluster)."""
-
-ABSENT: Final = "absent"
-QUORUM: Final = ("quorum", 0)
-
 
 @record
 class Alert:
@@ -87,6 +97,8 @@ class Alert:
     since: float
     found: tuple[Explanation, ...]
     """The descriptions of the problems that this alert reports, most important first."""
+    check: str = ""
+    """The id of the health check that found the first problem, in a firing alert."""
 
 
 @dataclass(slots=True)
@@ -130,11 +142,8 @@ class EndedProblem:
 _AlertAndSender: TypeAlias = tuple[Alert, NodeId | None]
 """An alert, paired with the id of the node that should send it, or None if any node may."""
 
-
-@record
-class _Problem:
-    what: Explanation
-    keys: frozenset[Key]
+_ALONE: Final = 0
+"""Stands for the sender of an alert that no other node knows of. No node has this id."""
 
 
 class AlertPolicy:
@@ -157,27 +166,47 @@ class AlertPolicy:
     # Observation
 
     def look(
-        self, status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
+        self,
+        status: Status,
+        nodes: Sequence[Node],
+        events: Sequence[HistoryEvent],
+        now: float,
+        results: Sequence[Result] | None = None,
     ) -> tuple[Alert, ...]:
         """Update the tracked problems from the cluster's current state, and return the alerts that this node must send.
 
-        `events` are the latest history events, in order.
+        `events` are the latest history events, in order. `results` are those of the health checks; by default, of the
+        checks that need no probe.
         """
-        members = {member.nodeid for member in status.members}
-        absent = {node.nodeid for node in nodes if node.state != "leaving"} - members
+        results = without_probes(status, nodes, events, now) if results is None else results
         self._past = {key: past for key, past in self._past.items() if past.over_at > now - REMEMBERED_S}
-        found, passed = self._problems(status, nodes, events, absent, now), self._incidents(events, now)
-        present = {key for each in (*found, *passed) for key in each.keys}
-        alerts = self._resolve(present, events, now)
-        self._track_clearing(present, now)
+        paused_nodes, absent = paused(events, now), absent_nodes(status, nodes)
+        unknown = {each.id for each in results if each.observation.outcome is Outcome.UNKNOWN}
+        # While the ring synchronizes or the daemon is down, the membership is not known and nothing can be resolved.
+        is_blind = status.syncing or "members" in unknown
+        if is_blind:
+            results = [each for each in results if each.id in ("daemon", "ring_progress")]
+        skipped = inhibited(results, is_paused=bool(paused_nodes))
+        found = problems(status, nodes, [each for each in results if each.id not in skipped], paused_nodes)
+        passed, alerts = list[Problem](), list[_AlertAndSender]()
+        if not is_blind:
+            passed = self._incidents(events, absent, now, quorate=status.quorate)
+            present = {key for each in (*found, *passed) for key in each.keys}
+            # Only a check that was evaluated can end its alert.
+            undecided = {key for key in self._open_keys() if key[0].removeprefix(LOCAL) in unknown | skipped}
+            alerts = self._resolve(present | undecided, events, now)
+            self._track_clearing(present | undecided, now)
+            self._due = {key: due for key, due in self._due.items() if key in present}
+            self._latest = [each for each in self._latest if not _announces_return(each[0], absent)]
         self._schedule((*found, *passed), now)
-        self._due = {key: due for key, due in self._due.items() if key in present}
         starts = any(each.kind == "started" and each.node == self._me and each.time > now - START_S for each in events)
         if starts or not self._watching_since:
             self._watching_since = now
         if not starts:
             ring_seq = 0 if status.ring is None else status.ring.seq
-            alerts += [*self._fire(found, ring_seq, now), *self._report_incidents(passed, now)]
+            for local in (False, True):
+                alerts += self._fire([each for each in found if is_local(each.keys) == local], ring_seq, now)
+            alerts += self._report_incidents(passed, now)
         return tuple(alert for alert, teller in alerts if self._assign_sender(alert, teller, now))
 
     def may_send_alerts(self, now: float) -> bool:
@@ -192,56 +221,38 @@ class AlertPolicy:
         ends = [trouble.gone_at + self._hold_down_s(trouble) for trouble in self._open.values() if trouble.gone_at]
         if not self.may_send_alerts(now):
             ends.append(self._watching_since + JOIN_S)
-        return max(LOOK_MIN_S, min([IDLE_S, *(moment - now for moment in (*self._due.values(), *ends))]))
+        alerted = self._alerted_keys(now)
+        ends += [due for key, due in self._due.items() if key not in alerted]
+        return max(LOOK_MIN_S, min([IDLE_S, *(moment - now for moment in ends)]))
 
-    def _problems(
-        self,
-        status: Status,
-        nodes: Sequence[Node],
-        events: Sequence[HistoryEvent],
-        absent: Collection[NodeId],
-        now: float,
-    ) -> list[_Problem]:
-        paused_nodes, found = paused(events, now), []
-        for index, what in enumerate(current_problems(status, nodes, events, now)):
-            # The explanation for an isolated node names that node, but the absent nodes are all the others.
-            alone = self._me in what.nodes and what.cause in ("isolated", "key", "excluded")
-            about = absent if alone else what.nodes
-            keys = {(ABSENT if nodeid in absent else what.cause, nodeid) for nodeid in about or (0,)}
-            if not status.quorate and not index:
-                keys.add(QUORUM)
-            if unpaused := frozenset(key for key in keys if key[1] not in paused_nodes):
-                found.append(_Problem(what, unpaused))
-        return found
-
-    def _incidents(self, events: Sequence[HistoryEvent], now: float) -> list[_Problem]:
+    def _incidents(
+        self, events: Sequence[HistoryEvent], absent: Collection[NodeId], now: float, *, quorate: bool
+    ) -> list[Problem]:
         """Search the cluster's event history for short-lived problems that the operator has not been alerted to.
 
         Examples are a daemon that stalled, and a node that was briefly out of the ring.
         """
         found = []
-        absent = {
-            nodeid for trouble in self._open.values() for problem_kind, nodeid in trouble.keys if problem_kind == ABSENT
-        }
+        outages = self._open_keys() | {(ABSENT, nodeid) for nodeid in absent} | (set() if quorate else {QUORUM})
         for what in (*rescues(events, now), *transient_incidents(events, now)):
             (nodeid,) = what.nodes
-            absence, before = self._past.get((ABSENT, nodeid)), self._past.get((what.cause, nodeid))
-            is_part = nodeid in absent or (
-                absence is not None and what.evidence[0].time < absence.over_at + CLOCK_SKEW_S
-            )
+            # A node experiences its own absence from the ring as a loss of quorum.
+            outage = QUORUM if nodeid == self._me else (ABSENT, nodeid)
+            ended, before = self._past.get(outage), self._past.get((what.cause, nodeid))
+            is_part = outage in outages or (ended is not None and what.evidence[0].time < ended.over_at + CLOCK_SKEW_S)
             is_new = before is None or (now >= before.over_at + before.steady_s and _time(what) > before.event_at)
             # The alert for a node's absence covers its other problems, except failed writes to the shared files.
             if is_new and (not is_part or what.cause == "file_rescued"):
-                found.append(_Problem(what, frozenset({(what.cause, nodeid)})))
+                found.append(Problem(what, frozenset({(what.cause, nodeid)})))
         return found
 
     # New problems
 
-    def _schedule(self, found: Iterable[_Problem], now: float) -> None:
+    def _schedule(self, found: Iterable[Problem], now: float) -> None:
         alerted = self._alerted_keys(now)
         for each in found:
             for key in each.keys - alerted:
-                delay_s = LEFT_S if each.what.cause == "left" and key != QUORUM else SETTLE_S
+                delay_s = _delay_s(each, key)
                 self._due[key] = min(self._due.get(key, now + delay_s), now + delay_s)
 
     def _open_keys(self) -> set[Key]:
@@ -267,7 +278,7 @@ class AlertPolicy:
             return 0.0
         return self._past[key].steady_s if key in self._past and key[0] != ABSENT else HOLD_DOWN_S
 
-    def _new(self, found: Iterable[_Problem], now: float) -> list[_Problem]:
+    def _new(self, found: Iterable[Problem], now: float) -> list[Problem]:
         """Choose which of the cluster's current problems (`found`) to report now, together in one new alert.
 
         Each problem must persist for a while before it is reported. The result is empty until an unreported problem has
@@ -276,12 +287,12 @@ class AlertPolicy:
         # Once one problem is due, those due within the next few seconds are included, so that related problems share an
         # alert.
         alerted = self._alerted_keys(now)
-        new = [_Problem(each.what, each.keys - alerted) for each in found if not each.keys <= alerted]
+        new = [Problem(each.what, each.keys - alerted, each.check) for each in found if not each.keys <= alerted]
         if not any(self._due[key] <= now for each in new for key in each.keys):
             return []
         return [each for each in new if any(self._due[key] <= now + SETTLE_S for key in each.keys)]
 
-    def _fire(self, found: Iterable[_Problem], ring_seq: int, now: float) -> list[_AlertAndSender]:
+    def _fire(self, found: Iterable[Problem], ring_seq: int, now: float) -> list[_AlertAndSender]:
         new = self._new(found, now)
         if not new:
             return []
@@ -290,7 +301,12 @@ class AlertPolicy:
         ident = self._allocate_ident(f"{'quorum-' if QUORUM in keys else ''}{_ident(first)}", keys, ring_seq)
         self._clears_at = {key: at for key, at in self._clears_at.items() if key not in keys}
         self._open[ident] = OpenProblem(ident, since, keys, first.cause, first.sentence, first.nodes)
-        return [(Alert(ident, "firing", since, tuple(each.what for each in new)), None)]
+        return [
+            (
+                Alert(ident, "firing", since, tuple(each.what for each in new), new[0].check),
+                _ALONE if is_local(keys) else None,
+            )
+        ]
 
     def _allocate_ident(self, base: str, keys: Iterable[Key], ring_seq: int) -> str:
         """Return an unused alert id that starts with `base`, because handlers discard an id that they have seen."""
@@ -302,7 +318,7 @@ class AlertPolicy:
         self._used_idents.append(ident)
         return ident
 
-    def _report_incidents(self, found: Iterable[_Problem], now: float) -> list[_AlertAndSender]:
+    def _report_incidents(self, found: Iterable[Problem], now: float) -> list[_AlertAndSender]:
         new = self._new(found, now)
         for each in new:
             for key in each.keys:
@@ -329,7 +345,7 @@ class AlertPolicy:
                 for key in trouble.keys - self._open_keys():
                     self._past[key] = EndedProblem(trouble.gone_at, min(2 * steady_s, HOLD_DOWN_MAX_S))
                 alert = Alert(trouble.ident, "resolved", trouble.since, (self._resolution(trouble, events),))
-                found.append((alert, trouble.teller))
+                found.append((alert, _ALONE if is_local(trouble.keys) else trouble.teller))
         return found
 
     def _hold_down_s(self, trouble: OpenProblem) -> float:
@@ -366,7 +382,7 @@ class AlertPolicy:
         others = [nodeid for nodeid in self._monitors if nodeid != self._me]
         to_resend = []
         for index, (at, alert, teller) in enumerate(self._latest):
-            if teller in self._monitors:
+            if teller in self._monitors or (teller is not None and _announces_return(alert, (teller,))):
                 continue
             # Assume that the other monitors sent the alert before this node joined.
             known = joins and others and at < now - SETTLE_S
@@ -386,6 +402,8 @@ class AlertPolicy:
         Every node computes the same alerts, but only one should send each. `teller` is the id of the preferred node. If
         that node cannot send alerts, the lowest-numbered node that can is chosen.
         """
+        if teller == _ALONE:
+            return True
         if teller not in self._monitors:
             teller = self._monitors[0] if self._monitors else None
         if alert.ident in self._open:
@@ -429,6 +447,19 @@ class AlertPolicy:
         self._clears_at = {(str(kind), int(nodeid)): float(at) for kind, nodeid, at in state.get("clears_at", ())}
         self._open = {trouble.ident: trouble for trouble in troubles}
         self._used_idents = deque(map(str, state.get("used_idents", self._open)), maxlen=USED_IDENTS_MAX)
+
+
+def _delay_s(problem: Problem, key: Key) -> float:
+    """Return how long a problem must last before its alert fires."""
+    # Other nodes report a crashed daemon at once. Its own monitor cannot tell the crash from maintenance.
+    if problem.check == "daemon" or (problem.what.cause == "left" and key != QUORUM):
+        return LEFT_S
+    return MEASURED_S if problem.check and problem.check not in DIAGNOSED else SETTLE_S
+
+
+def _announces_return(alert: Alert, nodes: Collection[NodeId]) -> bool:
+    """Return whether `alert` only says that some of `nodes` are back. It is outdated once they are gone again."""
+    return alert.state == "passed" and all(each.cause == "back" and each.nodes[0] in nodes for each in alert.found)
 
 
 def _time(what: Explanation) -> float:

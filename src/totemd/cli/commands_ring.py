@@ -4,7 +4,7 @@ import os
 import sys
 import time
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from totemd.cli import render
@@ -23,37 +23,43 @@ from totemd.cli.command import (
 )
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.cli.failure_timeout import timeout_lines
+from totemd.cli.monitoring.health_state import quick_results
+from totemd.cli.monitoring.health_summary import problem_texts, verdict_facts, verdict_text
 from totemd.cli.monitoring.history import with_names
 from totemd.client import blocking
 from totemd.client.errors import Refused
 from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Status, Synchronized
-from totemd.diagnosis.detector_messages import lease_text, warning_texts
+from totemd.diagnosis.detector_messages import quorum_blocker
+from totemd.diagnosis.health.model import Result
 from totemd.errors import printable
 
 
 def status(arguments: Namespace) -> int:
     with connect(arguments) as client:
         found = client.status()
+        results = quick_results(client, found, arguments.socket)
     if arguments.json:
-        print_json(found)
+        print_json({**render.jsonable(found), "health": verdict_facts(results)})
     else:
         sys.stdout.write(render.status_text(found))
         sys.stdout.flush()
         # Notes go to standard error because scripts parse standard output in corosync-quorumtool's layout.
-        for note in _notes(found):
+        for note in _notes(found, results):
             print(with_names(note, names_of(found.members)), file=sys.stderr)
     return QUORATE if found.quorate else NOT_QUORATE
 
 
-def _notes(found: Status) -> Iterator[str]:
+def _notes(found: Status, results: Sequence[Result]) -> Iterator[str]:
     """Yield the notes and warnings that `totemctl status` prints in addition to corosync-quorumtool's output."""
     if not _output_is_discarded():
         yield from timeout_lines(found.failure_timeout)
     if found.forced is not None:
         yield f"warning: {forced_text(found.forced)}"
-    if lease := lease_text(found):
-        yield f"warning: no quorum although enough votes are present: {lease}"
-    yield from (f"warning: {text}" for text in warning_texts(found))
+    if blocker := quorum_blocker(found):
+        yield f"warning: no quorum although enough votes are present: {blocker}"
+    yield from (f"warning: {text}" for text in problem_texts(found, () if _output_is_discarded() else results))
+    if not _output_is_discarded():
+        yield f"health: {verdict_text(results)}"
 
 
 def _output_is_discarded() -> bool:

@@ -115,6 +115,7 @@ class Files(Closing):
 
     # These methods take their signatures and docstrings from `files`.
     status = answered(files.status)
+    survey = answered(files.survey)
     stat = answered(files.stat)
     get = answered(files.get)
     change = answered(files.change)

@@ -93,6 +93,7 @@ class AsyncFiles(BaseClient):
 
     # These methods take their signatures and docstrings from `files`.
     status = awaited(files.status)
+    survey = awaited(files.survey)
     stat = awaited(files.stat)
     get = awaited(files.get)
     change = awaited(files.change)

@@ -305,6 +305,11 @@ def status() -> Request[dict[str, Any]]:
     return Request("files_status", {}, records.as_map)
 
 
+def survey() -> Request[dict[str, Any]]:
+    """Ask all stores for the state of their replicas and disks, and return the answers that have arrived so far."""
+    return Request("files_survey", {}, records.as_map)
+
+
 def stat(path: str | int) -> Request[FileEntry]:
     """Return the metadata of a file, directory or link, without its content."""
     return Request("files_stat", {"path": path}, _entry)

@@ -41,17 +41,21 @@ class Family:
     read: Callable[[Status, Sequence[Node]], Iterable[Sample]]
 
 
-def text(status: Status | None, metrics: Iterable[Metric] = (), nodes: Sequence[Node] = ()) -> bytes:
-    """Render a node's status, metrics and node list in the Prometheus text format, as UTF-8.
+def text(
+    status: Status | None,
+    metrics: Iterable[Metric] = (),
+    nodes: Sequence[Node] = (),
+    gauges: Iterable[GaugeMetricFamily] = (),
+) -> bytes:
+    """Render a node's status, metrics, node list and any further `gauges` in the Prometheus text format, as UTF-8.
 
     If the daemon did not reply, pass None for `status`: the result then contains only `totemd_up 0`.
     """
-    found: list[_Values] = [
-        _gauge("totemd_up", "1 if the daemon answered, otherwise 0", (), [((), status is not None)])
-    ]
+    found: list[_Values] = [gauge("totemd_up", "1 if the daemon answered, otherwise 0", (), [((), status is not None)])]
     if status is not None:
-        found += [_gauge(family.name, family.help, family.labels, family.read(status, nodes)) for family in FAMILIES]
+        found += [gauge(family.name, family.help, family.labels, family.read(status, nodes)) for family in FAMILIES]
         found += [_daemon_family(metric) for metric in metrics if metric.value is not None]
+        found += gauges
     registry = CollectorRegistry()
     registry.register(_StaticCollector(found))
     return generate_latest(registry)
@@ -67,7 +71,8 @@ class _StaticCollector(Collector):
         return self._families
 
 
-def _gauge(name: str, text: str, labels: Sequence[str], samples: Iterable[Sample]) -> GaugeMetricFamily:
+def gauge(name: str, text: str, labels: Sequence[str], samples: Iterable[Sample]) -> GaugeMetricFamily:
+    """Build a gauge with the help text `text`."""
     family = GaugeMetricFamily(name, text, labels=labels)
     for values, value in samples:
         family.add_metric(values, value)

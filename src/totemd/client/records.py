@@ -327,6 +327,14 @@ class ClientBacklog:
 
 
 @record
+class MemberDevice:
+    """The state of the quorum device on another member, in the words of `Vitals.quorum_device`."""
+
+    nodeid: NodeId
+    state: str
+
+
+@record
 class Vitals:
     """The daemon's measurements for the health checks."""
 
@@ -342,6 +350,9 @@ class Vitals:
     """The output that is queued for all clients together."""
     client_backlogs: tuple[ClientBacklog, ...] = ()
     """Up to five clients with the most queued output, largest first."""
+    token_overdue_s: float = 0.0
+    """How much longer the token has been away than an idle ring may hold it."""
+    member_devices: tuple[MemberDevice, ...] = ()
 
 
 @record

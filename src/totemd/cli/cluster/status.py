@@ -3,12 +3,14 @@
 import sys
 from argparse import Namespace
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from totemd.cli import render
 from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, forced_text, names_of, print_json
 from totemd.cli.failure_timeout import timeout_lines
+from totemd.cli.monitoring.health_state import quick_results
+from totemd.cli.monitoring.health_summary import problem_texts, verdict_facts, verdict_text
 from totemd.cli.monitoring.history import reason_text, with_names
 from totemd.cli.monitoring.top_page import ago
 from totemd.cli.table import Table
@@ -17,7 +19,8 @@ from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
-from totemd.diagnosis.detector_messages import quorum_blocker, warning_texts
+from totemd.diagnosis.detector_messages import quorum_blocker
+from totemd.diagnosis.health.model import Result
 from totemd.errors import printable
 from totemd.record import replace
 
@@ -31,12 +34,13 @@ def status(arguments: Namespace) -> int:
         found = client.status()
         nodes = () if arguments.json or arguments.compat else client.nodes()
         version = None if arguments.compat else _version(client, found)
+        results = () if arguments.compat and not arguments.json else quick_results(client, found, arguments.socket)
     if arguments.json:
-        print_json({**render.jsonable(found), "replication": _replication(version)})
+        print_json({**render.jsonable(found), "replication": _replication(version), "health": verdict_facts(results)})
     elif arguments.compat:
         sys.stdout.write(compat_text(found))
     else:
-        sys.stdout.write(status_text(found, nodes, version))
+        sys.stdout.write(status_text(found, nodes, version, results))
     return QUORATE if found.quorate else NOT_QUORATE
 
 
@@ -76,12 +80,15 @@ def compat_text(status: Status, date: str | None = None) -> str:
     return block + render.status_text(status, date)
 
 
-def status_text(status: Status, nodes: Iterable[Node], version: ConfigurationVersion | None = None) -> str:
+def status_text(
+    status: Status, nodes: Iterable[Node], version: ConfigurationVersion | None = None, results: Sequence[Result] = ()
+) -> str:
     """Format the output of `totemctl cluster status`: configuration, quorum, warnings, members and absent nodes."""
     known = list(nodes)
     lines = [*cluster_lines(status, change_lines(version, quorate=status.quorate)), *quorum_lines(status)]
     names = names_of(known or status.members)
-    lines += [("Warning", with_names(text, names)) for text in warning_texts(status)]
+    lines += [("Health", verdict_text(results))] if results else []
+    lines += [("Warning", with_names(text, names)) for text in problem_texts(status, results)]
     lines += [
         ("" if number else "Excluded", line) for number, line in enumerate(render.exclusion_lines(status.kept_out))
     ]

@@ -26,8 +26,10 @@ from totemd.cli.doctor.checks import (
     snooping_warning,
 )
 from totemd.cli.doctor.files import check_files
+from totemd.cli.doctor.health import check_health
 from totemd.cli.doctor.links import check_links, each_link, named
 from totemd.cli.host_configuration import read_configuration
+from totemd.cli.monitoring.health_state import observed
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Node, Status
 from totemd.config.addresses import is_loopback
@@ -38,6 +40,7 @@ from totemd.diagnosis.doctor.echo import Echo, echo
 from totemd.diagnosis.doctor.exchange import Exchange, Peer
 from totemd.diagnosis.doctor.network import PORT_DISTANCE, probe
 from totemd.diagnosis.doctor.report import PROBLEM, Finding, advice, duration, ok, problem, summary, unknown
+from totemd.diagnosis.health.model import Measured
 from totemd.errors import MachineError, OperatorError
 from totemd.host.core_files import disable_core_dumps
 from totemd.record import record
@@ -55,6 +58,8 @@ class DaemonReply:
     reason: str = ""
     refused: bool = False
     """Whether this user was denied access to the daemon."""
+    measured: Measured | None = None
+    """The inputs of the health checks."""
 
 
 def doctor(arguments: Namespace) -> int:
@@ -119,7 +124,7 @@ def examine(
     yield from check_clock()
     yield from check_daemon(configuration, status, told.reason)
     yield from check_service()
-    yield from check_files()
+    yield from check_files() if told.measured is None else check_health(told.measured)
     for text in () if status is None else warning_texts(status):
         yield Finding(PROBLEM, "ring", text)
     yield from check_links(networks)
@@ -136,7 +141,8 @@ def ask_daemon(arguments: Namespace) -> DaemonReply:
     """Query the daemon for its status and nodes, recording the error if it does not answer."""
     try:
         with connect(arguments) as client:
-            return DaemonReply(client.status(), client.nodes())
+            state = observed(client, client.status(), arguments.socket)
+        return DaemonReply(state.status, state.nodes, measured=state)
     except TotemdClientError as error:
         return DaemonReply(reason=str(error), refused=isinstance(error.__context__, PermissionError))
 

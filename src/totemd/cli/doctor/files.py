@@ -5,18 +5,21 @@ from pathlib import Path
 from typing import Any, Final
 
 from totemd.cli.cluster.replica_setup import connect_store
-from totemd.client.errors import TotemdClientError
+from totemd.client._decoding import decode
+from totemd.client.errors import ProtocolError, TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
 from totemd.diagnosis.doctor.report import Finding, advice, ok, problem, unknown
+from totemd.diagnosis.health import file_checks
+from totemd.diagnosis.health.model import Outcome, Result, Severity, StoreStatus
+from totemd.diagnosis.health.registry import CHECKS
 from totemd.errors import printable
 
-FULL: Final = 0.8
-"""Warn when the replicated file system has used more than this fraction of its limit on bytes or on entries."""
+FULL: Final = file_checks.FULL
 
 
 def check_files() -> Iterator[Finding]:
-    """Check the health of the shared files, if totemd-files has a socket on this host."""
+    """Check the shared files without the daemon, if totemd-files has a socket on this host."""
     if not Path(socket_path(None, TOTEMD_FILES)).exists():
         return
     try:
@@ -28,29 +31,37 @@ def check_files() -> Iterator[Finding]:
         return
     try:
         yield from examine(status)
-    except (KeyError, TypeError, ValueError):
+    except ProtocolError:
         yield unknown("files", "totemd-files replied in an unknown format", "systemctl restart totemd-files")
 
 
 def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
     """Check the status reported by totemd-files. Yield findings on disk errors, writability, replicas and limits."""
-    if status["disk_error"]:
-        text = f"this node's disk cannot store changes; the other replicas continue: {printable(status['disk_error'])}"
-        yield problem("files", text, "check for a full disk (df -h) or disk errors (dmesg)")
-    absent = [printable(copy["name"]) for copy in status["copies"] if not copy["here"]]
-    start_hint = f"start these nodes, or totemd-files on them: {', '.join(absent)}"
-    if status["reason"]:
-        remedy = start_hint if status["reason"] == "no_majority" else "the files remain readable meanwhile"
-        yield problem("files", f"the shared files are read-only: {printable(status['text'])}", remedy)
-    else:
-        if status["behind"]:
-            yield advice("files", "this node is catching up", "wait, then check again")
-        yield _check_replicas(len(status["copies"]), len(absent), start_hint)
-    yield from _check_limits(status)
+    store = decode(StoreStatus, dict(status))
+    seen = {
+        "files_writable": [file_checks.accepts_writes(store)] if store.reason else [],
+        "files_disk": file_checks.disks(store),
+        "files_replicas": file_checks.replicas(store),
+        "files_space": [file_checks.space(store)],
+    }
+    for check in CHECKS:
+        yield from (finding(check.result(each)) for each in seen.get(check.id, ()) if each.outcome is Outcome.FAILED)
+    if not store.reason:
+        yield check_redundancy(store)
 
 
-def _check_replicas(count: int, absent: int, start_hint: str) -> Finding:
+def finding(failed: Result) -> Finding:
+    """Present a failed health check. An outage or a faulty disk is a problem, and anything else is advice."""
+    rate = problem if failed.severity is Severity.CRITICAL or failed.id == "files_disk" else advice
+    name = "files" if failed.id.startswith("files_") else failed.id
+    return rate(name, printable(failed.observation.evidence), printable(failed.observation.advice))
+
+
+def check_redundancy(store: StoreStatus) -> Finding:
     """Report how many more replicas can fail before the shared files lose their majority and become read-only."""
+    count, absent = len(store.copies), len(store.offline)
+    names = ", ".join(printable(copy.name) for copy in store.copies if not copy.here)
+    start_hint = f"start these nodes, or totemd-files on them: {names}"
     present_replicas = f"{count - absent} of {_replicas(count)}" if absent else _replicas(count)
     may_fail = count - absent - count // 2 - 1
     if may_fail > 0:
@@ -66,14 +77,3 @@ def _check_replicas(count: int, absent: int, start_hint: str) -> Finding:
 
 def _replicas(count: int) -> str:
     return "1 replica" if count == 1 else f"{count} replicas"
-
-
-def _check_limits(status: Mapping[str, Any]) -> Iterator[Finding]:
-    limits = status["limits"]
-    for what, used, most in (
-        ("entries", status["entries"], limits["entries"]),
-        ("bytes", status["bytes"], limits["total_bytes"]),
-    ):
-        if used > FULL * most:
-            text = f"{used} {what} of {most}: nothing can be added beyond the limit"
-            yield advice("files", text, "delete unneeded files or raise the limit: totemctl files limits")

@@ -1,16 +1,24 @@
-"""Finds this host's file store, and measures the state for `totemctl health` and `totemctl why`."""
+"""Finds this host's file store, and measures the state for the commands that show health checks."""
 
 import os
 from argparse import Namespace
+from typing import Final
 
 from totemd.cli.service_units import FILES_UNIT, REPLACING_FILE, is_masked
 from totemd.client.blocking import BlockingClient
-from totemd.client.errors import Refused
+from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import TOTEMD, socket_path
-from totemd.client.records import HistoryEvent
+from totemd.client.records import HistoryEvent, Status
 from totemd.diagnosis.health.measure import TIMEOUT_S, measure
-from totemd.diagnosis.health.model import Measured
+from totemd.diagnosis.health.model import Measured, Observation, Outcome, Result
+from totemd.diagnosis.health.registry import evaluate, without_daemon
+
+EVENTS: Final = 1000
+"""The number of recent history events that are searched for the cause of a problem."""
+
+QUICK_S: Final = 0.25
+"""The timeout of each measurement in commands that must stay quick. If it expires, the result is unknown."""
 
 
 def store_socket(daemon_socket: str | None) -> str | None:
@@ -28,17 +36,31 @@ def store_socket(daemon_socket: str | None) -> str | None:
 
 def measured(client: BlockingClient, arguments: Namespace, events_max: int, timeout_s: float = TIMEOUT_S) -> Measured:
     """Query the daemon, and probe the ring and the store."""
+    return _measure(client, client.status(), arguments.socket, events_max, timeout_s, probe=True)
+
+
+def observed(client: BlockingClient, status: Status, socket: str | None, timeout_s: float = TIMEOUT_S) -> Measured:
+    """Measure the state without a test message or write, as any user with read access can."""
+    return _measure(client, status, socket, EVENTS, timeout_s, probe=False)
+
+
+def quick_results(client: BlockingClient, status: Status, socket: str | None) -> tuple[Result, ...]:
+    """Evaluate the checks with short timeouts. An error makes them unknown, and does not fail the command."""
+    try:
+        return evaluate(observed(client, status, socket, QUICK_S))
+    except TotemdClientError as error:
+        return without_daemon(Observation(Outcome.UNKNOWN, str(error)))
+
+
+def _measure(
+    client: BlockingClient, status: Status, socket: str | None, events_max: int, timeout_s: float, *, probe: bool
+) -> Measured:
     try:
         events: tuple[HistoryEvent, ...] = client.history(limit=events_max)
     except Refused:
         # An older daemon does not support the history request.
         events = ()
+    store = store_socket(socket)
     return measure(
-        client.status(),
-        client.nodes(),
-        events,
-        daemon_socket=arguments.socket,
-        store_socket=store_socket(arguments.socket),
-        probe=True,
-        timeout_s=timeout_s,
+        status, client.nodes(), events, daemon_socket=socket, store_socket=store, probe=probe, timeout_s=timeout_s
     )

@@ -30,11 +30,13 @@ def _for_prometheus(arguments: Namespace) -> int:
     if arguments.json:
         raise WrongUsage("--json cannot be combined with --prometheus or --textfile")
     # Imported here because the Prometheus library is slow to load.
+    from totemd.cli.monitoring.health_state import observed
     from totemd.client import prometheus
+    from totemd.diagnosis.health.metrics import metrics_text
 
     try:
         with connect(arguments) as client:
-            text = prometheus.text(client.status(), _metrics(client), client.nodes())
+            text = metrics_text(observed(client, client.status(), arguments.socket), _metrics(client))
     except (CannotConnect, ConnectionLost):
         # Report that the daemon is down, so that monitoring does not keep using stale values.
         _put(arguments, prometheus.text(None))

@@ -8,6 +8,8 @@ from typing import Final
 
 from totemd.cli.colours import Colour, Painter
 from totemd.cli.command import connect, print_json
+from totemd.cli.monitoring.health_state import quick_results
+from totemd.cli.monitoring.health_summary import verdict_facts
 from totemd.cli.monitoring.top_page import Line, Sample, page, rates
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost
@@ -32,15 +34,17 @@ def top(arguments: Namespace) -> int:
     return 0
 
 
-def _sample(client: BlockingClient) -> Sample:
-    return Sample(time.time(), time.monotonic(), client.status(), client.nodes(), client.stats())
+def _sample(client: BlockingClient, socket: str | None) -> Sample:
+    status = client.status()
+    results = quick_results(client, status, socket)
+    return Sample(time.time(), time.monotonic(), status, client.nodes(), client.stats(), results)
 
 
 def _once(arguments: Namespace) -> int:
     with connect(arguments) as client:
-        before = _sample(client)
+        before = _sample(client, arguments.socket)
         time.sleep(min(SAMPLE_INTERVAL_S, arguments.every))
-        now = _sample(client)
+        now = _sample(client, arguments.socket)
     if arguments.json:
         print_json(_facts(now, before))
         return 0
@@ -64,7 +68,13 @@ def _stream_json(arguments: Namespace) -> int:
 
 
 def _facts(now: Sample, before: Sample | None) -> dict[str, object]:
-    return {"time": now.time, "status": now.status, "nodes": now.nodes, "rates": rates(now, before)}
+    return {
+        "time": now.time,
+        "status": now.status,
+        "nodes": now.nodes,
+        "rates": rates(now, before),
+        "health": verdict_facts(now.results),
+    }
 
 
 class _Source:
@@ -78,7 +88,7 @@ class _Source:
         """Return the daemon's current status, nodes and counters, or an error message if it is unreachable."""
         try:
             self._client = self._client or connect(self._arguments)
-            return _sample(self._client)
+            return _sample(self._client, self._arguments.socket)
         except (CannotConnect, ConnectionLost) as error:
             self._client = None
             return str(error)

@@ -8,10 +8,13 @@ from typing import Any, Final, TypeAlias
 from totemd.cli import render
 from totemd.cli.colours import Colour
 from totemd.cli.command import counted, names_of
+from totemd.cli.monitoring.health_summary import problem_texts, verdict_text
 from totemd.cli.monitoring.history import reason_text, with_names
 from totemd.cli.table import Table
 from totemd.client.records import Node, Status
-from totemd.diagnosis.detector_messages import lease_text, quorum_blocker, warning_texts
+from totemd.diagnosis.detector_messages import lease_text, quorum_blocker
+from totemd.diagnosis.health.model import Result
+from totemd.diagnosis.health.registry import Verdict, verdict
 from totemd.errors import printable
 from totemd.record import record
 
@@ -36,6 +39,8 @@ class Sample:
     status: Status
     nodes: tuple[Node, ...]
     stats: Mapping[str, Any]
+    results: tuple[Result, ...] = ()
+    """The results of the health checks."""
 
 
 _RATES: Final = {
@@ -86,11 +91,11 @@ def page(now: Sample, before: Sample | None) -> list[Line]:
     """Return the whole page: cluster summary, nodes, traffic and warnings."""
     status = now.status
     names = names_of(now.nodes)
-    lines = [_heading(now), *_last_change(status, names), []]
+    lines = [_heading(now), *_health(now.results), *_last_change(status, names), []]
     lines += [[(f"{_NODES.header()}  LINKS", Colour.HEADING)]]
     lines += [_row(node) for node in now.nodes]
     lines += [[], *_traffic(rates(now, before))]
-    for warning in _warnings(status, names):
+    for warning in _warnings(status, now.results, names):
         wrapped = textwrap.wrap(printable(warning), WIDTH - 1, subsequent_indent="  ")
         lines += [[(text, Colour.CARE)] for text in wrapped]
     return lines
@@ -111,6 +116,12 @@ def _heading(now: Sample) -> Line:
     room = WIDTH - 1 - sum(len(text) for text, _ in line)
     line.append((f"{clock:>{max(room, len(clock) + 2)}}", Colour.PLAIN))
     return line
+
+
+def _health(results: Sequence[Result]) -> Iterator[Line]:
+    if results:
+        colour = {Verdict.OK: Colour.GOOD, Verdict.CRITICAL: Colour.BAD}.get(verdict(results), Colour.CARE)
+        yield [(_cut(f"health {verdict_text(results)}", WIDTH - 1), colour)]
 
 
 def _last_change(status: Status, names: Mapping[int, str]) -> Iterator[Line]:
@@ -180,8 +191,8 @@ def _traffic(found: Mapping[str, float] | None) -> Iterator[Line]:
         yield [(f"{name.replace('_', ' ')} {found[name]:,.0f}   ".replace(",", " "), Colour.PLAIN) for name in names]
 
 
-def _warnings(status: Status, names: Mapping[int, str]) -> Sequence[str]:
-    found = [with_names(text, names) for text in (quorum_blocker(status), *warning_texts(status)) if text]
+def _warnings(status: Status, results: Sequence[Result], names: Mapping[int, str]) -> Sequence[str]:
+    found = [with_names(text, names) for text in (quorum_blocker(status), *problem_texts(status, results)) if text]
     found += render.exclusion_lines(status.kept_out)
     found += [f"node {refusal.nodeid} refuses this node: {refusal.text}" for refusal in status.refused_by]
     return found

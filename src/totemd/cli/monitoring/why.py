@@ -11,6 +11,7 @@ from totemd.cli.command import connect, names_of, print_json
 from totemd.cli.command_line import EXIT_ERROR, EXIT_OK
 from totemd.cli.daemon import DEFAULT_STATE_DIR, check_key
 from totemd.cli.host_configuration import read_configuration
+from totemd.cli.monitoring import health_state
 from totemd.cli.monitoring.health_state import measured
 from totemd.cli.monitoring.history import line, with_names
 from totemd.cli.render import jsonable
@@ -25,8 +26,7 @@ from totemd.ipc.native.events import history_map
 from totemd.limits import STATE_FILE_BYTES_MAX
 from totemd.record import replace
 
-EVENTS: Final = 1000
-"""The number of recent history events that `totemctl why` searches for the cause of a problem."""
+EVENTS: Final = health_state.EVENTS
 
 
 def why(arguments: Namespace) -> int:

@@ -1,15 +1,13 @@
 """The conditions of the health checks, as pure functions of measured state."""
 
-from collections.abc import Callable
 from typing import Final
 
 from totemd.diagnosis.detector_messages import forming_text
-from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreStatus
+from totemd.diagnosis.health.model import Measured, Observation, Outcome
 from totemd.errors import printable
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
 from totemd.services.history.event_texts import listed
 
-SLOW_WRITE_S: Final = 1.0
 CLOCK_SKEW_S: Final = 10.0
 SLOW_CLIENT_BYTES: Final = CLIENT_BACKLOG_BYTES_MAX // 2
 SLOW_CLIENT_SHARE: Final = 0.1
@@ -48,25 +46,29 @@ def quorum_margin(state: Measured) -> Observation:
     return Observation(Outcome.FAILED, text, "restore the missing votes before you stop any node")
 
 
-def quorum_device(state: Measured) -> Observation:
-    """Check that a configured quorum device votes for this node."""
+def quorum_device(state: Measured) -> Observation | list[Observation]:
+    """Check that a configured quorum device votes for every member."""
     status = state.status
     if status.provider is None:
         return _NO_PROVIDER
     if status.vitals is None:
         return _too_old("the daemon", "the quorum device")
-    device = status.vitals.quorum_device
-    if device == "none":
+    devices = {each.nodeid: each.state for each in status.vitals.member_devices}
+    devices[status.nodeid] = status.vitals.quorum_device
+    if set(devices.values()) == {"none"}:
         return Observation(Outcome.NOT_APPLICABLE, "no quorum device is configured")
-    if device == "voting":
-        return Observation(Outcome.PASSED, "the quorum device casts its vote")
-    reason = {
+    reasons = {
         "unregistered": "corosync-qdevice is not running",
         "unresponsive": "corosync-qdevice has stopped polling the daemon, or has no connection to qnetd",
         "not_voting": "qnetd is unreachable or votes for another partition, or the heuristics fail",
-    }.get(device, device)
-    advice = "check systemctl status corosync-qdevice and corosync-qdevice-tool -s"
-    return Observation(Outcome.FAILED, f"the quorum device casts no vote: {reason}", advice, (status.nodeid,))
+    }
+    advice = "check systemctl status corosync-qdevice and corosync-qdevice-tool -s there"
+    found = []
+    for fault in sorted(set(devices.values()) - {"none", "voting"}):
+        nodes = tuple(sorted(nodeid for nodeid, device in devices.items() if device == fault))
+        text = f"the quorum device casts no vote for {listed(nodes)}: {reasons.get(fault, fault)}"
+        found.append(Observation(Outcome.FAILED, text, advice, nodes))
+    return found or Observation(Outcome.PASSED, "the quorum device casts its vote")
 
 
 def clock_skew(state: Measured) -> Observation:
@@ -128,65 +130,3 @@ def slow_clients(state: Measured) -> Observation:
     text = ", ".join(named) or text
     advice = "check whether the client is stopped or overloaded (ps -l PID), and resume or restart it"
     return Observation(Outcome.FAILED, f"clients read too slowly: {text}", advice, (state.status.nodeid,))
-
-
-def _needs_store(check: Callable[[Measured, StoreStatus], Observation]) -> Callable[[Measured], Observation]:
-    def checked(state: Measured) -> Observation:
-        if state.store is not None:
-            return check(state, state.store)
-        if state.store_reply.outcome is Outcome.NOT_APPLICABLE:
-            return state.store_reply
-        return Observation(Outcome.UNKNOWN, "the status of totemd-files is unavailable")
-
-    return checked
-
-
-@_needs_store
-def files_writable(state: Measured, store: StoreStatus) -> Observation:
-    """Check that writes to the shared files are accepted and committed."""
-    if store.reason == "no_store" and any(not each.local and not each.version for each in state.status.members):
-        # Automatic initialization needs a store on every node, and a corosync node has none.
-        text = "the shared files are not initialized, and some members run corosync or an older totemd"
-        return Observation(Outcome.NOT_APPLICABLE, text)
-    if not store.writable or state.commit is None:
-        absent = tuple(copy.nodeid for copy in store.copies if not copy.here and store.reason == "no_majority")
-        advice = f"start totemd-files on {listed(absent)}" if absent else "see totemctl files status"
-        reason = store.text or store.reason or "this node's replica is catching up"
-        return Observation(Outcome.FAILED, f"the shared files are read-only: {reason}", advice, absent)
-    if state.commit.outcome is not Outcome.FAILED:
-        return state.commit
-    advice = "run totemctl health on each node to find a hung store or a slow disk"
-    return Observation(Outcome.FAILED, f"writes to the shared files are stalled: {state.commit.evidence}", advice)
-
-
-@_needs_store
-def files_replicas(state: Measured, store: StoreStatus) -> Observation:
-    """Check that all replicas are present and intact, and that the local one is current."""
-    faults = {
-        "offline": tuple(copy.nodeid for copy in store.copies if not copy.here),
-        "damaged": tuple(copy.nodeid for copy in store.copies if copy.damaged),
-        "catching up": (state.status.nodeid,) if store.behind else (),
-    }
-    text = "; ".join(f"{fault} on {listed(nodes)}" for fault, nodes in faults.items() if nodes)
-    if not text:
-        return Observation(Outcome.PASSED, f"all replicas are present ({len(store.copies)})")
-    affected = tuple(sorted({node for nodes in faults.values() for node in nodes}))
-    advice = "check systemctl status totemd-files there"
-    return Observation(Outcome.FAILED, f"replicas of the shared files are {text}", advice, affected)
-
-
-@_needs_store
-def files_disk(state: Measured, store: StoreStatus) -> Observation:
-    """Check that the local replica's disk completes writes promptly."""
-    me = (state.status.nodeid,)
-    if store.disk_error:
-        text = f"{listed(me)} cannot write its replica to disk: {store.disk_error}"
-        return Observation(Outcome.FAILED, text, "check for a full disk (df -h) or disk errors (dmesg)", me)
-    if store.disk_write_s is None:
-        return _too_old("totemd-files", "disk latency")
-    if not store.disk_write_s:
-        return Observation(Outcome.PASSED, "the replica has not written to disk recently")
-    text = f"the replica's latest disk write took {store.disk_write_s:.3f} s"
-    if store.disk_write_s < SLOW_WRITE_S:
-        return Observation(Outcome.PASSED, text)
-    return Observation(Outcome.FAILED, f"{listed(me)} has a slow disk: {text}", "check iostat -x 1 and dmesg", me)

@@ -12,11 +12,17 @@ from totemd.client._decoding import decode
 from totemd.client._files import Files, open_files
 from totemd.client.errors import Refused, TotemdClientError, TryAgain
 from totemd.client.records import HistoryEvent, Node, Status
-from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreStatus
+from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreStatus, SurveyResults
+from totemd.record import replace
 
 TIMEOUT_S: Final = 3.0
 """The default timeout of each reply and probe."""
 
+CONCLUSIVE_S: Final = 1.0
+"""The shortest timeout whose expiry is a failure. After a shorter wait, the result is unknown."""
+
+TOKEN_OVERDUE_S: Final = 1.0
+POLL_MIN_S: Final = 0.005
 POLL_S: Final = 0.1
 CLIENT_NAME: Final = "totemctl health"
 
@@ -34,7 +40,7 @@ def measure(
     """Add measurements of the ring's progress and of the store to the daemon's replies.
 
     `store_socket` is None on a node without shared files. With `probe`, send a test message and a write barrier if
-    the user is permitted to. Otherwise only watch the work that is already pending.
+    the user is permitted to. Otherwise watch the token and the pending work. Any user can survey the stores.
     """
     now = time.time()
     try:
@@ -42,14 +48,28 @@ def measure(
         delivery = delivery or _watch_ring(status, daemon_socket, timeout_s)
     except TotemdClientError as error:
         delivery = Observation(Outcome.UNKNOWN, f"cannot test message delivery: {error}")
-    return Measured(now, status, nodes, events, delivery, *_measure_store(store_socket, probe, timeout_s))
+    reply, store, commit = _measure_store(store_socket, probe, timeout_s)
+    if reply.outcome is Outcome.FAILED:
+        reply = replace(reply, nodes=(status.nodeid,))
+    if store and store.survey and store.survey.is_stalled and delivery.outcome is not Outcome.FAILED:
+        text = f"a message of totemd-files has not reached all members for {store.survey.undelivered_s:.0f} s"
+        delivery = Observation(Outcome.FAILED, text)
+    return Measured(now, status, nodes, events, delivery, reply, store, commit)
 
 
 def _polls(timeout_s: float) -> Iterator[None]:
-    deadline = time.monotonic() + timeout_s
+    deadline, pause_s = time.monotonic() + timeout_s, POLL_MIN_S
+    yield
     while time.monotonic() < deadline:
+        time.sleep(pause_s)
+        pause_s = min(2 * pause_s, POLL_S)
         yield
-        time.sleep(POLL_S)
+
+
+def _timed_out(what: str, timeout_s: float) -> Observation:
+    return Observation(
+        Outcome.FAILED if timeout_s >= CONCLUSIVE_S else Outcome.UNKNOWN, f"{what} within {timeout_s:g} s"
+    )
 
 
 def _probe_ring(socket: str | None, timeout_s: float) -> Observation | None:
@@ -71,14 +91,14 @@ def _watch_ring(first: Status, socket: str | None, timeout_s: float) -> Observat
     if first.vitals is None:
         text = "the daemon is too old to report message delivery"
         return Observation(Outcome.UNKNOWN, text, "run totemctl health as root, or upgrade and restart the daemon")
-    passed = Observation(Outcome.PASSED, "no message is stuck (no test message was sent)")
+    passed = Observation(Outcome.PASSED, "the token circulates and no message is stuck (no test message was sent)")
     if _has_progressed(first, first):
         return passed
     with blocking.connect(socket, name=CLIENT_NAME, timeout_s=timeout_s) as client:
         samples = chain([first], (client.status() for _ in _polls(timeout_s)))
         if any(_has_progressed(before, now) for before, now in pairwise(samples)):
             return passed
-    return Observation(Outcome.FAILED, f"no message was delivered to clients within {timeout_s:g} s")
+    return _timed_out("the ring made no progress", timeout_s)
 
 
 def _has_progressed(before: Status, now: Status) -> bool:
@@ -86,7 +106,8 @@ def _has_progressed(before: Status, now: Status) -> bool:
     serving = all(each.ring_state == "operational" and not each.syncing for each in (before, now))
     if before.vitals is None or now.vitals is None or before.ring != now.ring or not serving:
         return False
-    return not now.vitals.pending_packets or now.vitals.delivered_seq > before.vitals.delivered_seq
+    is_idle = not now.vitals.pending_packets and now.vitals.token_overdue_s < TOKEN_OVERDUE_S
+    return is_idle or now.vitals.delivered_seq > before.vitals.delivered_seq
 
 
 def _measure_store(
@@ -94,22 +115,42 @@ def _measure_store(
 ) -> tuple[Observation, StoreStatus | None, Observation | None]:
     if socket is None:
         return Observation(Outcome.NOT_APPLICABLE, "no store of shared files is set up for this daemon"), None, None
+    began = time.monotonic()
     try:
         with open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
+            # Start the survey first, so that its timeout runs during the other waits.
+            _survey(files, 0.0)
             status = _settled_status(files, timeout_s)
             commit = None
             if status.writable:
                 commit = _probe_store(files, timeout_s) if probe else None
                 commit = commit or _watch_store(files, status, timeout_s)
                 status = _settled_status(files, timeout_s)
+            status = replace(status, survey=_survey(files, timeout_s))
     except TotemdClientError as error:
         if isinstance(error, Refused) or isinstance(error.__context__, PermissionError):
             text = f"cannot query totemd-files: {error}"
             return Observation(Outcome.UNKNOWN, text, "run totemctl health as root"), None, None
+        if timeout_s < CONCLUSIVE_S and time.monotonic() >= began + timeout_s:
+            return _timed_out("totemd-files did not answer", timeout_s), None, None
         text = f"the shared files are unavailable on this node: {str(error).partition('. ')[0]}"
         advice = "check journalctl -u totemd-files, then: systemctl restart totemd-files"
         return Observation(Outcome.FAILED, text, advice), None, None
     return Observation(Outcome.PASSED, "totemd-files answers"), status, commit
+
+
+def _survey(files: Files, timeout_s: float) -> SurveyResults | None:
+    """Collect the reports of all stores. Return None if the local store is too old for that."""
+    try:
+        for _ in _polls(timeout_s):
+            results = decode(SurveyResults, files.survey())
+            if results.is_final:
+                break
+    except Refused as refusal:
+        if refusal.code != "bad_request":
+            raise
+        return None
+    return results
 
 
 def _settled_status(files: Files, timeout_s: float) -> StoreStatus:
@@ -138,4 +179,4 @@ def _watch_store(files: Files, first: StoreStatus, timeout_s: float) -> Observat
         decode(StoreStatus, files.status()).committed >= first.version for _ in _polls(timeout_s)
     ):
         return Observation(Outcome.PASSED, "no write is stuck (no test write was sent)")
-    return Observation(Outcome.FAILED, f"a pending write was not committed within {timeout_s:g} s")
+    return _timed_out("a pending write was not committed", timeout_s)

@@ -1,11 +1,15 @@
 """The inputs and results of health checks."""
 
 from enum import StrEnum
+from typing import Final
 
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.explanation import Explanation
 from totemd.ids import NodeId
 from totemd.record import record
+
+UNRESPONSIVE_S: Final = 2.5
+"""How long a store may take to answer a survey, and the ring to deliver one."""
 
 
 class Outcome(StrEnum):
@@ -43,11 +47,63 @@ class ReplicaStatus:
     nodeid: NodeId
     here: bool
     damaged: bool = False
+    name: str = ""
+
+
+@record
+class StoreReport:
+    """One store's latest report of its replica and disk. A measurement is None if the store has not reported it."""
+
+    nodeid: NodeId
+    silent_s: float | None = None
+    """How long the store has owed an answer, or None if it has answered."""
+    stored: int | None = None
+    behind: bool = False
+    disk_error: str = ""
+    disk_write_s: float | None = None
+    disk_free_bytes: int | None = None
+
+    @property
+    def is_unresponsive(self) -> bool:
+        """Whether the store's answer is overdue."""
+        return (self.silent_s or 0.0) >= UNRESPONSIVE_S
+
+
+@record
+class SurveyResults:
+    """The reply to `files_survey`."""
+
+    stores: tuple[StoreReport, ...]
+    undelivered_s: float | None = None
+    """How long the local store's message has waited for delivery, or None if it was delivered."""
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the ring has failed to deliver the survey."""
+        return (self.undelivered_s or 0.0) >= UNRESPONSIVE_S
+
+    @property
+    def is_final(self) -> bool:
+        """Whether every answer has arrived or is overdue."""
+        if self.undelivered_s is not None:
+            return self.is_stalled
+        return all(each.silent_s is None or each.is_unresponsive for each in self.stores)
+
+
+@record
+class StoreLimits:
+    """The limits of the shared files."""
+
+    total_bytes: int
+    entries: int
+
+
+_NO_LIMITS: Final = StoreLimits(0, 0)
 
 
 @record
 class StoreStatus:
-    """The fields of the reply to `files_status` that the checks read."""
+    """The fields of the reply to `files_status` that the checks read, and the results of the survey."""
 
     writable: bool
     reason: str
@@ -58,6 +114,25 @@ class StoreStatus:
     copies: tuple[ReplicaStatus, ...]
     disk_error: str
     disk_write_s: float | None = None
+    nodeid: NodeId = 0
+    entries: int = 0
+    bytes: int = 0
+    locks: int = 0
+    limits: StoreLimits = _NO_LIMITS
+    survey: SurveyResults | None = None
+    """None if the store is too old for surveys."""
+
+    @property
+    def offline(self) -> tuple[NodeId, ...]:
+        """The nodes whose replicas take no part in replication."""
+        return tuple(copy.nodeid for copy in self.copies if not copy.here)
+
+    @property
+    def reports(self) -> tuple[StoreReport, ...]:
+        """The reports of all stores or, without a survey, the state of the local one."""
+        if self.survey is not None and self.survey.stores and not self.survey.is_stalled:
+            return self.survey.stores
+        return (StoreReport(self.nodeid, None, None, self.behind, self.disk_error, self.disk_write_s),)
 
 
 @record

@@ -13,7 +13,9 @@ from totemd.diagnosis.explanation import (
     problems_by_area,
     ruled_out_for,
 )
-from totemd.diagnosis.health import checks
+from totemd.diagnosis.health import checks, file_checks
+from totemd.diagnosis.health.file_checks import of_store
+from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.health.model import Measured, Observation, Outcome, Result, Severity
 from totemd.record import record
 
@@ -78,7 +80,7 @@ CHECKS: Final = (
     Check("quorum", Severity.CRITICAL, _quorum),
     Check("ring_progress", Severity.CRITICAL, _ring_progress),
     Check("files_store", Severity.CRITICAL, lambda state: state.store_reply),
-    Check("files_writable", Severity.CRITICAL, checks.files_writable),
+    Check("files_writable", Severity.CRITICAL, file_checks.writable),
     _diagnosed("members", "all nodes are in the ring"),
     _diagnosed("state_disk", "no daemon reports a disk error"),
     _diagnosed("configuration_file", "no node has rejected its configuration file"),
@@ -87,8 +89,9 @@ CHECKS: Final = (
     _diagnosed("ring_stability", "no repeated token loss is unexplained"),
     Check("quorum_device", Severity.WARNING, checks.quorum_device),
     Check("quorum_margin", Severity.WARNING, checks.quorum_margin),
-    Check("files_disk", Severity.WARNING, checks.files_disk),
-    Check("files_replicas", Severity.WARNING, checks.files_replicas),
+    Check("files_disk", Severity.WARNING, of_store(file_checks.disks)),
+    Check("files_replicas", Severity.WARNING, of_store(file_checks.replicas)),
+    Check("files_space", Severity.WARNING, of_store(file_checks.space)),
     Check("slow_clients", Severity.WARNING, checks.slow_clients),
     Check("clock_skew", Severity.WARNING, checks.clock_skew),
     Check("versions", Severity.WARNING, checks.versions),
@@ -105,6 +108,14 @@ def evaluate(state: Measured) -> tuple[Result, ...]:
     return tuple(results)
 
 
+def without_probes(
+    status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
+) -> tuple[Result, ...]:
+    """Return the results that follow from the daemon's replies alone. The others are unknown."""
+    unknown = Observation(Outcome.UNKNOWN, "not measured")
+    return evaluate(Measured(now, status, tuple(nodes), tuple(events), unknown, unknown))
+
+
 def without_daemon(reason: Observation) -> tuple[Result, ...]:
     """Return the results for a daemon that cannot be queried."""
     unknown = Observation(Outcome.UNKNOWN, "the daemon's status is unavailable")
@@ -114,7 +125,11 @@ def without_daemon(reason: Observation) -> tuple[Result, ...]:
 def concerns(results: Sequence[Result]) -> list[Result]:
     """Return the failed results, causes before symptoms, or, if there are none, the unknown ones."""
     failed = [each for each in results if each.observation.outcome is Outcome.FAILED]
-    return sorted(failed, key=_rank) or [each for each in results if each.observation.outcome is Outcome.UNKNOWN]
+    failed.sort(key=_rank)
+    if failed and failed[0].id == "files_writable" and not failed[0].observation.nodes:
+        # A slow disk explains stalled writes that nothing else does.
+        failed.sort(key=lambda each: each.id != "files_disk")
+    return failed or [each for each in results if each.observation.outcome is Outcome.UNKNOWN]
 
 
 def _rank(result: Result) -> tuple[bool, bool]:
@@ -137,7 +152,7 @@ def verdict(results: Sequence[Result]) -> Verdict:
 def diagnose(state: Measured, results: Sequence[Result]) -> tuple[Explanation, ...]:
     """Explain the results, the most important first. If no check failed, start with the latest change."""
     ordered = concerns(results)
-    found = [_explanation(each) for each in ordered]
+    found = [explanation_of(each) for each in ordered]
     if verdict(results) in (Verdict.OK, Verdict.UNKNOWN):
         return (*explain(state.status, state.nodes, state.events, state.time, all_checked=not found), *found)
     # The explanation of lost quorum includes the problem that caused it.
@@ -146,7 +161,8 @@ def diagnose(state: Measured, results: Sequence[Result]) -> tuple[Explanation, .
     return (first, *others, *host_stalls(state.events, state.time))
 
 
-def _explanation(result: Result) -> Explanation:
+def explanation_of(result: Result) -> Explanation:
+    """Describe a failed or unknown result as a diagnosis."""
     seen = result.observation
     if seen.outcome is Outcome.UNKNOWN:
         return Explanation("unknown", f"check {result.id} could not be evaluated: {seen.evidence}", seen.advice)

@@ -28,7 +28,7 @@ from totemd.client.records import Welcome
 from totemd.client.requests import Request
 from totemd.client.sockets import new_socket
 from totemd.files.store.readiness import Readiness
-from totemd.ipc.native.access import FILES, LOCKS
+from totemd.ipc.native.access import FILES, LOCKS, SURVEY
 from totemd.ipc.native.frames import encode_frame, frame_head
 from totemd.limits import FILES_BUFFER_BYTES
 from totemd.packed import bytes_head
@@ -61,14 +61,25 @@ class Countdowns:
     data: bytes
 
 
+@record
+class SurveyMessage:
+    """A store's report of its replica's state, received in the cpg group `totemd.survey`."""
+
+    member: tuple[int, int]
+    data: bytes
+
+
 def _decode_event(name: str, value: object) -> object:
     """Decode an event that the totemd daemon has sent."""
     # Process group messages are frequent (three per file change), so they bypass the client library's slower decoder.
     if name in ("deliver", "whisper") and isinstance(value, dict):
         nodeid, pid, data = value.get("nodeid"), value.get("pid"), value.get("data")
         if isinstance(nodeid, int) and isinstance(pid, int) and isinstance(data, bytes):
-            if value.get("group") == LOCKS:
+            group = value.get("group")
+            if group == LOCKS:
                 return Countdowns(data)
+            if group == SURVEY:
+                return SurveyMessage((nodeid, pid), data)
             return GroupMessage((nodeid, pid), data, name == "deliver")
     return TOTEMD.decode_event(name, value)
 
@@ -241,8 +252,16 @@ class Daemon:
         hangs (`confirms_presence`).
         """
         if self.confirms_presence and not self._unsent and self.failure is None:
-            request = requests.cpg_post(LOCKS, data, safe=False)
-            self._send(encode_frame({"id": POST, "do": request.do, "with": request.arguments}))
+            self._post_to(LOCKS, data, safe=False)
+
+    def report(self, data: bytes, safe: bool) -> None:
+        """Multicast a message of the survey. If the socket is full, the message is queued."""
+        if self.failure is None:
+            self._post_to(SURVEY, data, safe=safe)
+
+    def _post_to(self, group: bytes, data: bytes, *, safe: bool) -> None:
+        request = requests.cpg_post(group, data, safe=safe)
+        self._send(encode_frame({"id": POST, "do": request.do, "with": request.arguments}))
 
     def _send(self, *pieces: bytes) -> None:
         sent = 0 if self._unsent else self._send_nonblocking(pieces)

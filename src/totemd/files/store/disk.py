@@ -1,6 +1,7 @@
 """Persistence of a replica: operations go to the journal immediately, and their effects to the database later."""
 
 import os
+import sys
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
@@ -14,6 +15,7 @@ import trio
 from totemd.errors import BadPacket
 from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.operation_bytes import decode_operation
+from totemd.files.core.survey import Report
 from totemd.files.store.database import Database, Loaded
 from totemd.files.store.disk_worker import DiskWorker
 from totemd.files.store.journal import Batch, Journal
@@ -139,6 +141,17 @@ class Disk:
         finished_s = self._last_write_s if now - self._write_ended_at < WRITE_REPORTED_S else 0.0
         running_s = 0.0 if self._in_flight is None else now - self._write_began_at
         return max(finished_s, running_s)
+
+    def report(self, *, behind: bool) -> Report:
+        """Return this disk's state for the survey. `behind` says whether the replica is catching up."""
+        error, free_bytes = self.error, 0
+        try:
+            found = os.statvfs(self.path.parent)
+            # Some file systems, such as ramfs, report no size.
+            free_bytes = found.f_bavail * found.f_frsize if found.f_blocks else sys.maxsize
+        except OSError as failure:
+            error = error or str(failure)
+        return Report(self._version, behind, error, round(self.write_s * 1e6), free_bytes)
 
     def preallocate_journal(self) -> None:
         """Preallocate the journal. Call this before `run`."""

@@ -142,6 +142,10 @@ class Interface(LockRequests, HistoryRequests):
             "locks": len(state.locks),
         }
 
+    def survey(self, given: Arguments, ident: int) -> Answer:
+        """Return the state of every store's replica and disk, as far as they have reported it."""
+        return self._store.survey()
+
     def _requested_entry(self, given: Arguments) -> Entry:
         """Return the file or directory at a request's `path`. If the request has a `name`, return that child of
         `path`.
@@ -532,6 +536,7 @@ REQUESTS: Final = {
     request.name: request
     for request in (
         Request("files_status", (), Interface.status),
+        Request("files_survey", (), Interface.survey),
         Request("files_stat", (_PATH, _NAME), Interface.stat),
         Request("files_get", (_PATH, _NAME), Interface.get),
         Request(

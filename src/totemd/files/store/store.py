@@ -38,14 +38,15 @@ from totemd.files.core.notes import Notes
 from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation
 from totemd.files.core.replica import UNICAST_ACK_S, Identity, Replica
 from totemd.files.core.state import Outcome, State, Stored
-from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage
+from totemd.files.core.survey import Report, Survey
+from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage, SurveyMessage
 from totemd.files.store.disk import Disk
 from totemd.files.store.marks_file import MarkItems, MarksFile
 from totemd.files.store.presence import Presence
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.state import sync_directory
-from totemd.ipc.native.access import FILES, LOCKS
+from totemd.ipc.native.access import FILES, LOCKS, SURVEY
 
 T = TypeVar("T")
 
@@ -110,8 +111,20 @@ class FileStore:
         That requires a quorum lease, which nodes with a majority of the votes must keep granting. None if totemd is
         disconnected, or is a release that does not support these queries.
         """
+        self._survey: Survey | None = None
+        """The reports of all stores, for the health checks; None while totemd is disconnected."""
 
     # Clients
+
+    def survey(self) -> dict[str, object]:
+        """Start a survey of all stores unless one is recent, and return the reports that have arrived so far."""
+        if self._survey is None:
+            return {"undelivered_s": None, "stores": []}
+        self._survey.start(self._clock())
+        return self._survey.results(self._clock())
+
+    def _own_report(self) -> Report:
+        return self.disk.report(behind=self.replica is not None and self.replica.behind)
 
     async def do(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
         """Replicate a file or lock operation, wait until it is committed, and return its sequence number and result.
@@ -280,7 +293,7 @@ class FileStore:
                 except TotemdClientError as error:
                     failure = error
                 finally:
-                    self._daemon = self.presence = None
+                    self._daemon = self.presence = self._survey = None
                 if self.replica is not None:
                     self.replica.apart(self._clock())
                 text = f"no connection to the daemon: {failure}"
@@ -298,6 +311,8 @@ class FileStore:
         assert self.replica is not None
         # Learn the quorum state before joining, or the other members would have to wait for this one.
         self.replica.set_quorate((await daemon.ask(requests.status())).quorate, self._clock())
+        self._survey = Survey((self.nodeid, os.getpid()), self._own_report, daemon.report)
+        await daemon.ask(requests.cpg_join(SURVEY))
         if daemon.confirms_presence:
             await daemon.ask(requests.presence_watch(TIMEOUT_S[1]))
             await daemon.ask(requests.cpg_join(LOCKS))
@@ -373,7 +388,7 @@ class FileStore:
         for event in events:
             self._on_event(event)
 
-    def _on_event(self, event: Event | GroupMessage | Countdowns) -> None:
+    def _on_event(self, event: Event | GroupMessage | Countdowns | SurveyMessage) -> None:
         assert self.replica is not None
         now = self._clock()
         if isinstance(event, GroupMessage):
@@ -389,11 +404,20 @@ class FileStore:
             members = [(member.nodeid, member.pid) for member in event.members]
             if event.group == LOCKS:
                 self.replica.leases.set_watched(members)
+            elif event.group == SURVEY:
+                assert self._survey is not None
+                self._survey.set_members(members)
             else:
                 self.replica.view((self.nodeid, os.getpid()), members, now)
         elif isinstance(event, Countdowns):
             try:
                 self.replica.leases.shared(event.data, self.state.locks.all(), now)
+            except BadPacket:
+                self.refused += 1
+        elif isinstance(event, SurveyMessage):
+            assert self._survey is not None
+            try:
+                self._survey.received(event.member, event.data, now)
             except BadPacket:
                 self.refused += 1
         elif isinstance(event, Membership):

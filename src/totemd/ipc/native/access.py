@@ -33,6 +33,9 @@ FILES: Final = RESERVED + b"files"
 LOCKS: Final = RESERVED + b"locks"
 """The CPG group in which the file system daemons (totemd-files) agree on how cluster locks expire."""
 
+SURVEY: Final = RESERVED + b"survey"
+"""The CPG group in which the file system daemons report the state of their replicas, for the health checks."""
+
 # The user configured for alerts may join this group even with read-only access.
 ALERTS: Final = b"totemd.alerts"
 """The CPG group used to choose which node sends the cluster's alerts."""

@@ -160,11 +160,18 @@ def status(node: StatusSources) -> dict[str, object]:
 
 def _vitals(node: StatusSources) -> dict[str, object]:
     ordering = node.ring.core.ordering
+    token_away_s = node.now - ordering.token_seen_at
     return {
         "delivered_seq": ordering.high_delivered,
         "pending_packets": max(ordering.high - ordering.high_delivered, 0) + len(ordering.queue),
         "waiting_for_all": node.votequorum is not None and node.votequorum.electorate.waiting_for_all,
-        "quorum_device": _quorum_device(node),
+        "token_overdue_s": round(max(token_away_s - node.ring.core.parameters.token_hold_timeout_s, 0.0), 3),
+        "quorum_device": _quorum_device(node, node.nodeid),
+        "member_devices": [
+            {"nodeid": voter.nodeid, "state": state}
+            for voter in (() if node.votequorum is None else node.votequorum.electorate.present())
+            if voter.nodeid != node.nodeid and (state := _quorum_device(node, voter.nodeid)) != "none"
+        ],
         "client_backlog_bytes": node.api.backlog.total_bytes,
         "client_backlogs": [
             {"name": each.name, "pid": each.pid, "backlog_bytes": each.queued_bytes}
@@ -173,10 +180,10 @@ def _vitals(node: StatusSources) -> dict[str, object]:
     }
 
 
-def _quorum_device(node: StatusSources) -> str:
+def _quorum_device(node: StatusSources, nodeid: NodeId) -> str:
     if node.votequorum is None:
         return "none"
-    flags = node.votequorum.get_info().flags
+    flags = node.votequorum.get_info(nodeid).flags
     if not flags & InfoFlag.QDEVICE_REGISTERED:
         return "unregistered" if node.configuration.quorum.device_model else "none"
     if not flags & InfoFlag.QDEVICE_ALIVE:

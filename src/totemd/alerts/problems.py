@@ -1,0 +1,106 @@
+"""Turns the results of the health checks into the problems that alerts report, without their mere consequences."""
+
+from collections.abc import Collection, Sequence
+from typing import Final, TypeAlias
+
+from totemd.client.records import Node, Status
+from totemd.diagnosis.explanation import Explanation
+from totemd.diagnosis.health.model import Outcome, Result
+from totemd.diagnosis.health.registry import explanation_of
+from totemd.ids import NodeId
+from totemd.record import record, replace
+
+Key: TypeAlias = tuple[str, NodeId]
+"""The identity of a problem: its kind and the id of the affected node (0 for the whole cluster).
+
+The kind is the id of the check, or the cause for a check in `DIAGNOSED`. Keys are stored across restarts and upgrades.
+"""
+
+# A missing node has the kind "absent" whatever the cause, so that a revised diagnosis does not count as a new problem.
+ABSENT: Final = "absent"
+QUORUM: Final = ("quorum", 0)
+
+LOCAL: Final = "local:"
+"""The prefix of the kind of a problem that other nodes may not see. The node that has it sends the alert."""
+
+DIAGNOSED: Final = (
+    "quorum",
+    "members",
+    "state_disk",
+    "configuration_file",
+    "links",
+    "daemon_warnings",
+    "ring_stability",
+)
+"""The checks that report the daemon's own findings. One node can fail such a check for several independent causes."""
+
+_LOCAL_CHECKS: Final = ("daemon", "files_store", "slow_clients")
+_CLUSTER_CHECKS: Final = ("ring_progress", "files_writable")
+"""The checks for which the named nodes are only suspects. The problem stays the same if they change."""
+
+
+@record
+class Problem:
+    """A diagnosis, with one key for each affected node."""
+
+    what: Explanation
+    keys: frozenset[Key]
+    check: str = ""
+    """The id of the check that failed; empty for an incident that is already over."""
+
+
+def is_local(keys: Collection[Key]) -> bool:
+    """Return whether this node has to send the alert about these problems itself."""
+    return any(kind.startswith(LOCAL) for kind, _ in keys)
+
+
+def absent_nodes(status: Status, nodes: Sequence[Node]) -> set[NodeId]:
+    """Return the nodes that belong in the ring but are missing."""
+    return {node.nodeid for node in nodes if node.state != "leaving"} - {member.nodeid for member in status.members}
+
+
+def inhibited(results: Sequence[Result], *, is_paused: bool) -> set[str]:
+    """Return the checks whose failure would only follow from another failure, or from an announced pause."""
+    failed = {each.id for each in results if each.observation.outcome is Outcome.FAILED}
+    found = set()
+    if failed & {"members", "quorum_device"}:
+        found |= {"quorum_margin"}
+    if is_paused or failed & {"quorum", "ring_progress"}:
+        found |= {"files_writable", "files_replicas"}
+    if is_paused or "quorum" in failed:
+        found |= {"ring_progress", "quorum_device"}
+    return found
+
+
+def problems(
+    status: Status, nodes: Sequence[Node], results: Sequence[Result], paused: Collection[NodeId]
+) -> list[Problem]:
+    """Return a problem for each failed result, except for the nodes that have announced a pause."""
+    me, absent, found = status.nodeid, absent_nodes(status, nodes), list[Problem]()
+    failed = [each for each in results if each.observation.outcome is Outcome.FAILED]
+    for result in sorted(failed, key=lambda each: each.id not in ("quorum", "members")):
+        what = explanation_of(result)
+        # The explanation of lost quorum includes the problem that caused it.
+        if found and found[0].check == "quorum" and found[0].what.sentence.endswith(what.sentence):
+            continue
+        if result.id in _LOCAL_CHECKS:
+            what = replace(what, nodes=(me,))
+        if keys := frozenset(key for key in _keys(result.id, what, me, absent) if key[1] not in paused):
+            found.append(Problem(what, keys, result.id))
+    return found
+
+
+def _keys(check: str, what: Explanation, me: NodeId, absent: Collection[NodeId]) -> set[Key]:
+    if check in _LOCAL_CHECKS:
+        return {(LOCAL + check, me)}
+    if check == "daemon_warnings" and what.nodes == (me,):
+        return {(LOCAL + what.cause, me)}
+    if check in _CLUSTER_CHECKS:
+        return {(check, 0)}
+    if check not in DIAGNOSED:
+        # The alert for a node's absence covers its replica too.
+        return {(check, nodeid) for nodeid in what.nodes or (0,) if nodeid not in absent}
+    # The explanation for an isolated node names that node, but the absent nodes are all the others.
+    about = absent if me in what.nodes and what.cause in ("isolated", "key", "excluded") else what.nodes
+    keys = {(ABSENT if nodeid in absent else what.cause, nodeid) for nodeid in about or (0,)}
+    return keys | {QUORUM} if check == "quorum" else keys

@@ -1,0 +1,126 @@
+"""The conditions of the health checks of the shared files, as pure functions of measured state."""
+
+from collections.abc import Callable, Iterable
+from typing import Final, TypeVar
+
+from totemd.diagnosis.health.model import Measured, Observation, Outcome, StoreReport, StoreStatus
+from totemd.ids import NodeId
+from totemd.services.history.event_texts import listed
+
+T = TypeVar("T")
+
+SLOW_WRITE_S: Final = 1.0
+DISK_LOW_BYTES: Final = 16 * 2**20
+FULL: Final = 0.8
+"""The fraction of the limit on bytes or on entries above which the shared files count as nearly full."""
+
+
+def of_store(check: Callable[[StoreStatus], T]) -> Callable[[Measured], T | Observation]:
+    """Turn a check of the store's status into a condition that also handles a missing status."""
+    return lambda state: _without_status(state) if state.store is None else check(state.store)
+
+
+def _without_status(state: Measured) -> Observation:
+    if state.store_reply.outcome is Outcome.NOT_APPLICABLE:
+        return state.store_reply
+    return Observation(Outcome.UNKNOWN, "the status of totemd-files is unavailable")
+
+
+def _ids(reports: Iterable[StoreReport]) -> tuple[NodeId, ...]:
+    return tuple(sorted({report.nodeid for report in reports}))
+
+
+def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Observation:
+    survey = store.survey
+    if survey is not None and (waiting := _ids(each for each in survey.stores if each.silent_s is not None)):
+        return Observation(Outcome.UNKNOWN, f"totemd-files on {listed(waiting)} has not reported yet")
+    if survey is not None and survey.undelivered_s is not None:
+        return Observation(Outcome.UNKNOWN, "the request for the replicas' reports has not been delivered yet")
+    reporting = {each.nodeid for each in store.reports if each.disk_write_s is not None}
+    if any(copy.here and copy.nodeid not in reporting for copy in store.copies):
+        text = "totemd-files on some nodes is too old to report the state of its replica"
+        return Observation(Outcome.UNKNOWN, text, "upgrade and restart totemd-files on all nodes")
+    return Observation(Outcome.PASSED, evidence)
+
+
+def accepts_writes(store: StoreStatus) -> Observation:
+    """Check that the store accepts writes, and that a majority of the replicas can store them."""
+    if not store.writable:
+        absent = store.offline if store.reason == "no_majority" else ()
+        advice = f"start totemd-files on {listed(absent)}" if absent else "see totemctl files status"
+        reason = store.text or store.reason or "this node's replica is catching up"
+        reason += f" (offline: {listed(absent)})" if absent else ""
+        return Observation(Outcome.FAILED, f"the shared files are read-only: {reason}", advice, absent)
+    stuck = _ids(each for each in store.reports if each.is_unresponsive or each.disk_error)
+    if stuck and 2 * sum(copy.here and copy.nodeid not in stuck for copy in store.copies) <= len(store.copies):
+        text = f"writes to the shared files are stalled: totemd-files is hung or cannot write on {listed(stuck)}"
+        return Observation(Outcome.FAILED, text, "check journalctl -u totemd-files there", stuck)
+    return Observation(Outcome.PASSED, "the shared files are writable")
+
+
+def writable(state: Measured) -> Observation:
+    """Check that writes to the shared files are accepted and committed."""
+    store, commit = state.store, state.commit
+    if store is None:
+        return _without_status(state)
+    if store.reason == "no_store" and any(not each.local and not each.version for each in state.status.members):
+        # Automatic initialization needs a store on every node, and a corosync node has none.
+        text = "the shared files are not initialized, and some members run corosync or an older totemd"
+        return Observation(Outcome.NOT_APPLICABLE, text)
+    if (accepted := accepts_writes(store)).outcome is Outcome.FAILED:
+        return accepted
+    if commit is None:
+        return Observation(Outcome.UNKNOWN, "the shared files have only just become writable")
+    if commit.outcome is not Outcome.FAILED:
+        return commit
+    text = f"writes to the shared files are stalled: {commit.evidence}"
+    return Observation(Outcome.FAILED, text, "see the checks ring_progress, files_disk and files_replicas")
+
+
+def replicas(store: StoreStatus) -> list[Observation]:
+    """Check that all replicas are present, responsive, intact and current."""
+    hung = _ids(each for each in store.reports if each.is_unresponsive)
+    faults = {
+        "unresponsive (totemd-files is frozen or hung)": hung,
+        "offline": tuple(nodeid for nodeid in store.offline if nodeid not in hung),
+        "damaged": tuple(copy.nodeid for copy in store.copies if copy.damaged),
+        "catching up": _ids(each for each in store.reports if each.behind),
+    }
+    advice = "check systemctl status totemd-files there"
+    return [
+        Observation(Outcome.FAILED, f"the replica of the shared files on {listed(nodes)} is {fault}", advice, nodes)
+        for fault, nodes in faults.items()
+        if nodes
+    ] or [_passed_if_all_reported(store, f"all replicas are present and current ({len(store.copies)})")]
+
+
+def disks(store: StoreStatus) -> list[Observation]:
+    """Check that each replica's disk has room and completes writes promptly."""
+    slowest_s = max(each.disk_write_s or 0.0 for each in store.reports)
+    text = f"the slowest recent disk write took {slowest_s:.3f} s" if slowest_s else "no replica has written recently"
+    return [*filter(None, map(_disk_fault, store.reports))] or [_passed_if_all_reported(store, text)]
+
+
+def _disk_fault(report: StoreReport) -> Observation | None:
+    if report.disk_error:
+        text = f"cannot write its replica to disk: {report.disk_error}"
+        advice = "check for a full disk (df -h) or disk errors (dmesg) there"
+    elif report.disk_free_bytes is not None and report.disk_free_bytes < DISK_LOW_BYTES:
+        text = f"has a nearly full disk: {report.disk_free_bytes // 2**20} MiB are left for its replica"
+        advice = "free disk space there: df -h"
+    elif (report.disk_write_s or 0.0) >= SLOW_WRITE_S:
+        text = f"has a slow disk: the replica's latest disk write took {report.disk_write_s:.3f} s"
+        advice = "check iostat -x 1 and dmesg there"
+    else:
+        return None
+    return Observation(Outcome.FAILED, f"node {report.nodeid} {text}", advice, (report.nodeid,))
+
+
+def space(store: StoreStatus) -> Observation:
+    """Check that the shared files are well below their limits."""
+    limits = store.limits
+    usage = f"{store.entries} entries of {limits.entries}, {store.bytes} bytes of {limits.total_bytes}"
+    if store.entries <= FULL * limits.entries and store.bytes <= FULL * limits.total_bytes:
+        return Observation(Outcome.PASSED, usage)
+    advice = "delete unneeded files or raise the limit: totemctl files limits"
+    return Observation(Outcome.FAILED, f"the shared files are nearly full: {usage}", advice)

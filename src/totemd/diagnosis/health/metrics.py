@@ -1,0 +1,114 @@
+"""The results and measurements of the health checks as Prometheus gauges. Their names and labels are stable."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final
+
+from totemd.client import prometheus
+from totemd.client.metrics import Metric
+from totemd.client.prometheus import Sample
+from totemd.client.records import Vitals
+from totemd.diagnosis.health.model import Measured, Outcome, Result, StoreReport, StoreStatus
+from totemd.diagnosis.health.registry import CHECKS, evaluate, verdict
+from totemd.record import record
+
+
+@record
+class Gauge:
+    """The definition of a gauge, with the function that computes its samples."""
+
+    name: str
+    labels: tuple[str, ...]
+    help: str
+    read: Callable[[Measured, Sequence[Result]], Iterable[Sample]]
+
+
+def metrics_text(state: Measured, metrics: Iterable[Metric]) -> bytes:
+    """Render all metrics of a node in the Prometheus text format. `metrics` are the daemon's own."""
+    results = evaluate(state)
+    gauges = [prometheus.gauge(each.name, each.help, each.labels, each.read(state, results)) for each in GAUGES]
+    return prometheus.text(state.status, metrics, state.nodes, gauges)
+
+
+def _of_checks(name: str, text: str, outcome: Outcome) -> Gauge:
+    def samples(state: Measured, results: Sequence[Result]) -> Iterable[Sample]:
+        found = {each.id for each in results if each.observation.outcome is outcome}
+        return [((check.id, check.severity.value), check.id in found) for check in CHECKS]
+
+    return Gauge(name, ("check", "severity"), text, samples)
+
+
+def _problems(state: Measured, results: Sequence[Result]) -> Iterable[Sample]:
+    failed = [each for each in results if each.observation.outcome is Outcome.FAILED]
+    return {(each.id, each.severity.value, each.subject): 1 for each in failed}.items()
+
+
+def _of_vitals(name: str, text: str, read: Callable[[Vitals], float | None]) -> Gauge:
+    def samples(state: Measured, results: Sequence[Result]) -> Iterable[Sample]:
+        if state.status.vitals is not None and (value := read(state.status.vitals)) is not None:
+            yield (), value
+
+    return Gauge(name, (), text, samples)
+
+
+def _of_store(name: str, text: str, read: Callable[[StoreStatus], float]) -> Gauge:
+    return Gauge(name, (), text, lambda state, _: [] if state.store is None else [((), read(state.store))])
+
+
+def _of_replicas(name: str, text: str, read: Callable[[StoreStatus, StoreReport], float | None]) -> Gauge:
+    def samples(state: Measured, results: Sequence[Result]) -> Iterable[Sample]:
+        if state.store is not None:
+            values = {each.nodeid: read(state.store, each) for each in state.store.reports}
+            yield from (((str(nodeid),), value) for nodeid, value in values.items() if value is not None)
+
+    return Gauge(name, ("node_id",), text, samples)
+
+
+def _lag(store: StoreStatus, report: StoreReport) -> int | None:
+    return None if report.stored is None else max(each.stored or 0 for each in store.reports) - report.stored
+
+
+GAUGES: Final = (
+    Gauge(
+        "totemd_health",
+        (),
+        "the verdict: 0 OK, 1 warning, 2 critical, 3 unknown",
+        lambda _, results: [((), verdict(results).value)],
+    ),
+    _of_checks("totemd_check_failed", "1 if the health check failed", Outcome.FAILED),
+    _of_checks("totemd_check_unknown", "1 if the health check could not be evaluated", Outcome.UNKNOWN),
+    Gauge("totemd_problem", ("check", "severity", "subject"), "1 for each subject of a failed check", _problems),
+    _of_vitals(
+        "totemd_progress_pending_packets",
+        "packets that wait to be sent or delivered",
+        lambda vitals: vitals.pending_packets,
+    ),
+    _of_vitals(
+        "totemd_progress_token_overdue_seconds",
+        "how much longer the token has been away than an idle ring may hold it",
+        lambda vitals: vitals.token_overdue_s,
+    ),
+    _of_vitals(
+        "totemd_quorum_device_voting",
+        "1 if the quorum device votes for this node; absent without a device",
+        lambda vitals: None if vitals.quorum_device == "none" else vitals.quorum_device == "voting",
+    ),
+    _of_store("totemd_files_writable", "1 if the local store accepts writes", lambda store: store.writable),
+    _of_store("totemd_files_version", "number of the last change that was applied", lambda store: store.version),
+    _of_store("totemd_files_committed_version", "number of the last committed change", lambda store: store.committed),
+    _of_store("totemd_files_entries", "number of files, directories and links", lambda store: store.entries),
+    _of_store("totemd_files_limit_entries", "limit on the number of entries", lambda store: store.limits.entries),
+    _of_store("totemd_files_bytes", "total size of the shared files", lambda store: store.bytes),
+    _of_store("totemd_files_limit_bytes", "limit on the total size", lambda store: store.limits.total_bytes),
+    _of_store("totemd_files_replicas", "number of replicas", lambda store: len(store.copies)),
+    _of_store("totemd_files_replicas_offline", "number of offline replicas", lambda store: len(store.offline)),
+    _of_replicas("totemd_files_replica_lag", "changes by which the replica's disk trails the most current one", _lag),
+    _of_replicas(
+        "totemd_files_disk_write_seconds",
+        "duration of the replica's latest disk write; 0 after a minute without one",
+        lambda _, report: report.disk_write_s,
+    ),
+    _of_replicas(
+        "totemd_files_disk_free_bytes", "free space on the replica's disk", lambda _, report: report.disk_free_bytes
+    ),
+    _of_store("totemd_locks", "number of cluster locks that are held", lambda store: store.locks),
+)
