@@ -7,6 +7,8 @@ import pytest
 
 from totemd.alerts.policy import HOLD_DOWN_S, JOIN_S, LEFT_S, OPEN_PER_PROBLEM_MAX, START_S, AlertPolicy
 from totemd.client.records import ClusterWarning, decode_events
+from totemd.diagnosis.health.model import Observation, Outcome
+from totemd.diagnosis.health.registry import CHECKS
 from totemd.ipc.native.events import history_map
 from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
 from worlds.noting import Cluster
@@ -283,3 +285,51 @@ def test_the_stored_state_of_a_release_loads(cluster):
     alert = {"ident": "old", "since": 1.0, "keys": [["quorum", 0]], "cause": "quorum", "sentence": "s", "nodes": []}
     state = {"open": [{**alert, "teller": 1, "gone_at": None}], "past": [["quorum", 0, cluster.now, 60.0, 0.0]]}
     assert replay(cluster, [(well, 59.0), (well, 2.0)], state) == [[], [("resolved", "old")]]
+
+
+@pytest.fixture(scope="module")
+def facts():
+    return Watched().facts(2)[:2]
+
+
+def alerts_of(facts, phases, monitors=(2,), **status):
+    """Return node 2's alerts in each phase, which is a duration and the outcomes of the checks that do not pass."""
+    policy, now, found = AlertPolicy(2), 1.0, []
+    policy.set_monitors(monitors, now)
+    for duration_s, outcomes in phases:
+        results = [each.result(Observation(outcomes.get(each.id, Outcome.PASSED), each.id)) for each in CHECKS]
+        looks = [policy.look(replace(facts[0], **status), facts[1], (), at, results) for at in (now, now + duration_s)]
+        found.append([(alert.state, alert.check) for alerts in looks for alert in alerts])
+        policy.restore(json.loads(json.dumps(policy.state())))
+        now += duration_s
+    return found
+
+
+@pytest.mark.parametrize("check", [check.id for check in CHECKS])
+def test_every_check_fires_once_and_resolves_only_when_it_passes(facts, check):
+    phases = [(LEFT_S, {check: each}) for each in (Outcome.FAILED, Outcome.UNKNOWN, Outcome.FAILED, Outcome.PASSED)]
+    expected = [[("firing", check)], [], [], [("resolved", "")]]
+    assert alerts_of(facts, phases) == expected
+    is_local = check in ("daemon", "files_store", "slow_clients")
+    assert alerts_of(facts, phases, (1, 2)) == (expected if is_local else [[]] * 4)
+
+
+def test_a_brief_failure_of_a_measurement_raises_nothing(facts):
+    assert not any(alerts_of(facts, [(10.0, {"ring_progress": Outcome.FAILED}), (1.0, {})] * 5))
+
+
+def test_a_ring_that_never_finishes_synchronizing_alerts(facts):
+    failed = {"ring_progress": Outcome.FAILED, "quorum": Outcome.FAILED}
+    assert alerts_of(facts, [(60.0, failed)], syncing=True) == [[("firing", "ring_progress")]]
+
+
+@pytest.mark.parametrize(("first_s", "between_s"), [(15.0, 3.0), (15.0, 20.0), (7.0, 1.0)])
+def test_no_return_is_announced_during_a_second_outage(cluster, first_s, between_s):
+    NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
+    cluster.watch(first_s)
+    NETWORK_ACTIONS["heal"](cluster.network)
+    cluster.watch(between_s)
+    cluster.take()
+    NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
+    cluster.watch(20.0)
+    assert "passed" not in {state for _, state, _ in cluster.take()}

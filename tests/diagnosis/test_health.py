@@ -15,18 +15,27 @@ from fake_daemon import STATUS, FakeDaemon, FakeRefusal
 from totemd.cli import service_units
 from totemd.cli.monitoring import health_state
 from totemd.cli.render import jsonable
-from totemd.client.records import ClusterWarning, HistoryEvent, Vitals, Votes, decode_status
+from totemd.client.records import ClusterWarning, HistoryEvent, MemberDevice, Vitals, Votes, decode_status
 from totemd.diagnosis.detector_messages import quorum_blocker
 from totemd.diagnosis.health.measure import measure
-from totemd.diagnosis.health.model import Measured, Observation, Outcome, ReplicaStatus, StoreStatus
+from totemd.diagnosis.health.model import (
+    Measured,
+    Observation,
+    Outcome,
+    ReplicaStatus,
+    StoreReport,
+    StoreStatus,
+    SurveyResults,
+)
 from totemd.diagnosis.health.registry import CHECKS, Verdict, concerns, diagnose, evaluate, verdict
 from totemd.files.store import disk
 from totemd.files.store.unwritten import Unwritten
+from totemd.sim.verbs import NETWORK_ACTIONS
 from totemd.web import source
 from worlds.noting import Cluster
 
 PASSED = Observation(Outcome.PASSED, "works")
-STORE = StoreStatus(True, "", "", False, 1, 1, (ReplicaStatus(1, True),), "", 0.001)
+STORE = StoreStatus(True, "", "", False, 1, 1, (ReplicaStatus(1, True),), "", 0.001, 1)
 VITALS = Vitals(1, 0, False, "none", 0)
 
 
@@ -67,6 +76,7 @@ def test_each_fault_fails_only_its_check(healthy):
         ("files_disk", store(disk_write_s=8.0)),
         ("files_disk", store(disk_error="full")),
         ("files_replicas", store(copies=(ReplicaStatus(2, True, True),))),
+        ("files_space", store(entries=1)),
     ]:
         results = evaluate(state)
         assert ([each.id for each in concerns(results)], verdict(results)) == ([check], Verdict.WARNING)
@@ -142,7 +152,7 @@ def test_a_store_has_until_the_timeout_to_settle(healthy, tmp_path, fields):
     with FakeDaemon(tmp_path / "socket") as store:
         store.handlers["files_status"] = lambda *_: jsonable(next(replies))
         assert store_verdict(healthy, store.path, 10) is Verdict.OK
-        assert store_verdict(healthy, store.path, 0.2) is Verdict.CRITICAL
+        assert store_verdict(healthy, store.path, 1) is Verdict.CRITICAL
 
 
 def test_an_inaccessible_store_is_not_a_failure(healthy, tmp_path, monkeypatch):
@@ -222,3 +232,61 @@ def test_the_web_ui_does_not_wait_for_a_cancelled_measurement(tmp_path, monkeypa
     trio.run(fetch)
     release.set()
     assert scope.cancelled_caught
+
+
+def surveyed(healthy, *reports):
+    """Return the state of three replicas, of which the first is healthy and the others have sent `reports`."""
+    survey = SurveyResults((StoreReport(1, disk_write_s=0.0), *reports))
+    copies = tuple(ReplicaStatus(nodeid, True) for nodeid in (1, 2, 3))
+    return replace(healthy, store=replace(STORE, copies=copies, survey=survey))
+
+
+@pytest.mark.parametrize(
+    ("fields", "check", "as_majority"),
+    [
+        ({"disk_write_s": 2.0}, "files_disk", Verdict.WARNING),
+        ({"disk_free_bytes": 0}, "files_disk", Verdict.WARNING),
+        ({"disk_error": "I/O error"}, "files_disk", Verdict.CRITICAL),
+        ({"behind": True}, "files_replicas", Verdict.WARNING),
+        ({"silent_s": 3.0}, "files_replicas", Verdict.CRITICAL),
+    ],
+)
+def test_a_remote_replica_is_named(healthy, fields, check, as_majority):
+    state = surveyed(healthy, StoreReport(2, disk_write_s=0.0), StoreReport(3, **fields))
+    assert [(each.cause, each.nodes) for each in diagnose(state, evaluate(state))] == [(check, (3,))]
+    assert verdict(evaluate(surveyed(healthy, StoreReport(2, **fields), StoreReport(3, **fields)))) is as_majority
+
+
+@pytest.mark.parametrize("third", [(), (StoreReport(3, 0.1, disk_write_s=0.0),)])
+def test_a_replica_that_has_not_reported_is_not_healthy(healthy, third):
+    assert verdict(evaluate(surveyed(healthy, StoreReport(2, disk_write_s=0.0), *third))) is Verdict.UNKNOWN
+
+
+def test_a_remote_quorum_device_is_named(healthy):
+    vitals = replace(VITALS, quorum_device="voting", member_devices=(MemberDevice(3, "unregistered"),))
+    (found,) = concerns(evaluate(replace(healthy, status=replace(healthy.status, vitals=vitals))))
+    assert (found.id, found.subject) == ("quorum_device", "node:3")
+
+
+@pytest.mark.parametrize("started", [(1,), (1, 2, 3)])
+@pytest.mark.parametrize("silence", ["0", "1000"])
+def test_the_token_of_an_idle_ring_is_never_overdue(started, silence):
+    cluster = Cluster(started=started, totem=(("token", "30000"), ("silence", silence)))
+    for _ in range(30):
+        cluster.run(0.5)
+        assert all(cluster.seen(nodeid)[0].vitals.token_overdue_s < 0.1 for nodeid in started)
+
+
+@pytest.mark.parametrize(("timeout_s", "outcome"), [(1.0, Outcome.FAILED), (0.5, Outcome.UNKNOWN)])
+def test_a_reader_notices_an_idle_ring_without_a_token(tmp_path, timeout_s, outcome):
+    cluster = Cluster(totem=(("token", "30000"), ("silence", "0")))
+    NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
+    cluster.run(15.0)
+    status = cluster.seen(1)[0]
+    assert (status.ring_state, status.vitals.pending_packets) == ("operational", 0)
+    with FakeDaemon(tmp_path / "socket") as daemon:
+        daemon.on("status", cluster.lives[1].node.status())
+        state = measure(
+            status, (), (), daemon_socket=str(daemon.path), store_socket=None, probe=False, timeout_s=timeout_s
+        )
+    assert state.delivery.outcome is outcome

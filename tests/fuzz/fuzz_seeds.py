@@ -26,6 +26,7 @@ from live_node import NODES, meeting, node_in_phase
 from seal_targets import key_file_seeds, seal_seeds
 from totemd.cli.developer.pcap import parse_datagrams
 from totemd.diagnosis.doctor.exchange import Exchange
+from totemd.files.core.survey import Report, encode_report
 from totemd.ids import NodeId
 from totemd.ipc.native.frames import encode_frame
 from totemd.ipc.native.requests import REQUESTS
@@ -70,6 +71,8 @@ def seeds_of(target: str) -> dict[str, bytes]:
         return catching_up_seeds()
     if target == "handed_parcel":
         return parcel_seeds()
+    if target == "store_report":
+        return {"question": encode_report(Report(7, False, "disk full", 900, 2**33), asks=True)}
     if target == "joining":
         return joining_seeds()
     if target == "tickets_and_identities":

@@ -37,6 +37,7 @@ from totemd.config import load
 from totemd.config.reload import compare
 from totemd.diagnosis.doctor.exchange import SMALL_BYTES, Exchange
 from totemd.errors import BadFrame, BadPacket, ConfigError, OperatorError
+from totemd.files.core.survey import decode_report, encode_report
 from totemd.groups.reassembly import Reassembly
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.ipc.native.ports import Credentials
@@ -426,6 +427,15 @@ def doctor_probes(data: bytes) -> None:
     assert len(doctor.probe(1000.0, to_all=True, full=False)) == SMALL_BYTES
 
 
+def store_report(data: bytes) -> None:
+    """A store's report in a survey is rejected, or survives another round of encoding."""
+    try:
+        report, asks = decode_report(data)
+    except BadPacket:
+        return
+    assert decode_report(encode_report(report, asks=asks)) == (report, asks)
+
+
 TARGETS: Final[dict[str, Target]] = {
     target.__name__: target
     for target in (
@@ -449,6 +459,7 @@ TARGETS: Final[dict[str, Target]] = {
         client_protocol,
         config,
         key_file,
+        store_report,
         sealed_datagrams,
         knet_datagrams,
         knet_encryption,

@@ -24,10 +24,23 @@ def test_hung_stores_stopped_stores_and_lost_quorum(make_loopback_lab, tmp_path,
 
         assert wait_until(matches, 30), run("health")
 
+    def names_replica(*words):
+        status, report = run(*words)
+        found = {(each["id"], each["subject"]) for each in report["health"]["checks"]}
+        return status == 0 and ("files_replicas", "node:3") in found
+
     with stores([node.socket for node in lab.nodes], tmp_path) as (local, *others):
         monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(local.socket))
         # An overloaded test host causes warnings.
         expect((0, 1), ring_progress="passed", files_writable="passed", files_replicas="passed", files_disk="passed")
+        others[1].process.send_signal(signal.SIGSTOP)
+        try:
+            # These commands send no test write, and no write is pending.
+            assert wait_until(lambda: names_replica("status") and names_replica("cluster", "status"), 30)
+            assert wait_until(lambda: names_replica("top", "--once"), 30)
+        finally:
+            others[1].process.send_signal(signal.SIGCONT)
+        expect((0, 1), files_replicas="passed")
         for hung, check in ((others, "files_writable"), ([local], "files_store")):
             try:
                 for store in hung:

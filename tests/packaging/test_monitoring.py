@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,16 @@ from prometheus_client.parser import text_string_to_metric_families
 from totemd.client import prometheus
 from totemd.client.metrics import decode_metrics
 from totemd.client.records import decode_nodes, decode_status
+from totemd.diagnosis.health.metrics import metrics_text
+from totemd.diagnosis.health.model import (
+    Measured,
+    Observation,
+    Outcome,
+    StoreLimits,
+    StoreReport,
+    StoreStatus,
+    SurveyResults,
+)
 from totemd_lab.requirements import refuse
 from worlds.node_world import World, lose
 
@@ -38,7 +49,12 @@ def told(world, nodeid):
         return prometheus.text(None)
     node = life.node
     status, metrics = decode_status(node.status()), decode_metrics({"metrics": node.metrics()})
-    return prometheus.text(status, metrics, decode_nodes({"nodes": node.nodes()}))
+    status = replace(status, vitals=replace(status.vitals, quorum_device="voting"))
+    # Once a node is missing, the disk of node 1 is slow too.
+    survey = SurveyResults((StoreReport(1, None, 1, False, "", 3.0 - len(status.members), 2**30),))
+    store = StoreStatus(True, "", "", False, 1, 1, (), "", limits=StoreLimits(9, 9), survey=survey)
+    nodes, passed = decode_nodes({"nodes": node.nodes()}), Observation(Outcome.PASSED, "")
+    return metrics_text(Measured(0.0, status, nodes, (), passed, passed, store, passed), metrics)
 
 
 def scene(world):
@@ -105,7 +121,7 @@ def test_alerts(scenes, tmp_path):
     expected = [
         [],
         ["TotemdLoss", "TotemdWarning", "TotemdWarning", "TotemdWarning"],
-        ["TotemdDown", "TotemdNodeMissing", "TotemdNoReserve"],
+        ["TotemdDown", "TotemdNodeMissing", "TotemdNoReserve", "TotemdCheckFailed"],
         ["TotemdDown", "TotemdDown", "TotemdNodeMissing", "TotemdNodeMissing", "TotemdNoQuorum"],
     ]
     asked = [

@@ -7,7 +7,7 @@ since a duplicate is better than a lost alert. A problem that only one node can 
 The node that sent an alert also sends the matching "resolved" notice, unless it has left. After a network split, the
 alerts from both sides therefore get resolved.
 
-Problems are deduplicated by health check and subject (`Key`). One alert can cover several. A problem that clears and returns
+Problems are deduplicated by check and subject (`Key`). One alert can cover several. A problem that clears and returns
 fires a new alert, even if its previous alert is still open. Each alert stays open until all its problems are over.
 
 This module does no I/O; callers supply the current time.
@@ -197,7 +197,7 @@ class AlertPolicy:
             alerts = self._resolve(present | undecided, events, now)
             self._track_clearing(present | undecided, now)
             self._due = {key: due for key, due in self._due.items() if key in present}
-            self._latest = [each for each in self._latest if not _announces_return(each[0], absent)]
+            self._latest = [each for each in self._latest if not _announces_return(each[1], absent)]
         self._schedule((*found, *passed), now)
         starts = any(each.kind == "started" and each.node == self._me and each.time > now - START_S for each in events)
         if starts or not self._watching_since:

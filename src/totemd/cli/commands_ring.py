@@ -37,7 +37,9 @@ from totemd.errors import printable
 def status(arguments: Namespace) -> int:
     with connect(arguments) as client:
         found = client.status()
-        results = quick_results(client, found, arguments.socket)
+        results = (
+            () if _output_is_discarded() and not arguments.json else quick_results(client, found, arguments.socket)
+        )
     if arguments.json:
         print_json({**render.jsonable(found), "health": verdict_facts(results)})
     else:
@@ -57,8 +59,8 @@ def _notes(found: Status, results: Sequence[Result]) -> Iterator[str]:
         yield f"warning: {forced_text(found.forced)}"
     if blocker := quorum_blocker(found):
         yield f"warning: no quorum although enough votes are present: {blocker}"
-    yield from (f"warning: {text}" for text in problem_texts(found, () if _output_is_discarded() else results))
-    if not _output_is_discarded():
+    yield from (f"warning: {text}" for text in problem_texts(found, results))
+    if results:
         yield f"health: {verdict_text(results)}"
 
 

@@ -97,6 +97,7 @@ Each handler receives one JSON object on standard input:
   undecided  what is not known yet
   remedy     what to do
   cause      a keyword for scripts, as in `totemctl why`
+  check      the id of the failed health check, if the state is firing
   nodes      the affected nodes: [{nodeid, name}]
   quorate    whether the reporting partition has quorum
   others     other current problems

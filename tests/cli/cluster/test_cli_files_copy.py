@@ -151,6 +151,8 @@ def status(**changed):
         "reason": "",
         "text": "",
         "behind": False,
+        "version": 1,
+        "committed": 1,
         "copies": [{"nodeid": nodeid, "name": f"n{nodeid}", "here": True} for nodeid in (1, 2, 3)],
         "entries": 10,
         "bytes": 1000,
@@ -170,7 +172,7 @@ def test_doctor_checks_that_one_more_replica_may_fail(here):
     if 2 * sum(here) <= len(here):
         # Then the store says why nothing can be changed.
         return
-    (finding,) = findings(copies=copies)
+    *_, finding = findings(copies=copies)
     assert (finding.verdict == OK) == (2 * (sum(here) - 1) > len(here))
     if finding.verdict != OK and not all(here):
         assert all((copy["name"] in finding.remedy) != copy["here"] for copy in copies)

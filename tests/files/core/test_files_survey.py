@@ -1,0 +1,71 @@
+"""The survey of the stores, [FIL-20]."""
+
+from collections import deque
+
+import msgpack
+import pytest
+
+from totemd.client._decoding import decode
+from totemd.diagnosis.health.model import SurveyResults
+from totemd.errors import BadPacket
+from totemd.files.core.survey import Report, Survey, decode_report
+
+
+class Group:
+    """Three stores that receive all messages in one order, each at its own pace."""
+
+    def __init__(self):
+        self.sent = 0
+        self.inboxes = {nodeid: deque() for nodeid in (1, 2, 3)}
+        self.stores = {nodeid: self.join(nodeid) for nodeid in self.inboxes}
+
+    def join(self, nodeid):
+        def send(data, safe):
+            self.sent += 1
+            for inbox in self.inboxes.values():
+                inbox.append(((nodeid, 7), data))
+
+        survey = Survey((nodeid, 7), lambda: Report(nodeid, False, "\udc80" * 999, 0, 0), send)
+        survey.set_members([(each, 7) for each in self.inboxes])
+        return survey
+
+    def deliver(self, now, running=(1, 2, 3)):
+        while ready := [nodeid for nodeid in running if self.inboxes[nodeid]]:
+            self.stores[ready[0]].received(*self.inboxes[ready[0]].popleft(), now)
+
+    def results(self, now):
+        return decode(SurveyResults, self.stores[1].results(now))
+
+
+def test_one_survey_serves_all_nodes_however_often_they_ask():
+    group = Group()
+    for step in range(100):
+        group.stores[step % 3 + 1].start(step / 100)
+        group.deliver(step / 100)
+    assert group.sent == 3
+    assert [(each.stored, each.silent_s) for each in group.results(1.0).stores] == [(1, None), (2, None), (3, None)]
+
+
+def test_a_frozen_store_is_timed_from_the_first_question_and_answers_only_once():
+    group = Group()
+    for now in range(10):
+        group.stores[1].start(now)
+        group.deliver(now, (1, 2))
+    assert [each.silent_s for each in group.results(10).stores] == [None, None, 10]
+    group.deliver(10)
+    assert group.sent == 21
+    assert not any(each.is_unresponsive for each in group.results(20).stores)
+
+
+def test_a_stalled_ring_is_blamed_on_no_store():
+    group = Group()
+    for now in range(10):
+        group.stores[1].start(now)
+    assert (group.sent, group.results(10).is_stalled) == (1, True)
+    assert not any(each.is_unresponsive for each in group.results(10).stores)
+
+
+@pytest.mark.parametrize("fields", [7, [], [True, -1, False, "", 0, 0], [True, 1, False, "x" * 201, 0, 0]])
+def test_a_malformed_report_is_rejected(fields):
+    with pytest.raises(BadPacket):
+        decode_report(msgpack.packb(fields))
