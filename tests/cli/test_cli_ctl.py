@@ -65,7 +65,8 @@ def test_status_prints_warnings_to_stderr(ctl_run, daemon, capsys):
     assert ctl_run("status") == 0
     out, err = capsys.readouterr()
     assert out.splitlines()[3:] == usual.splitlines()[3:]
-    assert err == "warning: node 4 is not in the nodelist of n2 (2)\n"
+    assert err.startswith("warning: node 4 is not in the nodelist of n2 (2)\n")
+    assert err.endswith("health: WARNING: members failed; see totemctl health\n")
 
 
 def test_status_json(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:

@@ -110,7 +110,7 @@ def test_status_prints_the_timeout_outside_the_layout_for_scripts(run, healthy):
         "failover: about 1.6 s after a host fails, at once after a daemon crashes",
     ]
     status, out, err = run("status", node_of(healthy, 1))
-    assert (status, err.splitlines()) == (0, lines)
+    assert (status, err.splitlines()) == (0, [*lines, "health: OK: all applicable checks passed"])
     assert "failover" not in out
     assert f"Detector:       {lines[0]}\n                {lines[1]}\n" in run("cluster status")[1]
     assert "failover" not in "".join(run("cluster status --compat")[1:])
@@ -128,7 +128,7 @@ def test_status_is_quiet_when_only_its_exit_status_is_wanted(run, healthy, lossy
 def test_an_older_daemon_reports_none_of_it(run):
     status = decode_status(STATUS)
     assert (status.failure_timeout, status.lease, status.quarantined, status.excluded_by) == (None, None, (), ())
-    assert run("status")[2] == ""
+    assert "failure timeout" not in run("status")[2]
     (finding,) = check_timeouts(CONFIGURATION, status)
     assert "older totemd" in finding.text
 

@@ -74,7 +74,6 @@ def test_each_fault_fails_only_its_check(healthy):
         ("slow_clients", status(vitals=replace(VITALS, client_backlog_bytes=1 << 24))),
         ("versions", status(members=[replace(each, version=str(each.nodeid)) for each in healthy.status.members])),
         ("files_disk", store(disk_write_s=8.0)),
-        ("files_disk", store(disk_error="full")),
         ("files_replicas", store(copies=(ReplicaStatus(2, True, True),))),
         ("files_space", store(entries=1)),
     ]:

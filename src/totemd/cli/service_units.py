@@ -4,9 +4,11 @@ The daemon runs as totemd.service, or as corosync.service after `totemctl replac
 maintains the replica of the shared files.
 """
 
-import subprocess
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    import subprocess
 
 OWN_UNIT: Final = "totemd.service"
 FILES_UNIT: Final = "totemd-files.service"
@@ -82,6 +84,9 @@ def is_enabled(unit: str) -> bool:
 
 def systemctl(*words: str) -> "subprocess.CompletedProcess[str]":
     """Run systemctl(1) with the arguments `words`, and return its exit status and output."""
+    # Imported here because `totemctl status` loads this module and must start quickly.
+    import subprocess
+
     return subprocess.run(
         ["systemctl", *words],
         stdin=subprocess.DEVNULL,

@@ -45,7 +45,7 @@ def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Observation:
 
 def accepts_writes(store: StoreStatus) -> Observation:
     """Check that the store accepts writes, and that a majority of the replicas can store them."""
-    if not store.writable:
+    if store.reason or not store.writable:
         absent = store.offline if store.reason == "no_majority" else ()
         advice = f"start totemd-files on {listed(absent)}" if absent else "see totemctl files status"
         reason = store.text or store.reason or "this node's replica is catching up"

@@ -1,6 +1,6 @@
 """Collects the inputs of the health checks from the daemon and the file store. Every wait has a timeout."""
 
-import secrets
+import os
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -77,7 +77,7 @@ def _probe_ring(socket: str | None, timeout_s: float) -> Observation | None:
     with blocking.connect(socket, name=CLIENT_NAME, timeout_s=timeout_s) as client:
         try:
             with suppress(TryAgain):
-                group = client.join(f"health-{secrets.token_hex(8)}", timeout_s=timeout_s)
+                group = client.join(f"health-{os.urandom(8).hex()}", timeout_s=timeout_s)
                 if group.next_event(timeout_s) is not None:
                     return Observation(Outcome.PASSED, "a test message was delivered")
         except Refused as refusal:
