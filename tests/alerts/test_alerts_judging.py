@@ -9,6 +9,7 @@ from totemd.alerts.policy import HOLD_DOWN_S, JOIN_S, LEFT_S, OPEN_PER_PROBLEM_M
 from totemd.client.records import ClusterWarning, decode_events
 from totemd.diagnosis.health.model import Observation, Outcome
 from totemd.diagnosis.health.registry import CHECKS
+from totemd.files.store.disk import WRITE_REPORTED_S
 from totemd.ipc.native.events import history_map
 from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
 from worlds.noting import Cluster
@@ -316,6 +317,7 @@ def test_every_check_fires_once_and_resolves_only_when_it_passes(facts, check):
 
 def test_a_brief_failure_of_a_measurement_raises_nothing(facts):
     assert not any(alerts_of(facts, [(10.0, {"ring_progress": Outcome.FAILED}), (1.0, {})] * 5))
+    assert not any(alerts_of(facts, [(WRITE_REPORTED_S + 5, {"files_disk": Outcome.FAILED})]))
 
 
 def test_a_ring_that_never_finishes_synchronizing_alerts(facts):

@@ -45,6 +45,9 @@ SETTLE_S: Final = 5.0
 MEASURED_S: Final = 15.0
 """Replaces SETTLE_S for checks that rest on momentary measurements, which a restart or a load peak fails briefly."""
 
+DISK_S: Final = 75.0
+"""Replaces SETTLE_S for a replica's disk. A single slow write fails that check for a minute, and must not alert."""
+
 LEFT_S: Final = 600.0
 """How long a node that left cleanly must be absent before an alert is sent. Most such nodes are just restarting."""
 
@@ -454,6 +457,8 @@ def _delay_s(problem: Problem, key: Key) -> float:
     # Other nodes report a crashed daemon at once. Its own monitor cannot tell the crash from maintenance.
     if problem.check == "daemon" or (problem.what.cause == "left" and key != QUORUM):
         return LEFT_S
+    if problem.check == "files_disk":
+        return DISK_S
     return MEASURED_S if problem.check and problem.check not in DIAGNOSED else SETTLE_S
 
 

@@ -6,7 +6,7 @@ from typing import Final, TypeAlias
 from totemd.client.records import Node, Status
 from totemd.diagnosis.explanation import Explanation
 from totemd.diagnosis.health.model import Outcome, Result
-from totemd.diagnosis.health.registry import explanation_of
+from totemd.diagnosis.health.registry import concerns, explanation_of
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
@@ -77,8 +77,7 @@ def problems(
 ) -> list[Problem]:
     """Return a problem for each failed result, except for the nodes that have announced a pause."""
     me, absent, found = status.nodeid, absent_nodes(status, nodes), list[Problem]()
-    failed = [each for each in results if each.observation.outcome is Outcome.FAILED]
-    for result in sorted(failed, key=lambda each: each.id not in ("quorum", "members")):
+    for result in (each for each in concerns(results) if each.observation.outcome is Outcome.FAILED):
         what = explanation_of(result)
         # The explanation of lost quorum includes the problem that caused it.
         if found and found[0].check == "quorum" and found[0].what.sentence.endswith(what.sentence):

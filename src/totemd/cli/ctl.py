@@ -178,14 +178,14 @@ def _add_ring_commands(commands: Commands) -> None:
         """\
 "Nodes" and the table list the current members of the ring; `cluster nodes --all` includes nodes that are down.
 "Ring ID" changes with every membership change.
-The failure timeout and the failover time (unless the output goes to /dev/null) are printed on standard error, as are
-warnings, such as a quarantined node.
+Warnings, such as a quarantined node, are printed on standard error. So are the failure timeout, the failover time and
+the verdict of the health checks, unless the output goes to /dev/null.
 
 Exit status: 0 quorate, 2 not quorate, 1 error (daemon not running, permission denied ...), 64 usage error,
 130 interrupted.
 With --json: cluster_name, nodeid, ring {rep, seq, id}, quorate, votes {expected, highest, total, quorum}, flags,
 members [{nodeid, name, address, votes, local, version}], forced, failure_timeout, lease, quarantined,
-excluded_by, uptime_s, sync_phase, sync_waits_for and more.
+excluded_by, uptime_s, sync_phase, sync_waits_for, health {verdict, checks} and more.
 
 example:
   totemctl status >/dev/null && echo quorate""",

@@ -64,8 +64,6 @@ def test_status(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
         "Encryption:     aes256\n"
         "This node:      n1 (1), 192.0.2.1\n"
         "Quorum:         yes: 3 of 3 votes present, 2 needed\n"
-        "Health:         WARNING: members failed; see totemctl health\n"
-        "Warning:        n4 (4) has not been seen since the daemon here started\n"
         "Ring:           1.9, 3 of 4 nodes\n"
         "                4 s ago: n3 joined\n"
         "Members:        n1 (1), 1 vote, 192.0.2.1 (this node)\n"
@@ -74,6 +72,8 @@ def test_status(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
         "Versions:       totemd 0.1.0: n1 (1)\n"
         "                unknown (corosync or an older totemd): n2 (2), n3 (3)\n"
         "Absent:         n4 (4) never seen\n"
+        "Health:         WARNING: members failed; see totemctl health\n"
+        "                n4 (4) has not been seen since the daemon here started\n"
     )
 
 

@@ -95,14 +95,23 @@ def test_the_daemon_is_unprivileged_and_serves_permitted_users(power_on: PowerOn
     assert machine.systemctl("start", "totemd-metrics.timer")[0] == 0
     written = partial(machine.run, "cat", f"{directory}/totemd.prom")
     assert wait_until(lambda: "\ntotemd_up 1.0\n" in written()[1], PATIENCE_S), machine.journal()
+    assert machine.systemctl("start", "totemd-files")[0] == 0, machine.journal()
+
+    def evaluates_all_checks() -> bool:
+        machine.systemctl("start", "totemd-metrics")
+        metrics = written()[1]
+        return "\ntotemd_files_disk_free_bytes{" in metrics and not re.search(r"check_unknown\{.* 1", metrics)
+
+    assert wait_until(evaluates_all_checks, PATIENCE_S), written()
     # And programs that are told of alerts, by a service that may gain a mail system's group.
     place = "/etc/totemd/alerts.d"
-    program = f"printf '#!/bin/sh\\nid -un; totemctl status\\n' >{place}/show"
+    program = f"printf '#!/bin/sh\\nid -un; totemctl health --timeout 10; totemctl status\\n' >{place}/show"
     assert machine.run("sh", "-c", f"install -d {place} && {program} && chmod 755 {place}/show") == (0, "")
     assert machine.systemctl("start", "totemd-alerts")[0] == 0, machine.journal()
     status, text = machine.run("totemctl", "alerts", "test", "--json")
     assert status == 0, text
     assert re.search(r'"totemd-alerts\\n.*Quorate: +Yes', text), text
+    assert re.search(r"passed +ring_progress.*passed +files_replicas", text), text
 
 
 class _Talker:

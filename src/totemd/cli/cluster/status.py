@@ -10,7 +10,7 @@ from totemd.cli import render
 from totemd.cli.command import NOT_QUORATE, QUORATE, connect, counted, forced_text, names_of, print_json
 from totemd.cli.failure_timeout import timeout_lines
 from totemd.cli.monitoring.health_state import quick_results
-from totemd.cli.monitoring.health_summary import problem_texts, verdict_facts, verdict_text
+from totemd.cli.monitoring.health_summary import further_failures, verdict_facts, verdict_text
 from totemd.cli.monitoring.history import reason_text, with_names
 from totemd.cli.monitoring.top_page import ago
 from totemd.cli.table import Table
@@ -19,7 +19,7 @@ from totemd.client.blocking import BlockingClient
 from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
-from totemd.diagnosis.detector_messages import quorum_blocker
+from totemd.diagnosis.detector_messages import quorum_blocker, warning_texts
 from totemd.diagnosis.health.model import Result
 from totemd.errors import printable
 from totemd.record import replace
@@ -87,8 +87,7 @@ def status_text(
     known = list(nodes)
     lines = [*cluster_lines(status, change_lines(version, quorate=status.quorate)), *quorum_lines(status)]
     names = names_of(known or status.members)
-    lines += [("Health", verdict_text(results))] if results else []
-    lines += [("Warning", with_names(text, names)) for text in problem_texts(status, results)]
+    lines += [("Warning", with_names(text, names)) for text in warning_texts(status)]
     lines += [
         ("" if number else "Excluded", line) for number, line in enumerate(render.exclusion_lines(status.kept_out))
     ]
@@ -98,6 +97,11 @@ def status_text(
         names, remarks = names_of(absent), {"never": " never seen", "leaving": " leaving"}
         listed = ", ".join(render.node_label(node.nodeid, names) + remarks.get(node.state, "") for node in absent)
         lines.append(("Absent", listed))
+    if results:
+        lines.append(("Health", verdict_text(results)))
+        lines += [
+            ("", with_names(each.observation.evidence, names_of(known))) for each in further_failures(status, results)
+        ]
     return "".join(_FIELDS.row(f"{label}:" if label else "", value) + "\n" for label, value in lines)
 
 

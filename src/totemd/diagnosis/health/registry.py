@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from enum import IntEnum
 from typing import Final
 
+from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.explanation import (
     Explanation,
     current_problems,
@@ -15,7 +16,6 @@ from totemd.diagnosis.explanation import (
 )
 from totemd.diagnosis.health import checks, file_checks
 from totemd.diagnosis.health.file_checks import of_store
-from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.health.model import Measured, Observation, Outcome, Result, Severity
 from totemd.record import record
 
