@@ -56,6 +56,7 @@ class Code(IntEnum):
     MESSAGE_ERROR = 22
     TOO_BIG = 26
     NO_SECTIONS = 27
+    SECURITY = 100
 
 
 class ServiceError(CallerError):

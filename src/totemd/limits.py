@@ -178,3 +178,12 @@ HISTORY_BYTES_PER_NODE_MAX: Final = 40 * 1024
 
 HISTORY_EVENT_BYTES_MAX: Final = 12 * 1024
 """Maximum size in bytes of one entry in the log of cluster events. It leaves room to list hundreds of nodes."""
+
+API_ROLES: Final = ("viewer", "operator", "admin")
+"""The roles of API tokens. Each includes the ones before it."""
+
+API_TOKENS_MAX: Final = 1000
+"""The maximum number of API tokens in a cluster, including revoked ones and those that expired in the last day."""
+
+API_TOKEN_TTL_MAX_S: Final = 3650 * 86400
+"""The longest lifetime of an API token that expires."""

@@ -28,6 +28,7 @@ OTHER_NAMES = {
     "cpg_join": "join",  # what comes back is a group, and does the rest
 }
 NO_METHOD = {
+    "authenticate": "it holds for one connection only, and clients may reconnect",
     "cpg_leave": "the end of a group's `with`",
     "cpg_multicast": "Group.multicast and Group.post",
     "presence_watch": "only the file store sends it",
@@ -150,7 +151,8 @@ def sent_by(method: Callable[..., Any]) -> Request[Any]:
 
 
 @pytest.mark.parametrize("name", [name for name in METHODS if name not in SUBSCRIBING])
-def test_methods_send_the_arguments_in_the_request_table(name: str) -> None:
+def test_methods_send_the_arguments_in_the_request_table(name: str, monkeypatch) -> None:
+    monkeypatch.setattr("os.urandom", bytes)
     request = sent_by(getattr(Mute(), name))
     assert repr(sent_by(getattr(MuteTrio(), name))) == repr(request)
     assert OTHER_NAMES.get(request.do, request.do) == name

@@ -115,7 +115,7 @@ examples:
 
 
 _COMMAND_GROUPS: Final = {
-    "cluster management": ("cluster", "reload", "votes", "replace-corosync"),
+    "cluster management": ("cluster", "reload", "votes", "token", "replace-corosync"),
     "monitoring": ("health", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "node control": ("shutdown", "kill", "pause"),
     "shared data": ("files", "lock", "cpg", "cmap"),
@@ -163,6 +163,7 @@ def build_parser(words: Collection[str] | None = None) -> Parser:
     _add_cluster_commands(commands, common, fill=words is None or "cluster" in words)
     _add_files_commands(commands, fill=words is None or not {"files", "lock"}.isdisjoint(words))
     _add_web_commands(commands, fill=words is None or "web" in words)
+    _add_token_commands(commands, common, fill=words is None or "token" in words)
     _add_alerts(commands, common, fill=words is None or "alerts" in words)
     _add_offline_commands(commands)
     return parser
@@ -279,6 +280,7 @@ Event kinds:
   pause                       a daemon announced a pause
   disk_failed, disk_works     a node cannot write to disk, or can again
   file_rescued                a file was saved locally, as its commit failed
+  token_action, token_write   an API token changed the cluster, a file or a lock
   warning, warning_over       what `totemctl status` warns of
 
 examples:
@@ -573,14 +575,24 @@ def _add_web_commands(commands: Commands, *, fill: bool) -> None:
         "web",
         None,
         "web UI: log in, serve, create a metrics token",
-        "The web UI shows the cluster as this node sees it: ring, nodes, links, history, configuration, shared files.",
+        "The web UI shows and manages the cluster: health, nodes, links, history, configuration, shared files, locks.",
         """\
-The web UI is read-only. To start it: systemctl enable --now totemd-web""",
+The same service offers the HTTP API. To start it: systemctl enable --now totemd-web""",
     )
     if fill:
         from totemd.web.parsers import add_commands
 
         add_commands(Commands(web, common_options(default=False), "actions"))
+
+
+def _add_token_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
+    token = commands.add(
+        "token", None, "create, list and revoke API tokens", "API tokens give access to the HTTP API and the web UI."
+    )
+    if fill:
+        from totemd.cli.api_token_parsers import add_commands
+
+        add_commands(Commands(token, common, "actions"))
 
 
 def _add_alerts(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from totemd.client._files import Files, Lock, open_files
     from totemd.client._files_async import AsyncFiles, open_files_async
     from totemd.client._plans import Lease
+    from totemd.client.api_tokens import ApiToken
     from totemd.client.config_records import (
         ChangeOutcome,
         ChangeProgress,
@@ -95,6 +96,7 @@ if TYPE_CHECKING:
     from totemd.ids import RingId
 
 __all__ = [
+    "ApiToken",
     "AsyncFiles",
     "CannotConnect",
     "Cause",
@@ -170,7 +172,17 @@ __all__ = [
 ]
 
 # The modules that import anyio come last, so that blocking scripts do not load it.
-_DEFINING_MODULES = ("errors", "records", "config_records", "metrics", "files", "_plans", "_async", "_files_async")
+_DEFINING_MODULES = (
+    "errors",
+    "records",
+    "config_records",
+    "metrics",
+    "api_tokens",
+    "files",
+    "_plans",
+    "_async",
+    "_files_async",
+)
 """The submodules that are searched, in order, when one of this package's public names is first used."""
 
 # Listed separately so that async programs never import that client.

@@ -26,7 +26,7 @@ from typing import Any, Generic, Self, TypeVar
 import anyio
 from anyio.lowlevel import checkpoint
 
-from totemd.client import requests
+from totemd.client import api_tokens, requests
 from totemd.client._background import in_background
 from totemd.client._connection import Backlog, Connection, open_connection
 from totemd.client._methods import awaited
@@ -457,6 +457,9 @@ class Client(BaseClient):
     config_rotate_key = awaited(requests.config_rotate_key)
     history = awaited(requests.history)
     history_note = awaited(requests.history_note)
+    token_create = awaited(api_tokens.token_create)
+    token_list = awaited(api_tokens.token_list)
+    token_revoke = awaited(api_tokens.token_revoke)
 
     def track(self) -> AbstractAsyncContextManager[Tracker]:
         """Subscribe to membership and quorum changes. The current state is delivered first.

@@ -21,7 +21,7 @@ import select
 from collections.abc import Iterator
 from typing import Any
 
-from totemd.client import requests
+from totemd.client import api_tokens, requests
 from totemd.client._blocking_connection import BlockingConnection, Subscription
 from totemd.client._methods import answered
 from totemd.client._reconnecting import ReconnectingConnection
@@ -178,6 +178,9 @@ class BlockingClient(BlockingConnection):
     config_rotate_key = answered(requests.config_rotate_key, timeout_s=CHANGE_TIMEOUT_S)
     history = answered(requests.history)
     history_note = answered(requests.history_note)
+    token_create = answered(api_tokens.token_create)
+    token_list = answered(api_tokens.token_list)
+    token_revoke = answered(api_tokens.token_revoke)
 
     def settle(self, timeout_s: float | None = None) -> None:
         """Wait until the daemon has queued all messages that were sent with `BlockingGroup.post`.

@@ -54,6 +54,7 @@ from totemd.node.unicast import UnorderedUnicasts
 from totemd.node.upcalls import Upcalls
 from totemd.node.voting import NodeVoting
 from totemd.services import FURTHER_SERVICES
+from totemd.services.api_tokens import ApiTokens
 from totemd.services.base import Listener, Service, ServiceId
 from totemd.services.cfg import Cfg
 from totemd.services.cmap import Cmap
@@ -352,6 +353,10 @@ class Node:
             keepalives=Keepalives(self.service_host("MAIN"), self._failure_timeout_s),
             history=None if self.reporter is None else self.reporter.history,
         )
+        if self.api.history is not None:
+            cluster = configuration.cluster_id or configuration.cluster_name.encode(errors="replace")
+            self.api.tokens = ApiTokens(self.service_host("TOKENS"), cluster, self.api.history.unix_time)
+            self._registry.add_internal(ServiceId.API_TOKENS, self.api.tokens)
         self.qb = QbSessions(self.api, self)
         self._shutdown = NodeShutdown(self.context, self.ring, self.cpg, self.votequorum, self.sessions, self.reporter)
 

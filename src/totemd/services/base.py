@@ -29,6 +29,7 @@ class ServiceId(IntEnum):
     TRIALS = 34
     HISTORY = 35
     VERSIONS = 36
+    API_TOKENS = 37
 
 
 class Listener(Protocol):

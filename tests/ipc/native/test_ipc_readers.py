@@ -18,8 +18,8 @@ READING = {"ping", "status", "nodes", "stats", "metrics", "track", "untrack"}
 READING |= {"history", "history_track", "flight_record", "link_matrix", "config_show", "config_history"}
 """Whoever adds to these says that it changes nothing and tells no secret."""
 
-JOINING = {"cpg_join"}
-"""For who tells alerts alone."""
+JOINING = {"cpg_join", "authenticate"}
+"""These also need the alert service's user, or an API token."""
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def test_a_reader_can_query_and_track(world: World, reader: Credentials) -> None
 @pytest.mark.parametrize("do", sorted(REQUESTS))
 def test_a_reader_may_do_nothing_else(world: World, do: str) -> None:
     request = REQUESTS[do]
-    if do in READING:
+    if do in (*READING, "authenticate"):
         return
     client = world.client(READER)
     assert client.refused(do, **{argument.name: fitting(argument) for argument in request.arguments})[0] == "access"
@@ -62,7 +62,7 @@ def fitting(argument: Argument) -> object:
     """A value that the request takes."""
     if not argument.required:
         return argument.default
-    for value in (1, "a", b"abc", "file_rescued", {"hake": "192.0.2.1"}):
+    for value in (1, "a", b"abc", bytes(32), "viewer", "file_rescued", {"hake": "192.0.2.1"}):
         try:
             argument.kind.convert(value)
         except ValueError:

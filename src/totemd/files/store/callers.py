@@ -1,17 +1,31 @@
-"""Identifies the peer of a local connection by user and group names, which are the same on all nodes."""
+"""Identifies the peer of a local connection by an API token, or by user and group names, which all nodes share."""
 
 import grp
 import os
 import pwd
 import socket
 import struct
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
 import trio
 
+from totemd.client.api_tokens import ApiToken, authenticate
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.files.core.errors import FileError
 from totemd.files.core.operations import GROUPS_MAX, NAME_MAX
 from totemd.files.core.rights import ROOT_CALLER, Caller
+from totemd.files.store.daemon import Daemon
+from totemd.files.store.readiness import Readiness
+from totemd.limits import API_ROLES
+
+TOKEN_REQUESTS: Final = {
+    "viewer": ("files_status", "files_stat", "files_get", "files_list", "files_watch", "untrack", "lock_list"),
+    "operator": ("files_change", "files_barrier", "files_outcome", "lock_acquire", "lock_renew", "lock_release"),
+    "admin": ("files_old", "files_old_get"),
+}
+"""The requests that each role of an API token may send, in addition to those of the lower roles."""
 
 _PEER: Final = struct.Struct("3i")
 
@@ -50,3 +64,41 @@ def caller_with(uid: int, gid: int) -> Caller:
     if len(first) > NAME_MAX:
         first = nobody.groups[0]
     return Caller(user, (first, *sorted(name for name in others - {first} if len(name) <= NAME_MAX))[:GROUPS_MAX])
+
+
+def token_caller(token: ApiToken) -> Caller:
+    """Return the user as whom an API token accesses files: root, totemd-operator or totemd-viewer."""
+    names = tuple(f"totemd-{role}" for role in reversed(API_ROLES[: API_ROLES.index(token.role) + 1]))
+    return ROOT_CALLER if token.role == "admin" else Caller(names[0], names)
+
+
+def check_role(token: ApiToken, request: str) -> None:
+    """Raise FileError unless the role of an API token permits a request."""
+    role = next((role for role, requests in TOKEN_REQUESTS.items() if request in requests), None)
+    if role is None:
+        raise FileError("access", f"no API token may send the request {request}")
+    if API_ROLES.index(token.role) < API_ROLES.index(role):
+        raise FileError("access", f"this needs the role {role}, but token {token.name} has {token.role}")
+
+
+async def follow_token(
+    daemon_socket: str | None,
+    readiness: Readiness,
+    secret: str,
+    close: Callable[[], None],
+    task_status: trio.TaskStatus[ApiToken],
+) -> None:
+    """Ask the daemon to verify an API token, and report it to `task_status`. Raise FileError if that fails.
+
+    The daemon ends the connection when the token becomes invalid. `close` is then called.
+    """
+    # The store's main connection blocks while the ring is stalled.
+    try:
+        async with Daemon(daemon_socket, readiness, lambda event: None, lambda: None) as daemon:
+            task_status.started(await daemon.ask(authenticate(secret)))
+            await daemon.ended()
+    except Refused as refusal:
+        raise FileError(refusal.code, refusal.message) from None
+    except TotemdClientError as error:
+        raise FileError("no_quorum", f"cannot verify the API token: {error}") from None
+    close()

@@ -6,12 +6,14 @@ Each request runs with its user's permissions and gets one reply. A client may h
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, suppress
+from dataclasses import asdict
 from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
 import trio
 
+from totemd.client.api_tokens import ApiToken
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, check_name, split
 from totemd.files.core.errors import FileError
@@ -32,6 +34,7 @@ from totemd.files.store.arguments import (
     TIMEOUT_S,
     step_from,
 )
+from totemd.files.store.callers import check_role, follow_token, token_caller
 from totemd.files.store.history_requests import HISTORY_REQUESTS, HistoryRequests
 from totemd.files.store.lock_requests import LOCK_REQUESTS, LockRequests
 from totemd.files.store.outbox import Outbox, Subscription
@@ -86,6 +89,8 @@ class Interface(LockRequests, HistoryRequests):
         self._snapshot: list[Entry] = []
         """The snapshot of all files and directories that the client is fetching page by page, as for a backup."""
         self._snapshot_index = 0
+        self.tasks: trio.Nursery | None = None
+        """The connection's nursery, until the client tries to authenticate. Cancelling it closes the connection."""
 
     def ended(self) -> None:
         """Clean up after the client has disconnected. Its locks are released when their leases expire."""
@@ -99,9 +104,23 @@ class Interface(LockRequests, HistoryRequests):
         Raise FileError or BadRequest if the request is rejected.
         """
         arguments = check_arguments(request.name, request.arguments, given)
+        if self._token is not None:
+            check_role(self._token, request.name)
         if request.for_root and not self._caller.is_root:
             raise FileError("access", f"permission denied for the request {request.name}: only root may do this")
         return request.handle(self, arguments, ident)
+
+    async def authenticate(self, given: Arguments, ident: int) -> Answer:
+        """Replace the rights of the client's user with those of an API token."""
+        store, tasks, self.tasks = self._store, self.tasks, None
+        if tasks is None or self._watched:
+            raise BadRequest("a connection can authenticate only once, and before it watches anything")
+        token = await tasks.start(
+            follow_token, store.socket, store.readiness, given["secret"], tasks.cancel_scope.cancel
+        )
+        assert isinstance(token, ApiToken)
+        self._token, self._caller = token, token_caller(token)
+        return asdict(token)
 
     # Reading
 
@@ -293,7 +312,7 @@ class Interface(LockRequests, HistoryRequests):
         the normal request handler.
         """
         # Avoiding the task halves the processing time.
-        if not self._caller.is_root:
+        if not self._caller.is_root or self._token is not None:
             return False
 
         def tell(outcome: Outcome) -> None:
@@ -535,6 +554,7 @@ _NAME: Final = optional("name", TEXT)
 REQUESTS: Final = {
     request.name: request
     for request in (
+        Request("authenticate", (Argument("secret", TEXT),), Interface.authenticate, waits=True),
         Request("files_status", (), Interface.status),
         Request("files_survey", (), Interface.survey),
         Request("files_stat", (_PATH, _NAME), Interface.stat),

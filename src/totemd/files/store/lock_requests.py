@@ -7,7 +7,7 @@ import trio
 
 from totemd.files.core.errors import FileError
 from totemd.files.core.extensions import AGAIN_S
-from totemd.files.core.locks import LEASE_MS, Lock, Session
+from totemd.files.core.locks import LEASE_MS, LOCKS_MAX, Lock, Session
 from totemd.files.core.operations import Acquire, Operation, Release, Renew, Withdraw
 from totemd.files.core.rights import Caller
 from totemd.files.core.state import Stored
@@ -42,12 +42,15 @@ class LockRequests(Handler):
         Cancelling takes time, because the client must be removed from the lock's wait queue on all nodes.
         """
 
+    def _may_use(self, name: str) -> bool:
+        return self._caller.is_root or self._token is not None or name.startswith(f"{self._caller.user}/")
+
     def _lock_name(self, given: Arguments) -> str:
         """Return the lock name from a request. Raise FileError if a non-root user's lock name lacks the prefix
         "USER/".
         """
         name: str = given["name"]
-        if not self._caller.is_root and not name.startswith(f"{self._caller.user}/"):
+        if not self._may_use(name):
             text = (
                 f"permission denied: {self._caller.user} may only use locks whose names begin with {self._caller.user}/"
             )
@@ -58,6 +61,9 @@ class LockRequests(Handler):
         locks, own = self._store.state.locks, f"{self._caller.user}/"
         if not isinstance(operation, Acquire) or self._caller.is_root or locks.get(operation.name) is not None:
             return
+        # API tokens may use any name, so their locks cannot be counted by prefix.
+        if self._token is not None and len(locks) >= LOCKS_MAX // 2:
+            raise FileError("full", f"the cluster has {len(locks)} locks: further ones are reserved for local users")
         if sum(other.startswith(own) for other in locks.all()) >= USER_LOCKS_MAX:
             raise FileError("full", f"{self._caller.user} has too many locks: the limit is {USER_LOCKS_MAX}")
 
@@ -248,11 +254,9 @@ class LockRequests(Handler):
 
     def locks(self, given: Arguments, ident: int) -> Answer:
         """List the held locks that the caller may see."""
-        state, own = self._store.state, f"{self._caller.user}/"
+        state = self._store.state
         after: str = given["after"]
-        found = sorted(
-            name for name in state.locks.all() if name > after and (self._caller.is_root or name.startswith(own))
-        )
+        found = sorted(name for name in state.locks.all() if name > after and self._may_use(name))
         part = found[:PART_ENTRIES]
         locks = [{"name": name, **self._lock_map(state.locks.all()[name])} for name in part]
         return {"locks": locks, "more": len(part) < len(found)}

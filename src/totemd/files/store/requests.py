@@ -1,19 +1,25 @@
 """Common code for client requests to totemd-files: the definition of a request type, and the handlers' base class."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
 from typing import Any, Final, TypeAlias
 
-from totemd.files.core.entry import DIRECTORY, FILE, LINK
-from totemd.files.core.operations import Operation
-from totemd.files.core.rights import Caller
+from totemd.client.api_tokens import ApiToken
+from totemd.errors import printable
+from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, split
+from totemd.files.core.errors import FileError
+from totemd.files.core.operations import Acquire, Change, Operation, Release
+from totemd.files.core.rights import Caller, targets_of
 from totemd.files.core.state import Outcome
+from totemd.files.core.steps import Put, Remove, Rename, SetRights
 from totemd.files.store.arguments import (
     TEXT,
 )
 from totemd.files.store.store import FileStore
 from totemd.ipc.native.arguments import Argument, Arguments
 from totemd.record import record
+from totemd.services.history.event import EventKind
 
 KINDS: Final = {FILE: "file", DIRECTORY: "directory", LINK: "link"}
 
@@ -50,6 +56,26 @@ def optional(name: str, kind: Any, default: object = None) -> Argument:
 
 AFTER: Final = optional("after", TEXT, "")
 
+NOTE_MAX: Final = 500
+_VERBS: Final = {Put: "write", Remove: "delete", Rename: "rename", SetRights: "set the metadata of"}
+
+
+def _describe(operation: Operation) -> str:
+    """Describe a change for the history. Return "" for a lease renewal or a barrier, which are not recorded."""
+    if isinstance(operation, Acquire | Release):
+        return f"{'request' if isinstance(operation, Acquire) else 'release'} lock {operation.name}"
+    steps = operation.steps if isinstance(operation, Change) else ()
+    return ", ".join(
+        f"{_VERBS.get(type(step), 'create')} {' to '.join(map(_public_path, targets_of(step)))}" for step in steps
+    )
+
+
+def _public_path(target: str | int) -> str:
+    """Return a path as readers of the history may see it."""
+    if isinstance(target, int):
+        return f"entry {target}"
+    return f"an entry in /{PRIVATE}" if split(target)[:1] == (PRIVATE,) else target
+
 
 class Handler:
     """Base class for the request handlers of totemd-files. An instance serves one client connection."""
@@ -62,6 +88,8 @@ class Handler:
         self._session = session
         self._spawn = spawn
         self._limiter = limiter
+        self._token: ApiToken | None = None
+        """The API token with which the client has authenticated."""
 
     async def _commit(self, operation: Operation, timeout_s: float) -> tuple[int, Outcome]:
         """Send a client's file or lock operation to all replicas, and wait until a majority has it on disk.
@@ -71,7 +99,27 @@ class Handler:
         """
         async with self._limiter:
             self._check_quota(operation)
-            return await self._store.do(operation, timeout_s)
+            if self._token is None or not (what := _describe(operation)):
+                return await self._store.do(operation, timeout_s)
+            # A change can be committed even though the request times out or the client disconnects.
+            verb = "may have committed"
+            try:
+                result = await self._store.do(operation, timeout_s)
+                verb = "committed"
+                return result
+            except FileError as error:
+                verb = verb if error.code == "open" else ""
+                raise
+            finally:
+                if verb:
+                    self._spawn(partial(self._record, f"{verb} a change by token {self._token.name}: {what}"))
+
+    async def _record(self, text: str) -> None:
+        """Record a change by an API token in the log and in the cluster's history."""
+        text = printable(text)
+        self._store.log("info", text)
+        with suppress(FileError):
+            await self._store.note_in_history(EventKind.TOKEN_WRITE, text[:NOTE_MAX])
 
     def _check_quota(self, operation: Operation) -> None:
         """Raise FileError if the operation would exceed a per-user quota. Subclasses override this; the default

@@ -318,6 +318,7 @@ class _Connection:
         self._interface = interface if self._is_trusted else None
         try:
             async with trio.open_nursery() as nursery:
+                interface.tasks = nursery
                 nursery.start_soon(self._write_answers)
                 while (frame := await self._receive()) is not None:
                     if self._decoder.has_frame or not self._unanswered.value:

@@ -84,7 +84,7 @@ class FileStore:
         """The names from corosync.conf's nodelist, by node id. Unlike `nodes`, this omits nodes that have no name."""
         self.nodeid = 0
         self._clock: Callable[[], float] = trio.current_time
-        self._socket = socket
+        self.socket = socket
         self.log = log
         self._initializes = founds
         self._marks_file = MarksFile(disk.path)
@@ -287,7 +287,7 @@ class FileStore:
             last_logged = ""
             while True:
                 try:
-                    async with Daemon(self._socket, self.readiness, self._on_event, self._flush_outbox) as daemon:
+                    async with Daemon(self.socket, self.readiness, self._on_event, self._flush_outbox) as daemon:
                         last_logged = ""
                         failure = await self._serve(daemon)
                 except TotemdClientError as error:
@@ -327,7 +327,7 @@ class FileStore:
             nursery.start_soon(self._follow_nodes, daemon)
             if daemon.confirms_presence:
                 self.presence = Presence(Extensions(self.replica.identity.life, self.state, self.replica.leases))
-                nursery.start_soon(self.presence.run, daemon, self._socket, self.readiness)
+                nursery.start_soon(self.presence.run, daemon, self.socket, self.readiness)
             failure = await daemon.ended()
             nursery.cancel_scope.cancel()
         return failure

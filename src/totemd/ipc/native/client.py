@@ -47,6 +47,9 @@ class Client:
         """`with_output` is shared by all clients. A client adds itself to it when it has output to be written."""
         self.credentials = credentials
         self.reads_only = reads_only
+        self.token_digest = b""
+        """The hash of the API token whose role replaces the rights of the client's user; empty if there is none."""
+        self.token_name = ""
         self._with_output = with_output
         self.closing: str | None = None
         """The reason why this connection is being closed, or None while it is open. Queued output is still written

@@ -32,8 +32,9 @@ def not_managed(then: str) -> ServiceError:
 
 
 def describe_caller(services: Services, client: Client) -> str:
-    """Return the client's uid and node as text, to record in the configuration history who requested a change."""
-    return f"uid {client.credentials.uid} on node {services.node.nodeid}"
+    """Return the client's API token or uid, and its node, to record in the configuration history."""
+    who = f"token {client.token_name}" if client.token_name else f"uid {client.credentials.uid}"
+    return f"{who} on node {services.node.nodeid}"
 
 
 class Answer:

@@ -66,10 +66,10 @@ def _note(services: Services, client: Client, ident: int, given: Arguments) -> o
 def _noted_kind(value: object) -> str:
     """Check the type name of an event that a client wants to add to the cluster's event history, and return it.
 
-    Raise ValueError unless it is FILE_RESCUED, which says that a failed write to the shared files was saved locally.
+    Raise ValueError unless it is one of the file store's: a failed write saved locally, or a write by an API token.
     """
-    # Only FILE_RESCUED is accepted, so that clients cannot forge the events that the diagnostic commands rely on.
-    if value != EventKind.FILE_RESCUED:
+    # Clients must not be able to forge the events that the diagnostic commands rely on.
+    if value not in (EventKind.FILE_RESCUED, EventKind.TOKEN_WRITE):
         raise ValueError
     return str(value)
 
@@ -111,7 +111,7 @@ HISTORY_REQUESTS = (
     Request("history_track", (), _track, for_readers=True),
     Request(
         "history_note",
-        (Argument("kind", Kind(str(EventKind.FILE_RESCUED), _noted_kind)), Argument("text", text(TEXT_MAX))),
+        (Argument("kind", Kind("file_rescued or token_write", _noted_kind)), Argument("text", text(TEXT_MAX))),
         _note,
         administrative=True,
     ),

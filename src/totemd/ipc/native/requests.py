@@ -13,6 +13,7 @@ from totemd.ipc.native.node_requests import NODE_REQUESTS
 from totemd.ipc.native.presence_requests import PRESENCE_REQUESTS
 from totemd.ipc.native.quorum_requests import QUORUM_REQUESTS
 from totemd.ipc.native.table import Request
+from totemd.ipc.native.token_requests import TOKEN_REQUESTS
 
 REQUESTS: Final = {
     request.name: request
@@ -25,6 +26,7 @@ REQUESTS: Final = {
         *CLUSTER_REQUESTS,
         *CONFIG_REQUESTS,
         *HISTORY_REQUESTS,
+        *TOKEN_REQUESTS,
         *PRESENCE_REQUESTS,
     )
 }

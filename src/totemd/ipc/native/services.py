@@ -19,6 +19,7 @@ from totemd.ipc.native.ports import (
     SharedBuffers,
 )
 from totemd.limits import READERS_MAX
+from totemd.services.api_tokens import ApiTokens
 from totemd.services.cfg import Cfg
 from totemd.services.cmap import Cmap
 from totemd.services.cpg import Cpg
@@ -85,6 +86,7 @@ class Services:
         self.presence = presence
         self.keepalives = keepalives
         self.history = history
+        self.tokens: ApiTokens | None = None
         # This default rejects every file. The daemon replaces it with a real implementation.
         self.shared_buffers: SharedBuffers = NoSharedBuffers()
         """The object that opens clients' shared-memory files for zero-copy multicasts."""

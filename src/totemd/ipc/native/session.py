@@ -32,6 +32,7 @@ from totemd.ipc.native.ports import Credentials
 from totemd.ipc.native.requests import find_request
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER
+from totemd.ipc.native.token_requests import authorize
 from totemd.limits import READERS_MAX
 
 PROTOCOL_VERSION: Final = 1
@@ -254,6 +255,9 @@ class Session(Client):
         elif type(given) is not dict:
             raise BadRequest(f'{request.name}: the field "with" must be a map of arguments, got {shown(given)}')
         checked = check_arguments(request.name, request.arguments, given)
+        if self.token_digest:
+            authorize(self.services, self, request, checked)
+            return request.handle(self.services, self, ident, checked)
         if request.administrative:
             self.services.access.check_administers(self.credentials)
         if self.reads_only and not request.for_readers:

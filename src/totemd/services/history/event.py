@@ -48,6 +48,8 @@ class EventKind(StrEnum):
     DISK_FAILED = "disk_failed"
     DISK_WORKS = "disk_works"
     FILE_RESCUED = "file_rescued"
+    TOKEN_ACTION = "token_action"
+    TOKEN_WRITE = "token_write"
     WARNING = "warning"
     WARNING_OVER = "warning_over"
 

@@ -1,0 +1,39 @@
+"""Parsers and help of `totemctl token`."""
+
+from totemd.cli.command_line import Commands, time_up_to
+from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
+
+
+def add_commands(commands: Commands) -> None:
+    """Add the subcommands of `totemctl token` to the argument parser."""
+    create = commands.add(
+        "create",
+        "cli.api_tokens:create",
+        "create an API token and print it",
+        "Create an API token that is valid on every node, and print it. Only its hash is stored.",
+        """\
+A viewer reads. An operator also readmits nodes, pauses, reloads, takes locks and writes the shared files that the user
+totemd-operator may write. An admin also changes nodes, the configuration and all shared files.
+
+example:
+  totemctl token create deploy --role operator --ttl 90d""",
+    )
+    create.add_argument("name", metavar="NAME", help="the name under which the history records the token's changes")
+    create.add_argument("--role", choices=API_ROLES, default="viewer", help="the token's role (default: viewer)")
+    create.add_argument(
+        "--ttl",
+        metavar="TIME",
+        type=time_up_to(API_TOKEN_TTL_MAX_S, 1),
+        help="lifetime, such as 12h (default: unlimited)",
+    )
+    commands.add(
+        "list", "cli.api_tokens:show", "list the API tokens", "List the API tokens.", "example:\n  totemctl token list"
+    )
+    revoke = commands.add(
+        "revoke",
+        "cli.api_tokens:revoke",
+        "revoke an API token",
+        "Revoke an API token on all members. Absent nodes learn of it when they return.",
+        "example:\n  totemctl token revoke deploy",
+    )
+    revoke.add_argument("name", metavar="NAME", help="the token's name")

@@ -1,0 +1,48 @@
+"""`totemctl token`: create, list and revoke the tokens of the HTTP API and the web UI."""
+
+from argparse import Namespace
+from typing import Final
+
+from totemd.cli.command import connect, print_json, print_result, progress
+from totemd.cli.command_line import EXIT_OK
+from totemd.cli.monitoring.history import moment
+from totemd.cli.render import jsonable
+from totemd.cli.table import Table
+
+_TABLE: Final = Table({"Name": "<24", "Role": "<9", "State": "<8", "Created": "<20", "Expires": ""})
+
+
+def create(arguments: Namespace) -> int:
+    """Run `totemctl token create`."""
+    with connect(arguments) as client:
+        secret = client.token_create(arguments.name, arguments.role, arguments.ttl and round(arguments.ttl))
+    print_result(arguments, secret, token=secret, name=arguments.name, role=arguments.role)
+    progress(arguments, f"the token has the role {arguments.role}; save it now, because it cannot be shown again")
+    return EXIT_OK
+
+
+def show(arguments: Namespace) -> int:
+    """Run `totemctl token list`."""
+    with connect(arguments) as client:
+        tokens = client.token_list()
+    if arguments.json:
+        print_json({"tokens": jsonable(tokens)})
+        return EXIT_OK
+    print(_TABLE.header())
+    for each in tokens:
+        expires = (moment(each.expires) if each.expires else "never") + (" (this node only)" if each.session else "")
+        print(_TABLE.row(each.name, each.role, each.state, moment(each.created), expires))
+    return EXIT_OK
+
+
+def revoke(arguments: Namespace) -> int:
+    """Run `totemctl token revoke`."""
+    with connect(arguments) as client:
+        client.token_revoke(arguments.name)
+        absent = [node for node in client.nodes() if node.state != "member"]
+    text = f"Revoked token {arguments.name}."
+    if absent:
+        nodeids = ", ".join(str(node.nodeid) for node in absent)
+        text += f" These nodes are absent, and accept it until they return or you revoke it there too: {nodeids}."
+    print_result(arguments, text, name=arguments.name, absent=[node.nodeid for node in absent])
+    return EXIT_OK

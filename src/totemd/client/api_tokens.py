@@ -1,0 +1,55 @@
+"""The requests that create, list, revoke and use API tokens."""
+
+import os
+from typing import Final
+
+from totemd.client._decoding import decode, decode_list
+from totemd.client.records import nothing
+from totemd.client.requests import Request
+from totemd.record import record
+
+TOKEN_PREFIX: Final = "totemdt1-"
+
+
+@record
+class ApiToken:
+    """An API token without its secret. Times are seconds since 1970; `state` is "valid", "revoked" or "expired"."""
+
+    name: str
+    role: str
+    state: str
+    created: int
+    expires: int | None
+    session: bool
+    """Whether the token is valid only on this node, until its daemon restarts."""
+
+
+def token_create(name: str, role: str, ttl_s: int | None = None, *, session: bool = False) -> Request[str]:
+    """Create an API token with the role "viewer", "operator" or "admin", and return its secret. Needs root.
+
+    The token is valid on all nodes. With `session` it is valid only on this node, until the daemon restarts.
+    """
+    # Imported here, because loading OpenSSL would slow down the start of every command.
+    from hashlib import sha256
+
+    secret = TOKEN_PREFIX + os.urandom(32).hex()
+    wanted = {"name": name, "role": role, "digest": sha256(secret.encode()).digest(), "ttl_s": ttl_s}
+    return Request("token_create", {**wanted, "session": session}, lambda _: secret)
+
+
+def token_list() -> Request[tuple[ApiToken, ...]]:
+    """List the API tokens, oldest first. Needs root."""
+    return Request("token_list", {}, lambda value: decode_list(ApiToken, value, "tokens"))
+
+
+def token_revoke(name: str) -> Request[None]:
+    """Revoke an API token, and close the connections that use it. Absent nodes learn of it when they return."""
+    return Request("token_revoke", {"name": name}, nothing)
+
+
+def authenticate(secret: str) -> Request[ApiToken]:
+    """Replace the rights of one connection to the daemon or the file store with those of an API token.
+
+    Do not use this on a client that reconnects: its next connection would have the rights of its user again.
+    """
+    return Request("authenticate", {"secret": secret}, lambda value: decode(ApiToken, value))

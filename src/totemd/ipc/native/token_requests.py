@@ -1,0 +1,146 @@
+"""The requests that manage API tokens, and the access rules for a connection that has authenticated with one."""
+
+from collections.abc import Callable
+from hashlib import sha256
+from typing import Final
+
+from totemd.errors import Code, ServiceError
+from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, BadRequest, Kind, choice, integer, text
+from totemd.ipc.native.client import Client
+from totemd.ipc.native.services import Services
+from totemd.ipc.native.table import LATER, Request
+from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
+from totemd.services.api_tokens import NAME, ApiTokens, StoredToken
+from totemd.services.history.event import EventKind
+
+QUERIES: Final = {"config_validate": "operator", "cluster_tickets": "admin"}
+"""The lowest role for the queries that readers may not send. Every role may send the readers' queries."""
+
+CHANGES: Final = {
+    "readmit": ("operator", "the readmission of node {nodeid}"),
+    "pause": ("operator", "a pause of {seconds} s"),
+    "reload": ("operator", "a reload of the configuration"),
+    "kill": ("admin", "that node {nodeid} be stopped"),
+    "shutdown": ("admin", "a shutdown"),
+    "cluster_invite": ("admin", "a join ticket"),
+    "cluster_revoke": ("admin", "the revocation of a join ticket"),
+    "cluster_remove": ("admin", "the removal of node {node}"),
+    "config_propose": ("admin", "a configuration change"),
+    "config_rollback": ("admin", "a configuration rollback"),
+    "config_rotate_key": ("admin", "a new cluster key"),
+}
+"""The lowest role for each change that a token may request, and the change's description in the history."""
+
+_LOGIN: Final = -1
+"""The key of the token's watch among a client's subscriptions. No request has this id, so clients cannot end it."""
+
+
+def authorize(services: Services, client: Client, request: Request, given: Arguments) -> None:
+    """Raise ServiceError unless the client's API token permits the request. Record a change in the history."""
+    tokens = _tokens(services)
+    token = tokens.verify(client.token_digest)
+    # Readers may join the alert service's group, depending on their uid.
+    if request.for_readers and request.name != "cpg_join":
+        return
+    role, change = CHANGES.get(request.name) or (QUERIES.get(request.name), "")
+    if role is None:
+        raise ServiceError(Code.ACCESS, f"no API token may send the request {request.name}")
+    if API_ROLES.index(token.role) < API_ROLES.index(role):
+        raise ServiceError(Code.ACCESS, f"this needs the role {role}, but token {token.name} has {token.role}")
+    if change:
+        tokens.check_quorum(token)
+        _note(services, token.name, f"token {token.name} requested {change.format_map(given)}")
+
+
+def _note(services: Services, name: str, what: str) -> None:
+    _tokens(services).log_use(what)
+    if services.history is not None:
+        services.history.note(EventKind.TOKEN_ACTION, what, (services.node.nodeid,), {"token": name})
+
+
+def _tokens(services: Services) -> ApiTokens:
+    if services.tokens is None:
+        raise ServiceError(Code.NOT_SUPPORTED, "this node does not support API tokens")
+    return services.tokens
+
+
+def _describe(tokens: ApiTokens, token: StoredToken) -> dict[str, object]:
+    times = {"created": token.created, "expires": token.expires or None}
+    return {"name": token.name, "role": token.role, "state": tokens.state(token), "session": token.session, **times}
+
+
+class _Login:
+    """Closes a connection when its API token is revoked or has expired."""
+
+    def __init__(self, tokens: ApiTokens, client: Client) -> None:
+        self._tokens, self._close = tokens, client.close
+        tokens.watch(client.token_digest, self._close)
+
+    def disconnect(self) -> None:
+        self._tokens.unwatch(self._close)
+
+
+def _authenticate(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    if client.subscriptions:
+        raise BadRequest("a connection can authenticate only once, and before it subscribes to anything")
+    tokens = _tokens(services)
+    token = tokens.verify(sha256(given["secret"].encode()).digest())
+    client.token_digest, client.token_name = token.digest, token.name
+    client.subscriptions[_LOGIN] = _Login(tokens, client)
+    return _describe(tokens, token)
+
+
+def _reply_later(client: Client, ident: int) -> Callable[[ServiceError | None], None]:
+    client.begin_later(ident)
+    return lambda error: client.refuse_later(ident, error.code, str(error)) if error else client.answer_later(ident, {})
+
+
+def _create(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    name, role, done = given["name"], given["role"], _reply_later(client, ident)
+    _tokens(services).create(given["digest"], name, role, given["ttl_s"], done, session=given["session"])
+    _note(services, name, f"token {name} was created with the role {role}")
+    return LATER
+
+
+def _revoke(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _tokens(services).revoke(given["name"], _reply_later(client, ident))
+    _note(services, given["name"], f"token {given['name']} was revoked")
+    return LATER
+
+
+def _list(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    tokens = _tokens(services)
+    return {"tokens": [_describe(tokens, each) for each in sorted(tokens.all(), key=lambda each: each.created)]}
+
+
+def _name(value: object) -> str:
+    if type(value) is not str or not NAME.fullmatch(value):
+        raise ValueError
+    return value
+
+
+def _digest(value: object) -> bytes:
+    if type(value) is not bytes or len(value) != sha256().digest_size:
+        raise ValueError
+    return value
+
+
+_NAME: Final = Argument("name", Kind("1 to 64 letters, digits and _.@-, starting with a letter or digit", _name))
+
+TOKEN_REQUESTS = (
+    Request("authenticate", (Argument("secret", text(255)),), _authenticate, for_readers=True),
+    Request(
+        "token_create",
+        (
+            _NAME,
+            Argument("role", choice(*API_ROLES)),
+            Argument("digest", Kind("the 32 bytes of a SHA-256 hash", _digest)),
+            Argument("ttl_s", integer(1, API_TOKEN_TTL_MAX_S), False, None),
+            Argument("session", BOOLEAN, False, False),
+        ),
+        _create,
+        administrative=True,
+    ),
+    Request("token_revoke", (_NAME,), _revoke, administrative=True),
+    Request("token_list", (), _list, administrative=True),
+)

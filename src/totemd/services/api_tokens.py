@@ -1,0 +1,238 @@
+"""Replicates the hashes of API tokens to all nodes (protocol/, chapter "Services", section "API tokens").
+
+Each node merges every table that it receives into its own. A revocation wins over the token itself, so tables converge
+in any order, and a node that was offline cannot bring a revoked token back.
+"""
+
+import re
+from collections.abc import Callable, Iterable
+from hashlib import sha256
+from struct import Struct
+from typing import Final
+
+from totemd.errors import BadPacket, Code, MachineError, ServiceError, printable
+from totemd.ids import NodeId
+from totemd.limits import API_ROLES, API_TOKENS_MAX
+from totemd.record import record, replace
+from totemd.services.base import Host, ServiceId
+from totemd.totem.api import MembershipKind, RingMembership
+from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
+
+TABLE_FUNCTION: Final = 0
+NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
+
+SESSIONS_MAX: Final = 100
+EXPIRED_KEPT_S: Final = 86400
+EXPIRY_CHECK_S: Final = 5.0
+REPLICATION_TIMEOUT_S: Final = 8.0
+
+_ENTRY: Final = Struct("<32s64sQQB?")
+
+Done = Callable[[ServiceError | None], None]
+
+
+@record
+class StoredToken:
+    """An API token with the SHA-256 of its secret. Times are seconds since 1970; `expires` is 0 if it never does."""
+
+    digest: bytes
+    name: str
+    role: str
+    created: int
+    expires: int
+    revoked: bool = False
+    session: bool = False
+    """Whether this is the token of a web login, which exists only in the memory of one daemon."""
+
+
+def encode_table(tokens: Iterable[StoredToken]) -> bytes:
+    """Encode tokens for the ring or the state file."""
+    return b"".join(
+        _ENTRY.pack(
+            each.digest, each.name.encode(), each.created, each.expires, API_ROLES.index(each.role), each.revoked
+        )
+        for each in tokens
+    )
+
+
+def decode_table(data: bytes) -> list[StoredToken]:
+    """Decode a table of tokens. Raise BadPacket if it is malformed."""
+    if len(data) % _ENTRY.size:
+        raise BadPacket("token table damaged", f"{len(data)} bytes, expected a multiple of {_ENTRY.size}")
+    tokens = []
+    for digest, padded, created, expires, role, revoked in _ENTRY.iter_unpack(data):
+        name = padded.rstrip(b"\0").decode("ascii", "replace")
+        if not NAME.fullmatch(name) or role >= len(API_ROLES) or max(created, expires) >= 2**36:
+            raise BadPacket("token table damaged", "an API token has an invalid name, role or time")
+        tokens.append(StoredToken(digest, name, API_ROLES[role], created, expires, revoked))
+    return tokens
+
+
+class ApiTokens:
+    """The API tokens that this node accepts. Tokens that were saved for another `cluster` are discarded."""
+
+    def __init__(self, host: Host, cluster: bytes, unix_time: Callable[[], float]) -> None:
+        self._host = host
+        self._cluster = cluster
+        self._unix_time = unix_time
+        self._file = f"api_tokens_{host.nodeid}"
+        self._tokens: dict[bytes, StoredToken] = {}
+        self._sessions: dict[bytes, StoredToken] = {}
+        self._unsent = False
+        self._waiting: dict[Done, list[StoredToken]] = {}
+        """The callbacks of unfinished local changes, with the entries that the ring has yet to deliver."""
+        self._unsaved: set[Done] = set()
+        """The callbacks of local changes that are not yet on disk."""
+        self._users: dict[Callable[[str], None], bytes] = {}
+        """The callbacks that close the connections authenticated with a token, with that token's digest."""
+        self._load()
+
+    def all(self) -> list[StoredToken]:
+        """Return all tokens, including revoked and recently expired ones."""
+        return [*self._tokens.values(), *self._sessions.values()]
+
+    def state(self, token: StoredToken) -> str:
+        """Return "valid", "revoked" or "expired"."""
+        return "revoked" if token.revoked else "expired" if 0 < token.expires <= self._unix_time() else "valid"
+
+    def verify(self, digest: bytes) -> StoredToken:
+        """Return the valid token with this digest. Raise ServiceError (SECURITY) if there is none."""
+        token = self._tokens.get(digest) or self._sessions.get(digest)
+        if token is None or self.state(token) != "valid":
+            state = "unknown" if token is None else self.state(token)
+            raise ServiceError(Code.SECURITY, f"the API token is {state}: create one with totemctl token create")
+        return token
+
+    def check_quorum(self, token: StoredToken) -> None:
+        """Raise ServiceError (BUSY) if this node lacks quorum, and so might have missed the token's revocation."""
+        if not token.session and not self._host.has_quorum:
+            raise ServiceError(Code.BUSY, "this node has no quorum, so API tokens are read-only here: use totemctl")
+
+    def create(self, digest: bytes, name: str, role: str, ttl_s: int | None, done: Done, *, session: bool) -> None:
+        """Add a token, and call `done` once all members accept it. Raise ServiceError if it cannot be added."""
+        now = int(self._unix_time())
+        token = StoredToken(digest, name, role, now, now + ttl_s if ttl_s else 0, False, session)
+        if session:
+            kept = [each for each in self._sessions.values() if self.state(each) == "valid"]
+            self._sessions = {each.digest: each for each in [*kept, token][-SESSIONS_MAX:]}
+            done(None)
+            return
+        self._merge(())
+        if digest in self._tokens or any(each.name == name and self.state(each) == "valid" for each in self.all()):
+            raise ServiceError(Code.EXIST, f"a token named {name} exists: choose another name, or revoke it first")
+        if len(self._tokens) >= API_TOKENS_MAX:
+            raise ServiceError(Code.NO_RESOURCES, f"too many tokens: the limit is {API_TOKENS_MAX}, with revoked ones")
+        self._change([token], done)
+
+    def revoke(self, name: str, done: Done) -> None:
+        """Revoke all tokens with this name, and call `done` once all members know. May raise ServiceError."""
+        revoked = [replace(each, revoked=True) for each in self.all() if each.name == name]
+        if not revoked:
+            raise ServiceError(Code.NOT_EXIST, f"there is no token named {name}: see totemctl token list")
+        self._sessions = {digest: each for digest, each in self._sessions.items() if each.name != name}
+        self._change([each for each in revoked if not each.session], done)
+
+    def log_use(self, text: str) -> None:
+        """Write a change that concerns a token to the daemon's log."""
+        self._host.log("notice", printable(text))
+
+    def watch(self, digest: bytes, close: Callable[[str], None]) -> None:
+        """Call `close` with the reason when the token is revoked or has expired."""
+        self._users[close] = digest
+        self._check_users()
+
+    def unwatch(self, close: Callable[[str], None]) -> None:
+        """Remove a callback that was passed to `watch`."""
+        self._users.pop(close, None)
+
+    def _check_users(self) -> None:
+        for close, digest in list(self._users.items()):
+            try:
+                self.verify(digest)
+            except ServiceError as error:
+                self.unwatch(close)
+                close(str(error))
+        if self._users:
+            self._host.set_timer("expiry", EXPIRY_CHECK_S, self._check_users)
+
+    # Replication
+
+    def _change(self, entries: list[StoredToken], done: Done) -> None:
+        def stored(error: str | None) -> None:
+            self._unsaved.discard(done)
+            if error is not None and self._waiting.pop(done, None) is not None:
+                done(ServiceError(Code.FAILED_OPERATION, f"the change is in effect, but was not saved: {error}"))
+            self._finish_changes()
+
+        self._merge(entries)
+        self._waiting[done] = entries
+        self._unsaved.add(done)
+        self._host.set_timer("replication", REPLICATION_TIMEOUT_S, self._time_out)
+        self._save(stored)
+        self._unsent = True
+        self.retry_pending()
+
+    def _finish_changes(self) -> None:
+        for done in [done for done, entries in self._waiting.items() if not entries and done not in self._unsaved]:
+            del self._waiting[done]
+            done(None)
+
+    def _time_out(self) -> None:
+        waiting, self._waiting = self._waiting, {}
+        for done in waiting:
+            missing = "been saved" if done in self._unsaved else "reached the other nodes"
+            text = f"the change is in effect on this node, but has not {missing} yet: see totemctl why"
+            done(ServiceError(Code.TIMEOUT, text))
+
+    def _merge(self, entries: Iterable[StoredToken]) -> bool:
+        """Merge `entries` into the table, drop tokens that expired long ago, and return whether the table changed."""
+        before, merged = self._tokens, dict(self._tokens)
+        for entry in entries:
+            # Partitions may each have created tokens up to the limit.
+            if entry.revoked if entry.digest in merged else len(merged) < 2 * API_TOKENS_MAX:
+                merged[entry.digest] = entry
+        oldest = self._unix_time() - EXPIRED_KEPT_S
+        self._tokens = {digest: each for digest, each in merged.items() if not 0 < each.expires < oldest}
+        self._check_users()
+        return self._tokens != before
+
+    def membership_changed(self, change: RingMembership) -> None:
+        """Prepare to send this node's table to a new ring."""
+        self._unsent |= change.kind is MembershipKind.REGULAR and bool(self._tokens)
+
+    def retry_pending(self) -> None:
+        """Multicast this node's table if it is due."""
+        if self._unsent and not self._host.sync_in_progress:
+            body = encode_table(self._tokens.values())
+            header = encode_service_header(ServiceId.API_TOKENS, TABLE_FUNCTION, SERVICE_HEADER_SIZE + len(body))
+            self._unsent = not self._host.multicast(header + body, safe=True)
+
+    def receive(self, function: int, sender: NodeId, message: bytes) -> None:
+        """Merge a member's table. Raise BadPacket if it is malformed."""
+        if function != TABLE_FUNCTION:
+            raise BadPacket("tokens function unknown", f"node {sender} sent unknown message type {function}")
+        table = decode_table(message[SERVICE_HEADER_SIZE:])
+        if self._merge(table):
+            self._save(self._log_failure)
+        for done, entries in self._waiting.items():
+            self._waiting[done] = [each for each in entries if each not in table]
+        self._finish_changes()
+
+    # The state file
+
+    def _save(self, stored: Callable[[str | None], None]) -> None:
+        body = encode_table(self._tokens.values())
+        self._host.persist(self._file, sha256(self._cluster + body).digest() + body, stored)
+
+    def _log_failure(self, error: str | None) -> None:
+        if error is not None:
+            self._host.log("err", f"cannot save the API tokens: {error}")
+
+    def _load(self) -> None:
+        try:
+            if (data := self._host.load(self._file)) is not None:
+                if data[:32] != sha256(self._cluster + data[32:]).digest():
+                    raise BadPacket("token table damaged", "the file is damaged or belongs to another cluster")
+                self._tokens = {each.digest: each for each in decode_table(data[32:])}
+        except (BadPacket, MachineError) as error:
+            self._host.log("warning", f"ignoring the saved API tokens in {self._file}: {error}")

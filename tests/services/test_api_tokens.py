@@ -1,0 +1,166 @@
+"""API tokens: replication through partitions and restarts, and the roles on the daemon's socket."""
+
+from contextlib import suppress
+from hashlib import sha256
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from totemd.errors import BadPacket, Code, ServiceError
+from totemd.ipc.native.requests import REQUESTS
+from totemd.ipc.native.token_requests import authorize
+from totemd.limits import API_ROLES
+from totemd.services.api_tokens import ApiTokens, decode_table, encode_table
+from worlds.histories import Histories, Host
+from worlds.ipc_world import World
+
+NODES = (1, 2, 3)
+
+
+def digest(name):
+    return sha256(name.encode()).digest()
+
+
+class Cluster(Histories):
+    name = b"sea"
+
+    def start(self, nodeid):
+        super().start(nodeid)
+        host = Host(self, nodeid)
+        host.has_quorum = True
+        tokens = self.nodes[nodeid] = ApiTokens(host, self.name, lambda: self.now)
+        tokens.host, tokens.synchronized = host, tokens.retry_pending
+
+    def create(self, nodeid, name, role="admin", ttl_s=None, session=False):
+        replies = []
+        self.nodes[nodeid].create(digest(name), name, role, ttl_s, replies.append, session=session)
+        return replies
+
+    def valid(self, nodeid):
+        return {each.name for each in self.nodes[nodeid].all() if self.nodes[nodeid].state(each) == "valid"}
+
+
+@given(
+    st.lists(st.tuples(st.sampled_from(["create", "revoke", "isolate", "restart", "merge"]), st.sampled_from(NODES)))
+)
+def test_tables_converge_and_a_revoked_token_never_returns(steps):
+    """[SRV-9]"""
+    cluster, expected = Cluster(NODES), set()
+    cluster.form(NODES)
+    for number, (step, nodeid) in enumerate([*steps, ("merge", 1)]):
+        replies = [None]
+        if step == "create":
+            replies = cluster.create(nodeid, f"t{number}")
+            expected.add(f"t{number}")
+        elif step == "revoke" and cluster.valid(nodeid):
+            name, replies = min(cluster.valid(nodeid)), []
+            cluster.nodes[nodeid].revoke(name, replies.append)
+            expected.discard(name)
+        elif step == "merge":
+            cluster.form(NODES)
+        else:
+            if step == "restart":
+                cluster.start(nodeid)
+            cluster.form([nodeid], set(NODES) - {nodeid})
+        cluster.settle()
+        assert replies == [None]
+    assert [cluster.valid(nodeid) for nodeid in NODES] == [expected] * 3
+
+
+def test_tokens_stay_in_their_cluster_and_sessions_on_their_node():
+    cluster = Cluster(NODES)
+    cluster.form(NODES)
+    cluster.create(1, "login", session=True)
+    cluster.create(1, "shared")
+    cluster.settle()
+    assert (cluster.valid(1), cluster.valid(2)) == ({"login", "shared"}, {"shared"})
+    cluster.name = b"other"
+    cluster.start(1)
+    assert cluster.valid(1) == set()
+
+
+def test_a_revocation_spreads_although_the_disk_hangs():
+    cluster, replies = Cluster(NODES), []
+    cluster.form(NODES)
+    cluster.create(1, "a")
+    cluster.settle()
+    cluster.nodes[1].revoke("a", replies.append)
+    cluster.deliver(NODES)
+    assert (cluster.valid(2), replies) == (set(), [])
+    cluster.disks[1].write()
+    assert replies == [None]
+
+
+def test_a_full_disk_and_a_stalled_ring_are_reported():
+    cluster = Cluster(NODES)
+    unsaved = cluster.create(1, "a")
+    cluster.disks[1].write("no space")
+    unsent = cluster.create(1, "b")
+    cluster.disks[1].write()
+    cluster.nodes[1].host.timers["replication"]()
+    assert [error.code for error in unsaved + unsent] == [Code.FAILED_OPERATION, Code.TIMEOUT]
+
+
+@given(st.binary(max_size=300) | st.binary(min_size=114, max_size=114))
+def test_a_malformed_table_is_rejected(data):
+    with suppress(BadPacket):
+        assert decode_table(encode_table(table := decode_table(data))) == table
+
+
+@pytest.fixture
+def world():
+    world = World()
+    world.ring = Cluster((1,))
+    world.services.tokens, world.services.history = world.ring.nodes[1], Histories((1,)).nodes[1]
+    for role in API_ROLES:
+        world.ring.create(1, role, role, ttl_s=60)
+    return world
+
+
+def test_each_role_may_send_exactly_its_requests(world):
+    """[NAT-26]"""
+    added = {
+        "viewer": " ".join(name for name, each in REQUESTS.items() if each.for_readers and name != "cpg_join"),
+        "operator": "config_validate readmit pause reload",
+        "admin": "kill shutdown cluster_invite cluster_tickets cluster_revoke cluster_remove config_propose "
+        "config_rollback config_rotate_key",
+    }
+    expected = set()
+    for role, names in added.items():
+        client, allowed = world.client(), set()
+        assert client.ok("authenticate", secret=role)["role"] == role
+        for name, request in REQUESTS.items():
+            with suppress(ServiceError):
+                authorize(world.services, client.session, request, {each.name: 1 for each in request.arguments})
+                allowed.add(name)
+        expected |= set(names.split())
+        assert allowed == expected
+        assert client.refused("cpg_multicast", group=b"g", data=b"")[0] == "access"
+        assert client.refused("authenticate", secret="admin")[0] == "bad_request"
+
+
+def test_a_token_only_reads_without_quorum_and_ends_with_its_lifetime(world):
+    client, host = world.client(), world.services.tokens.host
+    assert client.refused("authenticate", secret="guess")[0] == "security"
+    client.ok("authenticate", secret="admin")
+    host.has_quorum = False
+    assert client.refused("shutdown")[0] == "busy"
+    assert client.ok("history")["events"] == []
+    world.ring.now = 60
+    assert client.refused("history")[0] == "security"
+    host.timers["expiry"]()
+    assert "expired" in client.session.closing
+
+
+def test_a_busy_token_does_not_displace_other_events():
+    cluster = Histories((1, 2))
+    cluster.form([1], [2])
+    cluster.nodes[1].note("started", "first")
+    for number in range(200):
+        cluster.nodes[1].note("token_write", f"{number:400}")
+    cluster.settle()
+    cluster.form([1, 2])
+    cluster.settle()
+    first, *_, last = cluster.nodes[2].find(limit=1000)
+    assert (first.text, int(last.text)) == ("first", 199)
