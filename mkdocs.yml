@@ -74,6 +74,8 @@ nav:
       - monitoring.md
       - health.md
       - web.md
+      - http-api.md
+      - tokens.md
       - maintenance.md
       - troubleshooting.md
       - SECURITY.md

@@ -159,6 +159,19 @@ def look_at_the_page(machine: BootedMachine) -> None:
     text = told(machine, "/usr/lib/totemd/bin/python3", "-c", asked, url, "Authorization", f"Bearer {token}")
     assert "totemd_up 1.0" in text
     told(machine, "sh", "-c", "! setpriv --reuid nobody --clear-groups totemctl web login")
+    token = told(machine, "totemctl", "token", "create", "deploy", "--role=admin").split()[0]
+
+    def api(method: str, path: str, *more: str) -> str:
+        curl = ["curl", "--fail-with-body", "-sS", "--noproxy", "*", "--retry", "6", "--oauth2-bearer", token]
+        return told(machine, *curl, "-X", method, *more, f"http://127.0.0.1:5480{path}")
+
+    api("GET", "/healthz")
+    api("PUT", "/api/v1/files/by-api", "--data", "written by the API")
+    assert told(machine, "totemctl", "files", "get", "/by-api") == "written by the API"
+    api("DELETE", "/api/v1/files/by-api")
+    assert "totemd1-" in api("POST", "/api/v1/tickets", "--data", '{"ttl_s": 1}')
+    api("GET", "/api/v1/report", "--output", "/dev/null")
+    assert '"openapi"' in api("GET", "/api/v1/openapi.json")
 
 
 def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room: MachineRoom) -> None:

@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import shutil
 import socket
 import subprocess
 import sys
@@ -32,7 +31,7 @@ EVENT = {"node": 1, "number": 1, "time": 1e9, "kind": "started", "nodes": [1], "
 TIMEOUT = {"seconds": 1, "source": "managed", "ring_seconds": 1, "failover_seconds": 1.6}
 CASE = {"nodeid": 4, "reason": "loss", "evidence": HOSTILE, "strikes": 1, "since_s": 1, "state": "waiting",
         "next_attempt_in_s": 4, "probation_s": 1}  # fmt: skip
-VIEWS = ("/", "/node?id=1", "/history", "/configuration", "/files", "/doctor", "/commands")
+VIEWS = ("/", "/node?id=1", "/history", "/configuration", "/files", "/doctor", "/commands", "/locks", "/network")
 
 
 @contextmanager
@@ -249,21 +248,6 @@ def test_an_unreachable_daemon_is_reported(page, session, daemon):
     assert "&lt;script&gt;" in page.ask("/view/", Authorization=f"Bearer {session}").text, "how it was"
     daemon.__enter__()
     assert wait_until(lambda: not shows("The daemon does not answer"), 20)
-
-
-@pytest.mark.skipif(shutil.which("chromium") is None, reason="chromium is not installed")
-def test_a_browser_logs_in_by_the_link(page, capsys, tmp_path):
-    link = told(page, capsys, "login")["link"]
-    options = [
-        "--headless=new",
-        "--no-sandbox",
-        "--disable-gpu",
-        f"--user-data-dir={tmp_path}",
-        "--virtual-time-budget=3000",
-    ]
-    done = subprocess.run(["chromium", *options, "--dump-dom", link], capture_output=True, text=True, timeout=100)
-    assert '<polygon class="token' in done.stdout, done.stdout + done.stderr
-    assert "&lt;script&gt;" in done.stdout
 
 
 def test_login_without_the_service_says_how_to_start_it(tmp_path, capsys):

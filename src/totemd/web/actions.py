@@ -1,4 +1,4 @@
-"""The totemctl commands that the web UI offers, each with a warning about its risks."""
+"""The management actions that the web UI offers, each with its risk, its API request and its totemctl command."""
 
 import argparse
 import re
@@ -17,6 +17,23 @@ _SAFE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 
 
 @record
+class Offer:
+    """The definition of a management action. NODE stands for the affected node."""
+
+    title: str
+    summary: str
+    risk: str
+    command: str
+    request: str = ""
+    """The method and path of the API request; empty if there is none."""
+    role: str = "admin"
+    destructive: bool = False
+    """Whether the user must confirm by typing the name of the node or cluster."""
+    fields: tuple[tuple[str, str, int | str], ...] = ()
+    """The name, label and default of each field of the request's body."""
+
+
+@record
 class Action:
     """A totemctl command that the web UI offers, with its description and its risk."""
 
@@ -29,49 +46,122 @@ class Action:
     It is empty if the web UI may not run the command, so that the user must type it in a terminal.
     """
     nodeid: int | None = None
+    offer: Offer | None = None
 
 
 _CLUSTER_ACTIONS: Final = (
-    (
-        "totemctl cluster invite",
+    Offer(
+        "Invite a node",
+        "Create a ticket, then run totemctl cluster join on the new host.",
         "Until the ticket expires, anyone who has it can join as a node and obtain the cluster's key.",
+        "totemctl cluster invite",
+        "POST /tickets",
+        fields=(
+            ("node_name", "Name of the new node (optional)", ""),
+            ("ttl_s", "Seconds until the ticket expires", 600),
+        ),
     ),
-    (
-        "totemctl cluster config edit",
-        "The change takes effect on all nodes at once. If quorum is then lost, the nodes roll back where that is safe.",
+    Offer(
+        "Download a report",
+        "Collect this node's state and history for a support request.",
+        "None. The report contains names and addresses, but no keys.",
+        "totemctl report",
+        "GET /report",
+        "viewer",
     ),
-    (
-        "totemctl cluster config rollback",
-        "Takes effect on all nodes at once. All changes since that version are undone.",
+    Offer(
+        "Rotate the key",
+        "Replace the cluster's encryption key without an interruption.",
+        "An offline node gets the new key when it is back.",
+        "totemctl cluster rotate-key",
+        "POST /rotate-key",
     ),
-    ("totemctl cluster rotate-key", "An offline node gets the new key when it is back."),
-    (
-        "totemctl reload",
+    Offer(
+        "Reload",
+        "Make all members read their configuration file again.",
         "In a manually configured cluster, nodes whose files differ end up with different settings.",
+        "totemctl reload",
+        "POST /reload",
+        "operator",
     ),
-    (
-        "totemctl cluster expected N",
+    Offer(
+        "Edit the configuration",
+        "The Configuration page can also do this.",
+        "The change takes effect on all nodes at once. If quorum is then lost, the nodes roll back where that is safe.",
+        "totemctl cluster config edit",
+    ),
+    Offer(
+        "Roll back the configuration",
+        "The Configuration page can also do this.",
+        "Takes effect on all nodes at once. All changes since that version are undone.",
+        "totemctl cluster config rollback",
+        destructive=True,
+    ),
+    Offer(
+        "Force quorum",
+        "Lower the expected votes after you have made sure that the missing nodes are off.",
         "With --yes: if the missing nodes still run, both partitions may have quorum and change the same data.",
+        "totemctl cluster expected N",
     ),
-    ("totemctl cluster doctor", "None. It also tests the network between the nodes, which the web UI does not."),
-    ("totemctl report", "None. The report contains names and addresses, but no keys."),
+    Offer(
+        "Test the network",
+        "Run all of the doctor's checks, including those that send packets to the other nodes.",
+        "None.",
+        "totemctl cluster doctor",
+    ),
 )
 
-_REMOTE_ACTIONS: Final = (
-    # The first entry applies only to current members.
-    ("totemctl kill NODE", "Services on that node are not stopped first."),
-    (
-        "totemctl cluster remove NODE",
-        "Permanent: that host can only rejoin as a new node, with a ticket.",
-    ),
+_KILL: Final = Offer(
+    "Stop the daemon",
+    "Make this node leave the ring at once.",
+    "Services on that node are not stopped first.",
+    "totemctl kill NODE",
+    "POST /nodes/NODE/kill",
+    destructive=True,
+)
+_READMIT: Final = Offer(
+    "Readmit",
+    "End the wait of a quarantined node after you have repaired its network.",
+    "If its network is still faulty, it is quarantined again.",
+    "totemctl cluster readmit NODE",
+    "POST /nodes/NODE/readmit",
+    "operator",
+)
+_REMOVE: Final = Offer(
+    "Remove",
+    "Delete this node from the cluster, and replace the encryption key. Stop its daemon first.",
+    "Permanent: that host can only rejoin as a new node, with a ticket.",
+    "totemctl cluster remove NODE",
+    "DELETE /nodes/NODE",
+    destructive=True,
 )
 
 _LOCAL_ACTIONS: Final = (
-    ("totemctl shutdown", "Services on this host that need the cluster are not stopped first."),
-    ("totemctl pause 15", "No messages flow anywhere in the cluster during the pause."),
-    ("totemctl cluster leave", "Permanent: this host can only rejoin as a new node, with a ticket."),
+    Offer(
+        "Shut down the daemon",
+        "Leave the ring cleanly. The daemon cannot be started again from here.",
+        "Services on this host that need the cluster are not stopped first.",
+        "totemctl shutdown",
+        "POST /shutdown",
+        destructive=True,
+    ),
+    Offer(
+        "Announce a pause",
+        "Make the other nodes wait for this one, for example during a snapshot.",
+        "No messages flow anywhere in the cluster during the pause.",
+        "totemctl pause 15",
+        "POST /pause",
+        "operator",
+        fields=(("seconds", "Seconds", 15),),
+    ),
+    Offer(
+        "Leave the cluster",
+        "Remove this node, and delete its key and configuration.",
+        "Permanent: this host can only rejoin as a new node, with a ticket.",
+        "totemctl cluster leave",
+        destructive=True,
+    ),
 )
-
 
 _TERMINAL_ONLY: Final = ("totemctl cluster config edit", "totemctl cluster expected N")
 """Commands that the web UI shows but cannot run, because they are interactive or need an argument from the user."""
@@ -82,9 +172,8 @@ def arguments_for(entry: object, nodeid: object) -> list[str] | None:
 
     Return None if the web UI may not run the command, or if a required node id is missing.
     """
-    allowed = {command for command, _ in (*_CLUSTER_ACTIONS, *_REMOTE_ACTIONS, *_LOCAL_ACTIONS)}.difference(
-        _TERMINAL_ONLY
-    )
+    offers = (*_CLUSTER_ACTIONS, _KILL, _READMIT, _REMOVE, *_LOCAL_ACTIONS)
+    allowed = [offer.command for offer in offers if offer.command not in _TERMINAL_ONLY]
     if entry not in allowed or (NODE in str(entry) and type(nodeid) is not int):
         return None
     return [str(nodeid) if word == NODE else word for word in str(entry).split()[1:]]
@@ -92,20 +181,21 @@ def arguments_for(entry: object, nodeid: object) -> list[str] | None:
 
 def cluster_actions(parser: argparse.ArgumentParser) -> list[Action]:
     """Return the totemctl commands that the web UI offers for the cluster as a whole."""
-    return [
-        Action(command, _description(parser, command), risk, "" if command in _TERMINAL_ONLY else command)
-        for command, risk in _CLUSTER_ACTIONS
-    ]
+    found = []
+    for offer in _CLUSTER_ACTIONS:
+        entry = "" if offer.command in _TERMINAL_ONLY else offer.command
+        found.append(Action(offer.command, _description(parser, offer.command), offer.risk, entry, None, offer))
+    return found
 
 
 def node_actions(parser: argparse.ArgumentParser, node: Node, status: Status) -> list[Action]:
     """Return the totemctl commands that the web UI offers for `node`, with the node's name filled in."""
     found = []
-    for command, risk in _LOCAL_ACTIONS if node.local else _REMOTE_ACTIONS[node.state != "member" :]:
-        name = node.name if _SAFE_NAME.fullmatch(node.name) else str(node.nodeid)
-        risks = risk if "pause" in command else f"{risk} {_quorum_effect(node, status)}".rstrip()
-        what = _description(parser, command)
-        found.append(Action(command.replace(NODE, name), what.replace(NODE, name), risks, command, node.nodeid))
+    name = node.name if _SAFE_NAME.fullmatch(node.name) else str(node.nodeid)
+    for offer in _LOCAL_ACTIONS if node.local else (_KILL if node.state == "member" else _READMIT, _REMOVE):
+        risk = f"{offer.risk} {_quorum_effect(node, status)}".rstrip() if offer.destructive else offer.risk
+        what = _description(parser, offer.command).replace(NODE, name)
+        found.append(Action(offer.command.replace(NODE, name), what, risk, offer.command, node.nodeid, offer))
     return found
 
 

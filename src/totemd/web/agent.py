@@ -1,6 +1,6 @@
 """The agent, a process that runs totemctl commands on behalf of the web UI.
 
-The web server itself is read-only. To enable actions, a user starts the agent with `totemctl web login --act` and
+It is an alternative to a login with a role: a user starts the agent with `totemctl web login --act` and
 leaves it running. The server forwards each action to it. The agent runs only allowlisted commands, with that user's
 privileges, which the daemon checks as usual.
 """

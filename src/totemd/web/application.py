@@ -16,18 +16,24 @@ from typing import Any, Final
 import trio
 from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.applications import Starlette
-from starlette.middleware import Middleware
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
+from starlette.types import Receive, Scope, Send
 
 from totemd.cli.monitoring.history import moment, with_names
 from totemd.cli.monitoring.top_page import ago
 from totemd.cli.monitoring.why import sentence
 from totemd.cli.render import latency_text, loss_text
 from totemd.client import prometheus
-from totemd.client.errors import TotemdClientError
+from totemd.client.api_tokens import TOKEN_PREFIX
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.diagnosis.health.model import Severity
+from totemd.diagnosis.health.registry import Verdict, verdict
 from totemd.errors import printable
+from totemd.web.api.errors import error_response
+from totemd.web.api.server import Api
+from totemd.web.callers import Caller, bearer_token
 from totemd.web.guard import Guard
 from totemd.web.logins import Logins
 from totemd.web.source import Source
@@ -35,10 +41,14 @@ from totemd.web.views import Views, colour
 
 PAGES: Final = Path(__file__).parent / "pages"
 
-FILES: Final = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
+FILES: Final = {
+    "page.css": "text/css",
+    "icon.svg": "image/svg+xml",
+    **dict.fromkeys(("page.js", "api.js", "actions.js", "editor.js", "patch.js"), "text/javascript"),
+}
 
 BODY_BYTES_MAX: Final = 1000
-"""The size limit for a request body, which holds a login link's secret or a command to run."""
+"""The size limit for a request body, which holds a login link's secret, an API token or a command to run."""
 
 BODY_TIMEOUT_S: Final = 5.0
 """How long a browser may take to send a request body."""
@@ -70,7 +80,8 @@ class Application:
         self._token = token
         self._log = log
         self._templates = _templates()
-        self.asgi: Any = Starlette(
+        self._api = Api(source, logins)
+        self._pages = Starlette(
             routes=[
                 *(Route(f"/{name}", _static_file(name, kind)) for name, kind in FILES.items()),
                 *(Route(path, _static_file("page.html", "text/html")) for path in views.by_path),
@@ -79,12 +90,42 @@ class Application:
                 Route("/run", self._run, methods=["POST"]),
                 Route("/logout", self._logout, methods=["POST"]),
                 Route("/metrics", self._metrics),
+                Route("/healthz", self._healthz),
+                Route("/readyz", self._readyz),
             ],
-            middleware=[Middleware(Guard, names=names)],
         )
+        self.asgi: Any = Guard(self._dispatch, names)
+
+    async def _dispatch(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await (self._api if scope.get("path", "").startswith("/api/") else self._pages)(scope, receive, send)
+
+    async def _healthz(self, request: Request) -> Response:
+        overall = await self._verdict(*Severity)
+        return PlainTextResponse(f"{overall.name.lower()}\n", 200 if overall <= Verdict.WARNING else 503)
+
+    async def _readyz(self, request: Request) -> Response:
+        ready = await self._verdict(Severity.CRITICAL) is Verdict.OK
+        return PlainTextResponse("ready\n" if ready else "not ready\n", 200 if ready else 503)
+
+    async def _verdict(self, *severities: Severity) -> Verdict:
+        """Return the verdict of the health checks with these severities."""
+        try:
+            return verdict([each for each in (await self._source.seen()).results if each.severity in severities])
+        except TotemdClientError:
+            return Verdict.CRITICAL
+
+    async def _login_with_token(self, request: Request, token: str) -> Response:
+        try:
+            caller = await self._api.authenticate(request, token)
+        except TotemdClientError as error:
+            return error_response(error)
+        self._log(f"token {caller.name} has logged in")
+        return JSONResponse({"session": self._logins.with_token(caller.name, token, trio.current_time())})
 
     async def _login(self, request: Request) -> Response:
         link = (await _body(request)).decode("ascii", "replace")
+        if link.startswith(TOKEN_PREFIX):
+            return await self._login_with_token(request, link)
         session = self._logins.redeem(link, trio.current_time())
         if session is None:
             await trio.sleep(FAILED_LOGIN_DELAY_S)
@@ -123,13 +164,21 @@ class Application:
         login = self._logins.find(_bearer_token(request), trio.current_time())
         if login is None:
             return PlainTextResponse(LOG_IN, 401)
+        try:
+            caller = await self._api.authenticate(request)
+        except Refused as refusal:
+            return error_response(refusal)
+        except TotemdClientError:
+            # The daemon cannot verify the session's token. The last known state is still shown, read-only.
+            caller = Caller(login.user)
         view = self._views.by_path[request.url.path.removeprefix("/view")]
         try:
-            name, content = await view(dict(request.query_params))
+            name, content = await view(dict(request.query_params), caller)
         except TotemdClientError as error:
             name, content = "away.html", {"problem": str(error)}
         acts = login.agent is not None and login.agent.is_there
-        return Response(self._templates.get_template(name).render(content, acts=acts), media_type="text/html")
+        page = self._templates.get_template(name).render(content, acts=acts, user=caller)
+        return Response(page, media_type="text/html")
 
     async def _metrics(self, request: Request) -> Response:
         expected = self._token()
@@ -167,8 +216,7 @@ def _static_file(name: str, kind: str) -> Callable[[Request], Any]:
 
 def _bearer_token(request: Request) -> str:
     """Return the request's bearer token, or an empty string."""
-    kind, _, secret = str(request.headers.get("authorization", "")).partition(" ")
-    return secret if kind.lower() == "bearer" else ""
+    return bearer_token(request.headers.get("authorization", ""))
 
 
 def _templates() -> Environment:

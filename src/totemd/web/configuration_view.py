@@ -1,5 +1,7 @@
 """The web UI's configuration page: the active configuration, local edits to corosync.conf, and earlier versions."""
 
+from collections.abc import Sequence
+
 import trio
 
 from totemd.cli import render
@@ -7,16 +9,17 @@ from totemd.cli.cluster.config import read_text
 from totemd.cli.cluster.status import change_lines
 from totemd.cli.command import CommandError, names_of
 from totemd.cli.secret_words import without_secrets
-from totemd.client.config_records import ConfigurationVersion
+from totemd.client.config_records import ConfigurationVersion, HistoryEntry
 from totemd.client.errors import Refused
 from totemd.client.records import Status
 from totemd.errors import ConfigError
 from totemd.managed.text import difference
+from totemd.web.callers import ANONYMOUS, Caller
 from totemd.web.source import Source
 from totemd.web.view import Query, ViewResult, message_page, number
 
 
-async def configuration(source: Source, file: str, query: Query) -> ViewResult:
+async def configuration(source: Source, file: str, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
     """Build the web page that shows corosync.conf and its history.
 
     `file` is the fallback path, used if the daemon does not say where its corosync.conf is.
@@ -31,13 +34,14 @@ async def configuration(source: Source, file: str, query: Query) -> ViewResult:
         if refusal.code == "not_supported":
             return await _unmanaged_view(status, file)
         return message_page(refusal.message, "/configuration")
-    before = await _previous_version(source, shown)
+    before = await _previous_version(source, shown, entries)
     edited = ""
     if wanted is None and shown.edited and shown.text is not None:
         text, _ = await trio.to_thread.run_sync(_text_of, shown.file)
         edited = difference(without_secrets(shown.text), text, f"version {shown.version}", shown.file)
     return "configuration.html", {
         "shown": shown,
+        "is_active": wanted in (None, shown.committed_version),
         "notes": [text for _, text in change_lines(shown, quorate=status.quorate)] if wanted is None else [],
         "text": None if shown.text is None else without_secrets(shown.text),
         "change": "" if before is None else _change(before, shown),
@@ -55,12 +59,13 @@ async def _unmanaged_view(status: Status, file: str) -> ViewResult:
     return "file.html", {"file": file, "text": text, "reason": reason, "waiting": waiting}
 
 
-async def _previous_version(source: Source, shown: ConfigurationVersion) -> ConfigurationVersion | None:
-    """Return the configuration version that precedes `shown`, or None if it is unavailable."""
-    if shown.version < 2:
-        return None
+async def _previous_version(
+    source: Source, shown: ConfigurationVersion, entries: Sequence[HistoryEntry]
+) -> ConfigurationVersion | None:
+    """Return the configuration version on which `shown` is based, or None if it is unavailable."""
+    base = next((entry.base_version for entry in reversed(entries) if entry.version == shown.version), 0)
     try:
-        return await source.ask(lambda client: client.config_show(shown.version - 1))
+        return await source.ask(lambda client: client.config_show(base)) if base else None
     except Refused:
         return None
 

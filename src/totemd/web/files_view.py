@@ -1,49 +1,68 @@
-"""The web UI's page for browsing the replicated file system. It shows only world-readable directories and files."""
+"""The web UI's pages for the shared files and locks. A session without an API token sees only world-readable files."""
 
+from collections.abc import Awaitable, Callable
+from functools import partial
 from stat import S_IROTH, S_IXOTH
 from typing import Final
 
 from totemd.client import AsyncFiles, open_files_async
 from totemd.client.errors import CannotConnect, Refused, TotemdClientError
+from totemd.client.files import entries, lock_list
+from totemd.web.callers import ANONYMOUS, CLIENT_NAME, Caller, store_as
 from totemd.web.view import Query, ViewResult, message_page
 
 FILE_BYTES_SHOWN: Final = 65536
 
 ENTRIES_SHOWN: Final = 1000
+"""The number of earlier versions of files that a page lists."""
 
 
-async def files(query: Query) -> ViewResult:
+async def files(query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
     """Build the page that shows a directory or file in the replicated file system, or the error from reading it."""
+    path = f"/{query.get('path', '').strip('/')}"
+    return await _with_store(caller, partial(_path_view, caller, path, query.get("after", "")))
+
+
+async def locks(query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
+    """Build the page that lists the locks that are held."""
+    if not caller.token:
+        return message_page("To see the locks, log in with an API token or with totemctl web login --role ROLE.")
+
+    async def view(store: AsyncFiles) -> ViewResult:
+        names = {copy["nodeid"]: copy["name"] for copy in (await store.status())["copies"]}
+        return "locks.html", {"page": await store.call(lock_list(query.get("after", ""))), "names": names}
+
+    return await _with_store(caller, view)
+
+
+async def _with_store(caller: Caller, view: Callable[[AsyncFiles], Awaitable[ViewResult]]) -> ViewResult:
     # An error from totemd-files is not reported as a daemon failure, since the daemon itself may be fine.
-    path = query.get("path") or "/"
     try:
-        async with open_files_async(None, name="totemctl web") as store:
-            return await _path_view(store, path)
+        async with store_as(caller) if caller.token else open_files_async(None, name=CLIENT_NAME) as store:
+            return await view(store)
     except CannotConnect as error:
         return message_page(f"{error}. To enable the shared files on this node: systemctl enable --now totemd-files")
     except Refused as refusal:
-        return message_page(f"{path}: {refusal.message}", "/files")
+        return message_page(refusal.message, "/files")
     except TotemdClientError as error:
         return message_page(str(error), "/files")
 
 
-async def _path_view(store: AsyncFiles, path: str) -> ViewResult:
+async def _path_view(caller: Caller, path: str, after: str, store: AsyncFiles) -> ViewResult:
     status = await store.status()
-    if not await _is_world_readable(store, path):
+    if not caller.token and not await _is_world_readable(store, path):
         return message_page(f"{path} is not world-readable.", "/files")
-    entry = await store.stat(path) if path != "/" else None
-    is_directory = entry is None or entry.kind == "directory"
-    listed = await store.list(path) if is_directory else ()
+    entry = await store.stat(path)
     data = b""
-    if entry is not None and entry.kind == "file" and entry.size <= FILE_BYTES_SHOWN:
-        data = (await store.get(path)).data or b""
+    if entry.kind == "file" and entry.size <= FILE_BYTES_SHOWN:
+        entry = await store.get(path)
+        data = entry.data or b""
     return "files.html", {
         "status": status,
         "path": path,
-        "above": path.rpartition("/")[0] or "/",
         "entry": entry,
-        "entries": listed[:ENTRIES_SHOWN],
-        "more": len(listed) - ENTRIES_SHOWN,
+        "page": await store.call(entries(path, after=after)) if entry.kind == "directory" else None,
+        "old": (await store.old_versions(path))[:ENTRIES_SHOWN] if caller.has_role("admin") else (),
         "text": _as_text(data),
         "limit": FILE_BYTES_SHOWN,
     }

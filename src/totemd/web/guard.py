@@ -2,6 +2,8 @@
 
 Any page open in the same browser can send requests to this port (CSRF), and can point its own host name at this host's
 address (DNS rebinding). So the host name must be one of ours, and POST requests must come from our own pages.
+Programs send no Origin header. The API accepts that, because a browser always sends one with a request that changes
+anything, and never adds a bearer token by itself.
 """
 
 from collections.abc import Collection
@@ -24,6 +26,9 @@ HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
     "Cache-Control": "no-store",
 }
+
+PROBES: Final = ("/healthz", "/readyz")
+"""The paths for load balancers, which send any Host header. They reveal only a verdict."""
 
 
 class Guard:
@@ -54,10 +59,14 @@ class Guard:
     def _refusal(self, scope: Scope) -> str | None:
         headers = Headers(scope=scope)
         host = headers.get("host", "")
+        if scope["path"] in PROBES:
+            return None
         if not self._is_ours(host):
             return (
                 "Unknown host name. Use this host's address or name; totemctl web serve --name NAME adds another one."
             )
+        if scope["path"].startswith("/api/") and "origin" not in headers:
+            return None
         if scope["method"] not in ("GET", "HEAD") and headers.get("origin") != f"{scope['scheme']}://{host}":
             return "This request does not come from a page of this server."
         return None

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import socket
 import sys
 from argparse import Namespace
@@ -20,7 +21,7 @@ ANSWER_BYTES_MAX: Final = 65536
 def login(arguments: Namespace) -> int:
     """Run `totemctl web login`, which prints a single-use login link for the web UI."""
     with _Service(arguments) as service:
-        reply = service.ask(do="login", acts=arguments.act)
+        reply = service.ask(do="login", acts=arguments.act, api_token=arguments.role and _session_token(arguments.role))
         if arguments.json:
             print_json(reply)
         else:
@@ -30,6 +31,16 @@ def login(arguments: Namespace) -> int:
         if arguments.act:
             _act(service, arguments)
     return 0
+
+
+def _session_token(role: str) -> str:
+    """Ask the daemon for a temporary API token that is named after the user and valid on this node only."""
+    from totemd.client import blocking
+    from totemd.web.logins import LINK_S, SESSION_S
+
+    user = re.sub(r"[^A-Za-z0-9._-]", "_", os.environ.get("SUDO_USER") or "root")
+    with blocking.connect(name="totemctl web login") as client:
+        return client.token_create(f"web-{user}"[:64], role, int(LINK_S + SESSION_S), session=True)
 
 
 def _print_link(reply: dict[str, Any]) -> None:

@@ -34,6 +34,8 @@ class IssuedSecret:
 
     The user starts the helper with `totemctl web login --act`.
     """
+    token: str = ""
+    """The secret of the API token that gives this login its role; empty for a read-only login."""
 
 
 class Secrets:
@@ -44,14 +46,14 @@ class Secrets:
         self._issued: dict[bytes, IssuedSecret] = {}
         """The issued login links or browser sessions, keyed by the hash of their secret, oldest first."""
 
-    def give(self, user: str, now: float, agent: Agent | None = None) -> str:
+    def give(self, user: str, now: float, agent: Agent | None = None, token: str = "") -> str:
         """Create and return a random secret that identifies a new login link or browser session of `user`."""
         self._issued = {hashed: issued for hashed, issued in self._issued.items() if issued.until > now}
         theirs = [hashed for hashed, issued in self._issued.items() if issued.user == user]
         if len(theirs) >= PER_USER_MAX:
             del self._issued[theirs[0]]
         secret = secrets.token_urlsafe(32)
-        self._issued[_hashed(secret)] = IssuedSecret(user, now + self._valid_s, agent)
+        self._issued[_hashed(secret)] = IssuedSecret(user, now + self._valid_s, agent, token)
         return secret
 
     def find(self, secret: str, now: float) -> IssuedSecret | None:
@@ -71,9 +73,9 @@ class Logins:
         self._links = Secrets(LINK_S)
         self._sessions = Secrets(SESSION_S)
 
-    def link(self, user: str, now: float, agent: Agent | None = None) -> str:
+    def link(self, user: str, now: float, agent: Agent | None = None, token: str = "") -> str:
         """Issue the secret for a new login link."""
-        return self._links.give(user, now, agent)
+        return self._links.give(user, now, agent, token)
 
     def redeem(self, link: str, now: float) -> str | None:
         """Exchange the secret of a single-use login link for the secret of a new browser session.
@@ -82,7 +84,11 @@ class Logins:
         """
         issued = self._links.find(link, now)
         self._links.revoke(link)
-        return None if issued is None else self._sessions.give(issued.user, now, issued.agent)
+        return None if issued is None else self._sessions.give(issued.user, now, issued.agent, issued.token)
+
+    def with_token(self, name: str, token: str, now: float) -> str:
+        """Issue the secret of a browser session that uses an API token, so that the browser need not store that."""
+        return self._sessions.give(f"token {name}", now, None, token)
 
     def find(self, session: str, now: float) -> IssuedSecret | None:
         """Return the user and expiry of the browser session with this secret, or None if it is unknown or expired."""

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from totemd.cli.command_line import Commands, common_options, number
+from totemd.limits import API_ROLES
 from totemd.web.paths import LOGIN_SOCKET, PORT, RUN, SOCKET_VARIABLE, STATE
 
 
@@ -18,14 +19,15 @@ def add_commands(commands: Commands) -> None:
 Only root and members of the group totemd-web may log in. By default the web UI is reachable from this host only;
 the command shows how to reach it from another host.
 
-The web UI itself is read-only. With --act this command keeps running, and executes the commands chosen in the web UI
-with your privileges.
+Without --role the session is read-only. With --role, which needs root, it can manage the cluster until it expires or
+this node's daemon restarts. To log in on any node without a link, use a token from totemctl token create.
 
 examples:
   totemctl web login
-  totemctl web login --act""",
+  totemctl web login --role admin""",
         common=own,
     )
+    login.add_argument("--role", choices=API_ROLES, help="give the session the rights of an API token with this role")
     login.add_argument(
         "--act", action="store_true", help="keep running until Ctrl-C, and execute the commands chosen in the web UI"
     )
@@ -56,7 +58,7 @@ def _add_serve(commands: Commands) -> None:
         "serve",
         "web.serve:serve",
         "serve the web UI, as totemd-web.service does",
-        "Serve this node's web UI until SIGTERM or Ctrl-C. The server only queries the daemon and changes nothing.",
+        "Serve this node's web UI and HTTP API until SIGTERM or Ctrl-C. Every change needs an API token.",
         """\
 A loopback address uses plain HTTP. Any other address uses HTTPS, with a certificate generated at the first start unless
 --certificate is given; `totemctl web login` prints its fingerprint.

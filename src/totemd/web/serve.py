@@ -18,8 +18,9 @@ from typing import Any, Final
 from totemd.cli.command import CommandError
 from totemd.errors import MachineError
 from totemd.record import record
+from totemd.web.api.limits import REQUEST_TIMEOUT_S, STREAM_S
 
-FILES_MAX: Final = 256
+FILES_MAX: Final = 384
 """The web server's limit on open file descriptors, including connections. At the limit, new requests have to wait."""
 
 # Above the limit, old connections are dropped within a second to make room for new ones.
@@ -28,8 +29,8 @@ CONNECTIONS_MAX: Final = 128
 
 IDLE_S: Final = 5
 
-# The timeout keeps running while a response is being prepared, so it must exceed the duration of the slowest request.
-READ_TIMEOUT_S: Final = 120
+# The timeout keeps running while a response is being sent, so it must exceed the duration of an event stream.
+READ_TIMEOUT_S: Final = int(STREAM_S + 2 * REQUEST_TIMEOUT_S)
 """The HTTP server's timeout for reading from a browser."""
 
 TOKEN_FILE: Final = "metrics_token.sha256"
@@ -51,10 +52,11 @@ def serve(arguments: Namespace) -> int:
     try:
         import hypercorn
         import jinja2
+        import msgspec
         import starlette
     except ModuleNotFoundError as error:
         raise CommandError(f"the web UI needs a missing library ({error.name}): pip install 'totemd[web]'") from None
-    del hypercorn, jinja2, starlette
+    del hypercorn, jinja2, msgspec, starlette
     import trio
 
     from totemd.host.core_files import disable_core_dumps
@@ -146,7 +148,8 @@ async def _run(
             return {"token": tokens.change(request.get("token"))}
         if request.get("do") != "login":
             raise CommandError("unknown request: restart totemd-web so that it runs the same version as totemctl")
-        link = f"{endpoint.link}#login={logins.link(user, trio.current_time(), agent)}"
+        secret = logins.link(user, trio.current_time(), agent, str(request.get("api_token") or ""))
+        link = f"{endpoint.link}#login={secret}"
         return {"link": link, "seconds": int(LINK_S), "fingerprint": endpoint.fingerprint, "port": endpoint.port}
 
     application = Application(source, Views(source, arguments.socket), logins, lambda: tokens.hashed, _log, names)
@@ -173,6 +176,7 @@ async def _run(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(enforce_quota)
             nursery.start_soon(source.run)
+            nursery.start_soon(source.collect_samples)
             nursery.start_soon(login_socket.run)
             await nursery.start(partial(serve_http, application.asgi, config))
             _log(f"the web UI is at {endpoint.link}")

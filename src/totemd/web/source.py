@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from math import inf
 from typing import Final, Generic, TypeVar
 
@@ -15,8 +16,10 @@ from totemd.client.metrics import Metric
 from totemd.client.records import DaemonRestarted, HistoryEvent, Node, Status
 from totemd.diagnosis.explanation import Explanation
 from totemd.diagnosis.health.measure import measure
+from totemd.diagnosis.health.model import Result, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, diagnose, evaluate, verdict
 from totemd.record import record
+from totemd.web.charts import INTERVAL_S, Samples
 
 T = TypeVar("T")
 
@@ -49,6 +52,9 @@ class ClusterSnapshot:
     found: tuple[Explanation, ...]
     """The diagnosis that `totemctl why` would print: the current problems or, if there are none, the latest change."""
     verdict: Verdict = Verdict.UNKNOWN
+    results: tuple[Result, ...] = ()
+    """The results of the health checks."""
+    store: StoreStatus | None = None
 
 
 class QueryCache(Generic[T]):
@@ -85,7 +91,7 @@ class Source:
     """A connection to the daemon that reconnects automatically."""
 
     def __init__(self, socket: str | None) -> None:
-        self._socket = socket
+        self.socket = socket
         self._client: Client | None = None
         self._problem = "the daemon has not been queried yet"
         self._events: dict[tuple[int, int], HistoryEvent] = {}
@@ -93,15 +99,20 @@ class Source:
         self._metrics = QueryCache(self._fetch_metrics, CACHE_TTL_S)
         self.last: ClusterSnapshot | None = None
         """The last snapshot that was fetched successfully."""
+        self.link_matrix = QueryCache(lambda: self.ask(lambda client: client.link_matrix()), CACHE_TTL_S)
+        self.samples = Samples()
+        self.starts: dict[int, HistoryEvent] = {}
+        """The latest start of each node's daemon."""
 
     async def run(self) -> None:
         """Keep a connection to the daemon open and collect its history events, until cancelled."""
         while True:
             try:
                 async with (
-                    open_client(self._socket, name="totemctl web") as client,
+                    open_client(self.socket, name="totemctl web") as client,
                     client.history_track() as subscription,
                 ):
+                    self._add_events(await client.history(kinds="started", limit=EVENTS_MAX))
                     self._events.clear()
                     self._add_events(await client.history(limit=EVENTS_MAX))
                     self._client = client
@@ -114,8 +125,22 @@ class Source:
                 self._client = None
             await trio.sleep(RECONNECT_S)
 
+    async def collect_samples(self) -> None:
+        """Record the measurements for the charts, until cancelled."""
+        await trio.sleep(RECONNECT_S)
+        while True:
+            with suppress(TotemdClientError):
+                status = await self.ask(lambda client: client.status())
+                nodes = await self.ask(lambda client: client.nodes())
+                stats = await self.ask(lambda client: client.stats())
+                self.samples.add(time.time(), status, nodes, stats.get("groups", {}).get("messages_delivered", 0))
+            await trio.sleep(INTERVAL_S)
+
     def _add_events(self, events: Iterable[HistoryEvent]) -> None:
-        self._events |= {(event.node, event.number): event for event in events}
+        for event in events:
+            self._events[event.node, event.number] = event
+            if event.kind == "started" and event.number >= self.starts.get(event.node, event).number:
+                self.starts[event.node] = event
         if len(self._events) > 2 * EVENTS_MAX:
             self._events = {(event.node, event.number): event for event in self._latest()}
 
@@ -151,8 +176,8 @@ class Source:
                 status,
                 nodes,
                 events,
-                daemon_socket=self._socket,
-                store_socket=store_socket(self._socket),
+                daemon_socket=self.socket,
+                store_socket=store_socket(self.socket),
                 probe=False,
                 timeout_s=CHECK_TIMEOUT_S,
             ),
@@ -160,7 +185,7 @@ class Source:
         )
         results = evaluate(state)
         found = tuple(map(with_daemon_unit, diagnose(state, results)))
-        self.last = ClusterSnapshot(now, status, nodes, events, found, verdict(results))
+        self.last = ClusterSnapshot(now, status, nodes, events, found, verdict(results), results, state.store)
         return self.last
 
     async def _fetch_metrics(self) -> tuple[Metric, ...]:

@@ -6,41 +6,41 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 
 from totemd.cli import render
 from totemd.cli.cluster.status import change_lines, cluster_lines, detector_lines, quorum_lines
-from totemd.cli.command import counted, names_of
+from totemd.cli.command import names_of
 from totemd.cli.ctl import build_parser
-from totemd.cli.doctor.checks import may_fail
 from totemd.cli.doctor.command import ask_daemon, examine
-from totemd.cli.monitoring.top_page import LOSS_PERCENT, ago, figures
-from totemd.client.errors import TotemdClientError
-from totemd.client.records import HistoryEvent, Node, Status
+from totemd.cli.monitoring.health import health_report
+from totemd.cli.monitoring.top_page import LOSS_PERCENT
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.records import HistoryEvent
 from totemd.diagnosis.doctor.report import PROBLEM, Finding, summary
-from totemd.diagnosis.health.registry import Verdict
 from totemd.web import actions
+from totemd.web.callers import ANONYMOUS, Caller, daemon_as
+from totemd.web.charts import draw_charts
 from totemd.web.configuration_view import configuration
-from totemd.web.files_view import files
+from totemd.web.dashboard import node_row, problem_cards, quorum_margin
+from totemd.web.files_view import files, locks
+from totemd.web.incidents import colour as colour
+from totemd.web.incidents import group_by_incident
 from totemd.web.picture import draw
-from totemd.web.source import ClusterSnapshot, QueryCache, Source
+from totemd.web.source import REPLY_TIMEOUT_S, ClusterSnapshot, QueryCache, Source
 from totemd.web.view import Query, ViewResult, message_page, number
 
 EVENTS_SHOWN: Final = 100
-"""The number of events on one page of the history."""
+"""The number of incidents on one page of the history."""
 
 OF_NODE_SHOWN: Final = 20
 
 DIAGNOSIS_KEPT_S: Final = 30.0
 
-_BAD: Final = frozenset(
-    {"quorum_lost", "crashed", "configuration_refused", "link_down", "disk_failed", "stalled", "warning"}
-)
-"""The kinds of history event that the web UI highlights as bad news, such as lost quorum."""
-_GOOD: Final = frozenset({"quorum_gained", "link_up", "disk_works", "warning_over"})
-"""The kinds of history event that the web UI highlights as good news, such as regained quorum."""
+SLOW_MS: Final = 10
+"""The round-trip time from which the network page highlights a link."""
 
 
 class Views:
@@ -52,17 +52,19 @@ class Views:
         words = ["cluster", "doctor", *(("--socket", daemon_socket) if daemon_socket else ())]
         self._doctor_arguments = self._parser.parse_args(words)
         self._diagnosis = QueryCache(self._examine, DIAGNOSIS_KEPT_S)
-        self.by_path: Final[Mapping[str, Callable[[Query], Awaitable[ViewResult]]]] = {
+        self.by_path: Final[Mapping[str, Callable[[Query, Caller], Awaitable[ViewResult]]]] = {
             "/": self.cluster,
             "/node": self.node,
             "/history": self.history,
             "/configuration": partial(configuration, source, self._doctor_arguments.config),
             "/files": files,
+            "/locks": locks,
+            "/network": self.network,
             "/doctor": self.doctor,
             "/commands": self.commands,
         }
 
-    async def cluster(self, query: Query) -> ViewResult:
+    async def cluster(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
         """Build the cluster overview."""
         seen, problem = await self._latest_snapshot()
         if seen is None:
@@ -71,19 +73,19 @@ class Views:
         return "cluster.html", {
             "seen": seen,
             "problem": problem,
-            "state": _state(seen),
+            "verdict": "unknown" if problem else seen.verdict.name.lower(),
+            "cards": problem_cards(seen),
+            "checks": health_report(seen.results).checks,
+            "margin": quorum_margin(status),
+            "charts": draw_charts(self._source.samples.latest(), time.time()),
             "names": names,
             "picture": draw(seen.nodes, names),
             "facts": [
+                *_grouped(quorum_lines(status)),
                 *_grouped(cluster_lines(status, change_lines(None, quorate=status.quorate))),
                 *_grouped(detector_lines(status)),
             ],
-            "quorum": [
-                *_grouped(quorum_lines(status)),
-                *(("If nodes fail", text) for text in _fault_tolerance(status)),
-            ],
-            "nodes": [_row(node) for node in seen.nodes],
-            "linked": any(node.links for node in seen.nodes),
+            "nodes": [node_row(node, seen, self._source.starts) for node in seen.nodes],
         }
 
     async def _latest_snapshot(self) -> tuple[ClusterSnapshot | None, str]:
@@ -96,7 +98,7 @@ class Views:
         except TotemdClientError as error:
             return self._source.last, str(error)
 
-    async def node(self, query: Query) -> ViewResult:
+    async def node(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
         """Build the view of one node, with its links and the available actions."""
         seen, problem = await self._latest_snapshot()
         if seen is None:
@@ -108,32 +110,34 @@ class Views:
         return "node.html", {
             "problem": problem,
             "names": names_of(seen.nodes),
-            "row": _row(node),
-            "found": [one for one in seen.found if node.nodeid in one.nodes],
+            "row": node_row(node, seen, self._source.starts),
+            "cards": [card for card in problem_cards(seen) if node.nodeid in card.problem.nodes],
             "events": about[:OF_NODE_SHOWN],
             "actions": actions.node_actions(self._parser, node, seen.status),
         }
 
-    async def history(self, query: Query) -> ViewResult:
-        """Build the history view, newest event first."""
+    async def history(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
+        """Build the history view, newest incident first."""
         seen, problem = await self._latest_snapshot()
         if seen is None:
             return "away.html", {"problem": problem}
         kind, nodeid, first = query.get("kind", ""), query.get("node", ""), number(query.get("from"))
-        wanted = [event for event in reversed(seen.events) if _is_wanted(event, kind, nodeid)]
+        removed = seen.status.configuration.removed if seen.status.configuration else ()
+        incidents = group_by_incident(seen.events, seen.nodes)
+        wanted = [each for each in incidents if any(_is_wanted(event, kind, nodeid) for event in each.events)]
         return "history.html", {
             "problem": problem,
-            "names": names_of(seen.nodes),
+            "names": {node.nodeid: node.name for node in removed} | names_of(seen.nodes),
             "nodes": seen.nodes,
             "kinds": sorted({event.kind for event in seen.events}),
             "kind": kind,
             "nodeid": nodeid,
-            "events": wanted[first : first + EVENTS_SHOWN],
+            "incidents": wanted[first : first + EVENTS_SHOWN],
             "older": first + EVENTS_SHOWN if len(wanted) > first + EVENTS_SHOWN else None,
             "newer": max(0, first - EVENTS_SHOWN) if first else None,
         }
 
-    async def doctor(self, query: Query) -> ViewResult:
+    async def doctor(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
         """Build the view of `totemctl cluster doctor`, without the checks that send packets to other nodes."""
         when, findings = await self._diagnosis.get()
         return "doctor.html", {
@@ -150,21 +154,29 @@ class Views:
             arguments.config = status.configuration.file if status.configuration else arguments.config
         return time.time(), await trio.to_thread.run_sync(_diagnose, arguments)
 
-    async def commands(self, query: Query) -> ViewResult:
-        """Build the page that lists the cluster-wide totemctl commands and their risks."""
-        return "commands.html", {"actions": actions.cluster_actions(self._parser)}
+    async def commands(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
+        """Build the page with the cluster-wide management actions, and this node's join tickets."""
+        tickets = []
+        if caller.has_role("admin"):
+            with suppress(TotemdClientError), trio.move_on_after(REPLY_TIMEOUT_S):
+                async with daemon_as(caller, self._source.socket) as client:
+                    tickets = (await client.cluster_tickets())["tickets"]
+        return "commands.html", {"actions": actions.cluster_actions(self._parser), "tickets": tickets}
 
-
-def colour(event: HistoryEvent) -> str:
-    """Return the CSS class of an event: "good", "bad", or "" if it is neutral."""
-    if event.kind in _BAD or (event.kind == "membership" and event.details.get("left")):
-        return "bad"
-    return "good" if event.kind in _GOOD else ""
-
-
-def _state(seen: ClusterSnapshot) -> str:
-    """Return the style of the cluster's overall health: "good", "care" (warning or unknown) or "bad" (critical)."""
-    return {Verdict.OK: "good", Verdict.CRITICAL: "bad"}.get(seen.verdict, "care")
+    async def network(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
+        """Build the matrix of latency and packet loss between all nodes."""
+        seen = await self._source.seen()
+        try:
+            measured = await self._source.link_matrix.get()
+        except Refused:
+            return message_page("This daemon is too old to report the links between other nodes: restart it.")
+        return "network.html", {
+            "nodes": seen.nodes,
+            "names": names_of(seen.nodes),
+            "links": {(link.sender, link.receiver): link for link in measured},
+            "lossy_percent": LOSS_PERCENT,
+            "slow_ms": SLOW_MS,
+        }
 
 
 def _grouped(lines: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
@@ -176,34 +188,6 @@ def _grouped(lines: Iterable[tuple[str, str]]) -> Iterable[tuple[str, str]]:
         else:
             found[-1] = (found[-1][0], f"{found[-1][1]}; {text}")
     return found
-
-
-def _fault_tolerance(status: Status) -> Iterable[str]:
-    """Yield a sentence on how many nodes may fail before quorum is lost."""
-    if status.provider is None or not status.quorate:
-        return
-    if "2Node" in status.flags:
-        yield "one of the two nodes continues without the other"
-        return
-    count = may_fail((member.votes for member in status.members), status.votes.total - status.votes.quorum)
-    if count:
-        yield f"any {counted(count, 'node')} may fail; one more may cost quorum"
-    else:
-        yield "the next node failure may cost quorum"
-
-
-def _row(node: Node) -> dict[str, Any]:
-    """Return a node's table row, with the figures that `totemctl top` shows."""
-    latency_ms, loss_percent, heard_ago_s = figures(node)
-    return {
-        "node": node,
-        "state": "absent" if node.state in ("dead", "never") else node.state,
-        "latency": "" if latency_ms is None else render.latency_text(latency_ms),
-        "loss": "" if loss_percent is None else render.loss_text(loss_percent),
-        "loses": (loss_percent or 0.0) >= LOSS_PERCENT,
-        "heard": "" if heard_ago_s is None else ago(heard_ago_s),
-        "up": sum(link.up for link in node.links),
-    }
 
 
 def _is_wanted(event: HistoryEvent, kind: str, nodeid: str) -> bool:

@@ -46,12 +46,12 @@ _FILES: Final = ("/proc/loadavg", "/proc/meminfo", "/proc/pressure/cpu", "/proc/
 def report(arguments: Namespace) -> int:
     """Run `totemctl report`."""
     progress(arguments, "collecting data from the daemon and this host")
-    parts = {"about.txt": _about()}
-    parts["why.json"] = _json(reason(arguments))
+    parts = {"about.txt": about()}
+    parts["why.json"] = as_json(reason(arguments))
     try:
         with connect(arguments) as client:
             node = client.welcome.nodeid
-            parts |= _daemon_data(client)
+            parts |= daemon_data(client)
     except CannotConnect as error:
         node, parts["daemon.txt"] = 0, str(error)
     parts["corosync.conf"] = _read(Path(arguments.config))
@@ -60,18 +60,18 @@ def report(arguments: Namespace) -> int:
     when = time.strftime("%Y%m%d-%H%M%S")
     name = f"totemd-report-{node or platform.node()}-{when}"
     path = Path(arguments.output or f"{name}.tar.gz")
-    _write(path, name, {part: without_secrets(text) for part, text in parts.items()})
+    _write(path, pack(name, parts))
     text = f"Wrote {path}. It contains node names and addresses, but no keys or tickets."
     print_result(arguments, text, file=str(path), parts=sorted(parts))
     return 0
 
 
-def _about() -> str:
+def about() -> str:
     lines = (version_line("totemctl"), platform.platform(), f"Python {platform.python_version()}", platform.node())
     return "\n".join([*lines, time.strftime("%Y-%m-%d %H:%M:%S %z"), ""])
 
 
-def _daemon_data(client: BlockingClient) -> dict[str, str]:
+def daemon_data(client: BlockingClient) -> dict[str, str]:
     """Query the daemon for the diagnostic archive, and return a map from file name to JSON text.
 
     There is one file each for the status, nodes, counters, recent token activity, event history and cmap. If an older
@@ -88,9 +88,9 @@ def _daemon_data(client: BlockingClient) -> dict[str, str]:
     found = {}
     for name, ask in asked.items():
         try:
-            found[name] = _json(ask())
+            found[name] = as_json(ask())
         except Refused as refusal:
-            found[name] = _json({"refused": str(refusal)})
+            found[name] = as_json({"refused": str(refusal)})
     return found
 
 
@@ -106,7 +106,7 @@ def _all_events(client: BlockingClient) -> list[HistoryEvent]:
         found, until = new, page[0].time
 
 
-def _json(value: object) -> str:
+def as_json(value: object) -> str:
     return json.dumps(jsonable(value), indent=1) + "\n"
 
 
@@ -136,17 +136,22 @@ def _command_output(name: str, command: tuple[str, ...]) -> str:
     return done.stdout[-OUTPUT_MAX:].decode(errors="backslashreplace")
 
 
-def _write(path: Path, directory: str, parts: Mapping[str, str]) -> None:
-    """Write the archive to a new file that only its owner can read. Raise CommandError on failure."""
+def pack(directory: str, parts: Mapping[str, str]) -> bytes:
+    """Return a tar.gz archive with one file for each part of a report. Keys and tickets are masked."""
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         for name, text in sorted(parts.items()):
-            data = text.encode(errors="backslashreplace")
+            data = without_secrets(text).encode(errors="backslashreplace")
             entry = tarfile.TarInfo(f"{directory}/{name}")
             entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
             archive.addfile(entry, io.BytesIO(data))
+    return packed.getvalue()
+
+
+def _write(path: Path, archive: bytes) -> None:
+    """Write the archive to a new file that only its owner can read. Raise CommandError on failure."""
     try:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
-            file.write(packed.getbuffer())
+            file.write(archive)
     except OSError as error:
         raise CommandError(f"cannot write {path}: {error.strerror}; choose another path with --output FILE") from None

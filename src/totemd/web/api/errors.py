@@ -1,0 +1,44 @@
+"""The error responses of the HTTP API, and the HTTP status of each error code."""
+
+from typing import Final
+
+from starlette.responses import JSONResponse, Response
+
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.record import record
+
+STATUSES: Final = {
+    400: ("The request is malformed.", ("bad_request",)),
+    401: ("The API token is missing, unknown, expired or revoked.", ("security",)),
+    403: ("The token's role does not permit this.", ("access",)),
+    404: ("The object does not exist.", ("not_found", "not_exist")),
+    405: ("The method is not allowed for this path.", ("method_not_allowed",)),
+    409: ("The cluster rejected the request in its current state.", ()),
+    412: ("If-Match or If-None-Match does not hold.", ("precondition_failed",)),
+    413: ("The request is too large.", ("too_big",)),
+    422: ("A path, name or configuration is invalid.", ("invalid", "invalid_param", "name_too_long")),
+    429: ("Too many requests: retry after a second.", ("rate_limited",)),
+    503: (
+        "This node cannot serve the request now, for example without quorum. Nothing was changed.",
+        ("unavailable", "no_quorum", "no_resources", "read_only", "busy", "try_again", "fault"),
+    ),
+    504: ("The outcome is unknown: the change may still take effect.", ("open", "timeout")),
+}
+"""The description and the error codes of each HTTP status. All other codes get 409."""
+
+_HEADERS: Final = {401: {"WWW-Authenticate": "Bearer"}, 429: {"Retry-After": "1"}}
+
+
+@record
+class Failure:
+    """An error response, with a stable code for programs and a message for people."""
+
+    code: str
+    error: str
+
+
+def error_response(error: TotemdClientError) -> Response:
+    """Convert an error of the daemon, the file store or the API itself into an HTTP response."""
+    code, text = (error.code, error.message) if isinstance(error, Refused) else ("unavailable", str(error))
+    status = next((status for status, (_, codes) in STATUSES.items() if code in codes), 409)
+    return JSONResponse({"code": code, "error": text}, status, _HEADERS.get(status))

@@ -1,0 +1,152 @@
+"""API operations that report the state of the cluster: status, nodes, health, history and the support report."""
+
+import time
+from collections import deque
+from contextlib import suppress
+from typing import Annotated, Final
+
+import trio
+from msgspec import Meta
+
+from totemd.cli.monitoring import report
+from totemd.cli.monitoring.health import HealthReport, health_report
+from totemd.client import blocking
+from totemd.client.api_tokens import authenticate
+from totemd.client.errors import Refused
+from totemd.client.records import HistoryEvent, LinkMeasurement, Node, Status
+from totemd.diagnosis.explanation import Explanation
+from totemd.record import record
+from totemd.services.history.event import TIME_MAX
+from totemd.web.api.operation import Call, Download, EventStream, NodeNumber, Operation
+from totemd.web.callers import CLIENT_NAME
+from totemd.web.charts import Sample
+from totemd.web.incidents import Incident, group_by_incident
+from totemd.web.source import EVENTS_MAX
+
+_Time = Annotated[float, Meta(ge=0, le=TIME_MAX, description="Seconds since 1970.")]
+_Position = Annotated[str, Meta(pattern=r"^h(,[0-9]{1,10}:[0-9]{1,20})*$", max_length=8000)]
+
+
+@record
+class Identity:
+    """The name and role of an API token."""
+
+    name: str
+    role: str
+
+
+async def whoami(call: Call) -> Identity:
+    """Get the name and role of the request's token."""
+    return Identity(call.caller.name, call.caller.role)
+
+
+async def get_status(call: Call) -> Status:
+    """Get the membership and quorum as this node sees them."""
+    return await (await call.daemon()).status()
+
+
+async def list_nodes(call: Call) -> tuple[Node, ...]:
+    """List all nodes, including those that are not in the ring."""
+    return await (await call.daemon()).nodes()
+
+
+async def get_health(call: Call) -> HealthReport:
+    """Get the verdict and the result of each health check."""
+    return health_report((await call.source.seen()).results)
+
+
+async def get_diagnosis(call: Call) -> tuple[Explanation, ...]:
+    """Get the causes of the current problems, as `totemctl why` reports them."""
+    return (await call.source.seen()).found
+
+
+async def list_links(call: Call) -> tuple[LinkMeasurement, ...]:
+    """Get the round-trip time and packet loss between each pair of members."""
+    return await call.source.link_matrix.get()
+
+
+async def list_samples(call: Call) -> tuple[Sample, ...]:
+    """Get this node's measurements of the last hour."""
+    return call.source.samples.latest()
+
+
+async def list_events(
+    call: Call,
+    since: _Time = 0,
+    until: _Time = TIME_MAX,
+    node: NodeNumber = 0,
+    kind: Annotated[str, Meta(pattern="^[a-z_]{1,40}$")] = "",
+    limit: Annotated[int, Meta(ge=1, le=EVENTS_MAX)] = 100,
+) -> tuple[HistoryEvent, ...]:
+    """List the latest matching events of the cluster's history, oldest first."""
+    return await (await call.daemon()).history(since, node or (), kind or (), limit, until)
+
+
+async def list_incidents(call: Call) -> tuple[Incident, ...]:
+    """List the latest events grouped by incident, newest incident first."""
+    seen = await call.source.seen()
+    return group_by_incident(seen.events, seen.nodes)
+
+
+async def stream_events(call: Call, last_event_id: _Position = "") -> EventStream:
+    """Follow the cluster's history.
+
+    Each event's data is a HistoryEvent. With Last-Event-ID, the missed events among the latest 1000 are sent first.
+    """
+    daemon = await call.daemon()
+    live = await call.resources.enter_async_context(daemon.history_track())
+    stored = sorted(await daemon.history(limit=EVENTS_MAX), key=lambda event: (event.node, event.number))
+    # Each node numbers its own events, so a position has one number per node.
+    sent = {event.node: event.number for event in stored}
+    if last_event_id:
+        sent = {int(node): int(number) for node, number in (pair.split(":") for pair in last_event_id.split(",")[1:])}
+    missed = deque(event for event in stored if event.number > sent.get(event.node, -1))
+
+    def position() -> str:
+        return ",".join(["h", *(f"{node}:{number}" for node, number in sent.items())])
+
+    async def next_event() -> tuple[str, object]:
+        event: object = missed.popleft() if missed else None
+        while not isinstance(event, HistoryEvent):
+            arrived = await live.next_event()
+            event = None if arrived in stored else arrived
+        sent[event.node] = max(event.number, sent.get(event.node, 0))
+        return position(), event
+
+    return EventStream(position(), next_event)
+
+
+async def download_report(call: Call) -> Download:
+    """Download a support report (tar.gz) with this node's state, history and replicated configuration.
+
+    It contains no keys. Unlike `totemctl report`, it omits the host's log, which the web service may not read.
+    """
+    secret, seen = call.caller.secret(), await call.source.seen()
+    name = f"totemd-report-{seen.status.nodeid}-{time.strftime('%Y%m%d-%H%M%S')}"
+
+    def collect() -> bytes:
+        with blocking.connect(call.source.socket, name=CLIENT_NAME) as client:
+            client.call(authenticate(secret))
+            parts = report.daemon_data(client)
+            with suppress(Refused):
+                parts["corosync.conf"] = client.config_show().text or ""
+        parts |= {"why.json": report.as_json(seen.found), "health.json": report.as_json(health_report(seen.results))}
+        return report.pack(name, parts | {"about.txt": report.about()})
+
+    call.headers["Content-Disposition"] = f'attachment; filename="{name}.tar.gz"'
+    return Download(await trio.to_thread.run_sync(collect, abandon_on_cancel=True))
+
+
+OPERATIONS: Final = (
+    Operation("GET", "/whoami", "viewer", whoami),
+    Operation("GET", "/status", "viewer", get_status),
+    Operation("GET", "/nodes", "viewer", list_nodes),
+    Operation("GET", "/health", "viewer", get_health),
+    Operation("GET", "/diagnosis", "viewer", get_diagnosis),
+    Operation("GET", "/links", "viewer", list_links),
+    Operation("GET", "/samples", "viewer", list_samples),
+    Operation("GET", "/history", "viewer", list_events),
+    Operation("GET", "/history/incidents", "viewer", list_incidents),
+    Operation("GET", "/history/stream", "viewer", stream_events),
+    Operation("GET", "/report", "viewer", download_report),
+)

@@ -1,0 +1,95 @@
+"""Builds the OpenAPI document from the signatures and docstrings of the API's operations."""
+
+import inspect
+from collections.abc import Sequence
+from types import NoneType
+from typing import Any, Final
+
+import msgspec
+
+from totemd import __version__
+from totemd.web.api.errors import STATUSES, Failure
+from totemd.web.api.operation import PREFIX, Download, EventStream, Operation
+
+_BINARY: Final = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
+
+_VERDICT: Final = {"text/plain": {"schema": {"type": "string"}}}
+
+_PROBES: Final = {
+    "healthz": "Get the overall health: ok, warning (200), critical or unknown (503).",
+    "readyz": "Test whether this node serves clients: all critical health checks have passed.",
+}
+
+
+def openapi_document(operations: Sequence[Operation]) -> dict[str, Any]:
+    """Return the OpenAPI 3.1 document that describes `operations`, /healthz and /readyz."""
+    schemas: dict[str, Any] = {}
+    paths: dict[str, dict[str, Any]] = {}
+    for operation in operations:
+        path = PREFIX + operation.path.replace("*", "")
+        paths.setdefault(path, {})[operation.method.lower()] = _describe(operation, schemas)
+    for name, summary in _PROBES.items():
+        verdicts = {status: {"description": "The verdict.", "content": _VERDICT} for status in ("200", "503")}
+        paths[f"/{name}"] = {"get": {"operationId": name, "summary": summary, "security": [], "responses": verdicts}}
+    failure = _json_content(Failure, schemas)
+    return {
+        "openapi": "3.1.0",
+        "info": {"title": "totemd", "version": __version__, "description": "Responses may gain further fields."},
+        "security": [{"token": []}],
+        "paths": paths,
+        "components": {
+            "schemas": schemas,
+            "responses": {
+                str(status): {"description": text, "content": failure} for status, (text, _) in STATUSES.items()
+            },
+            "securitySchemes": {
+                "token": {"type": "http", "scheme": "bearer", "description": "From `totemctl token create`."}
+            },
+        },
+    }
+
+
+def _schema(kind: Any, schemas: dict[str, Any]) -> dict[str, Any]:
+    """Return the JSON schema of a type, and add the named schemas that it refers to to `schemas`."""
+    (schema,), components = msgspec.json.schema_components([kind], ref_template="#/components/schemas/{name}")
+    for name, component in components.items():
+        assert schemas.get(name, component) == component, f"two types are named {name}"
+    schemas |= components
+    return schema
+
+
+def _json_content(kind: Any, schemas: dict[str, Any]) -> dict[str, Any]:
+    return {"application/json": {"schema": _schema(kind, schemas)}}
+
+
+def _describe(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
+    summary, _, details = (inspect.getdoc(operation.handle) or "").partition("\n\n")
+    errors = {str(status): {"$ref": f"#/components/responses/{status}"} for status in STATUSES}
+    described: dict[str, Any] = {
+        "operationId": operation.handle.__name__,
+        "tags": [operation.handle.__module__.rpartition(".")[2]],
+        "summary": summary,
+        "description": f"{details}\n\nRole: {operation.role}.".lstrip(),
+        "parameters": [],
+        "responses": _success(operation.result, schemas) | errors,
+    }
+    for each in operation.parameters:
+        if each.location != "body":
+            schema = _schema(each.type, schemas)
+            parameter = {"name": each.name, "in": each.location, "required": each.required, "schema": schema}
+            described["parameters"].append(parameter)
+        elif each.type is bytes:
+            described["requestBody"] = {"content": _BINARY}
+        else:
+            required = any(field.required for field in msgspec.structs.fields(each.type))
+            described["requestBody"] = {"required": required, "content": _json_content(each.type, schemas)}
+    return described
+
+
+def _success(result: Any, schemas: dict[str, Any]) -> dict[str, Any]:
+    if result is NoneType:
+        return {"204": {"description": "Done."}}
+    if result is EventStream:
+        return {"200": {"description": "Server-sent events with JSON data.", "content": {"text/event-stream": {}}}}
+    content = _BINARY if result is Download else _json_content(result, schemas)
+    return {"200": {"description": "Success.", "content": content}}

@@ -1,0 +1,109 @@
+"""The building blocks of API operations: their definition, their context, and special parameter and result types."""
+
+import inspect
+from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
+from typing import Annotated, Any, Final, TypeAlias, get_type_hints
+
+from msgspec import Meta, Struct
+
+from totemd.client import AsyncFiles, Client
+from totemd.record import record
+from totemd.web.callers import Caller, daemon_as, store_as
+from totemd.web.source import Source
+
+PREFIX: Final = "/api/v1"
+
+HEADER_PARAMETERS: Final = {"if_match": "If-Match", "if_none_match": "If-None-Match", "last_event_id": "Last-Event-ID"}
+
+Number: TypeAlias = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+NodeNumber: TypeAlias = Annotated[int, Meta(ge=1, le=2**32 - 1)]
+Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=255, pattern=r"^[^\x00]+$")]
+ETag: TypeAlias = Annotated[str, Meta(pattern=r'^("[0-9]{1,18}"|[0-9]{1,18})$', description="A version, as in ETag.")]
+
+
+class Body(Struct, forbid_unknown_fields=True):
+    """The base class of JSON request bodies."""
+
+
+@record
+class Download:
+    """A binary response."""
+
+    data: bytes
+
+
+@record
+class EventStream:
+    """A response that consists of server-sent events."""
+
+    first_id: str
+    """The position at which the stream starts. A client that disconnects before the first event resumes from here."""
+    next_event: Callable[[], Awaitable[tuple[str, object]]]
+    """Waits for the next event, and returns its id and data. Cancelling it loses no event."""
+
+
+class Call:
+    """The context of one API request. Its connections stay open until the response has been sent."""
+
+    def __init__(self, caller: Caller, source: Source, resources: AsyncExitStack) -> None:
+        self.caller = caller
+        self.source = source
+        self.resources = resources
+        self.headers: dict[str, str] = {}
+        """Additional headers for a successful response."""
+
+    async def daemon(self) -> Client:
+        """Connect to the daemon with the caller's role."""
+        return await self.resources.enter_async_context(daemon_as(self.caller, self.source.socket))
+
+    async def store(self) -> AsyncFiles:
+        """Connect to the file store with the caller's role."""
+        return await self.resources.enter_async_context(store_as(self.caller))
+
+    def set_etag(self, version: int) -> None:
+        """Send `version` as the response's ETag header."""
+        self.headers["ETag"] = f'"{version}"'
+
+
+@record
+class Parameter:
+    """A parameter of an operation. `location` is "path", "query", "header" or "body"."""
+
+    argument: str
+    name: str
+    location: str
+    type: Any
+    required: bool
+
+
+class Operation:
+    """One method and path of the API. `role` only documents the lowest role that the daemon or store accepts."""
+
+    def __init__(
+        self, method: str, path: str, role: str, handle: Callable[..., Awaitable[object]], *, waits: bool = False
+    ) -> None:
+        self.method = method
+        self.path = path
+        self.role = role
+        self.handle = handle
+        types = get_type_hints(handle, include_extras=True)
+        self.result: Any = types["return"]
+        self.waits = waits or self.result is EventStream
+        """Whether a request can stay open for long. It is then cancelled when its client disconnects."""
+        self.parameters = tuple(
+            Parameter(
+                name, HEADER_PARAMETERS.get(name, name), self._location(name), types[name], it.default is it.empty
+            )
+            for name, it in list(inspect.signature(handle).parameters.items())[1:]
+        )
+
+    def _location(self, name: str) -> str:
+        if name in HEADER_PARAMETERS:
+            return "header"
+        return "body" if name == "body" else "path" if f"{{{name}" in self.path else "query"
+
+
+def version_in(etag: str) -> int:
+    """Return the version in a validated If-Match header."""
+    return int(etag.strip('"'))

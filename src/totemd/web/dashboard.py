@@ -1,0 +1,82 @@
+"""Prepares the content of the dashboard: problem cards, the quorum margin and the rows of the node table."""
+
+from collections.abc import Mapping
+
+from totemd.cli import render
+from totemd.cli.doctor.checks import may_fail
+from totemd.cli.monitoring.top_page import LOSS_PERCENT, ago, figures
+from totemd.client.records import HistoryEvent, Node, Status
+from totemd.diagnosis.explanation import Explanation
+from totemd.diagnosis.health.model import Outcome, StoreStatus
+from totemd.diagnosis.health.registry import concerns
+from totemd.record import record
+from totemd.web.source import ClusterSnapshot
+
+
+@record
+class Card:
+    """A problem, the health check that found it, and its severity: "critical", "warning" or "unknown"."""
+
+    severity: str
+    check: str
+    problem: Explanation
+
+
+@record
+class NodeRow:
+    """A node's row in the node table. A value that is not known is an empty string."""
+
+    node: Node
+    state: str
+    uptime: str
+    replica: str
+    latency: str
+    loss: str
+    is_lossy: bool
+
+
+def problem_cards(seen: ClusterSnapshot) -> list[Card]:
+    """Return a card for each problem that `totemctl why` reports: the cause first, then the others by severity."""
+    cards = []
+    for problem in seen.found:
+        result = next((each for each in concerns(seen.results) if each.observation.evidence in problem.sentence), None)
+        if result is not None:
+            failed = result.observation.outcome is Outcome.FAILED
+            cards.append(Card(result.severity.value if failed else "unknown", result.id, problem))
+    return [*cards[:1], *sorted(cards[1:], key=lambda card: card.severity != "critical")]
+
+
+def quorum_margin(status: Status) -> int | None:
+    """Return how many nodes may fail before quorum is lost; None without quorum or a quorum provider."""
+    if status.provider is None or not status.quorate:
+        return None
+    return may_fail((member.votes for member in status.members), status.votes.total - status.votes.quorum)
+
+
+def node_row(node: Node, seen: ClusterSnapshot, starts: Mapping[int, HistoryEvent]) -> NodeRow:
+    """Return a node's table row. `starts` has the history event of each daemon's latest start."""
+    latency_ms, loss_percent, _ = figures(node)
+    uptime_s = seen.status.uptime_s if node.local else None
+    if uptime_s is None and node.state == "member" and node.nodeid in starts:
+        uptime_s = max(0.0, seen.time - starts[node.nodeid].time)
+    is_quarantined = any(case.nodeid == node.nodeid for case in seen.status.quarantined)
+    return NodeRow(
+        node=node,
+        state="quarantined" if is_quarantined else render.state_text(node.state),
+        uptime="" if uptime_s is None else ago(uptime_s),
+        replica=_replica_state(node, seen.store),
+        latency="" if latency_ms is None else render.latency_text(latency_ms),
+        loss="" if loss_percent is None else render.loss_text(loss_percent),
+        is_lossy=(loss_percent or 0.0) >= LOSS_PERCENT,
+    )
+
+
+def _replica_state(node: Node, store: StoreStatus | None) -> str:
+    if store is None:
+        return ""
+    replicas = [replica for replica in store.copies if replica.nodeid == node.nodeid]
+    if any(replica.damaged for replica in replicas):
+        return "damaged"
+    if node.local and store.behind:
+        return "catching up"
+    return "online" if any(replica.here for replica in replicas) else "offline" if replicas else "none"

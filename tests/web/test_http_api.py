@@ -1,0 +1,309 @@
+"""The HTTP API on a real cluster. The web service runs as the daemons' user, so only the tokens restrict it."""
+
+import io
+import json
+import os
+import re
+import socket
+import subprocess
+import sys
+import tarfile
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection
+from pathlib import Path
+from urllib.parse import quote
+
+import pytest
+from web_cluster import web_cluster
+
+from totemd.cli import ctl
+from totemd.client import blocking, open_files
+from totemd.limits import API_ROLES
+from totemd.web.api import limits
+from totemd.web.api.server import OPERATIONS
+from totemd_lab.machines import wait_until
+
+BODIES = {"/pause": {"seconds": 1}, "/configuration": {"text": "x"}, "/configuration/validate": {"text": "x"}}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with web_cluster(tmp_path_factory.mktemp("api"), "hake", "ling") as cluster:
+        cluster.api("PUT", "/directories/d?owner=totemd-operator")
+        yield cluster
+
+
+@pytest.fixture
+def api(cluster):
+    return cluster.api
+
+
+def call(api, operation, role, status):
+    """Send a well-formed request for `operation`."""
+    path = re.sub(r"\{.*?\}", "7", operation.path)
+    query = "&".join(f"{each.name}=1" for each in operation.parameters if each.location == "query" and each.required)
+    return api(operation.method, f"{path}?{query}", BODIES.get(path), role=role, status=status, If_Match="1")
+
+
+def events(response):
+    """Yield the fields of each server-sent event, for at most a minute of keep-alive comments."""
+    fields, comments = {}, 0
+    while comments < 6 and (line := response.readline().decode()):
+        name, _, value = line.strip().partition(": ")
+        comments += line.startswith(":")
+        if name:
+            fields[name] = json.loads(value) if name == "data" else value
+        elif fields:
+            yield fields
+            fields = {}
+
+
+def session(cluster, capsys, *options):
+    assert ctl.main(["web", "login", "--json", f"--socket={cluster.web.directory}/login.sock", *options]) == 0
+    link = json.loads(capsys.readouterr().out)["link"].partition("#login=")[2]
+    return cluster.web.ask("POST", "/login", "", link, Origin=cluster.web.url).body["session"]
+
+
+def test_every_operation_needs_a_token_with_its_role(cluster, api, capsys):
+    read_only = session(cluster, capsys)
+    for operation in OPERATIONS:
+        for invalid in ("", cluster.tokens["admin"][:-4] + "AAAA"):
+            assert call(api, operation, invalid, 401).headers["WWW-Authenticate"] == "Bearer"
+        lower = API_ROLES[: API_ROLES.index(operation.role)]
+        for role in (*lower, read_only) if lower else ():
+            assert call(api, operation, role, 403).body["code"] == "access"
+        if operation.method == "GET" and "{" not in operation.path:
+            api("HEAD", operation.path, role=operation.role)
+
+
+def test_a_login_link_can_carry_a_role(cluster, api, capsys, monkeypatch):
+    monkeypatch.setenv("TOTEMD_SOCKET", str(cluster.nodes[0].socket))
+    monkeypatch.setenv("SUDO_USER", "deploy")
+    secret = session(cluster, capsys, "--role=operator")
+    assert api("GET", "/whoami", role=secret).body == {"name": "web-deploy", "role": "operator"}
+    api("PUT", "/files/d/by-link", b"x", role=secret)
+    api("GET", "/tickets", role=secret, status=403)
+
+
+@pytest.mark.parametrize("name", ["plain", "a b?c#d%2F", "größe", "<b>.html"])
+def test_files_are_written_conditionally_and_restored(cluster, api, name):
+    path, data = f"/d/{quote(name)}", bytes(range(256))
+    first = api("PUT", f"/files{path}?mode=640", data, role="operator", If_None_Match="*").headers["ETag"]
+    api("PUT", f"/files{path}", b"lost", status=412, If_None_Match="*")
+    read = api("GET", f"/files{path}")
+    assert (read.body, read.headers["ETag"], read.headers["Content-Type"]) == (data, first, "application/octet-stream")
+    api("GET", f"/files{path}", role="viewer", status=403)
+    second = api("PUT", f"/files{path}", b"new", If_Match=first).headers["ETag"]
+    api("PUT", f"/files{path}", b"lost", status=412, If_Match=first)
+    api("DELETE", f"/files{path}", status=412, If_Match=first)
+    api("DELETE", f"/files{path}", If_Match=second)
+    api("GET", f"/files{path}", status=404)
+    wait_until(lambda: len(api("GET", f"/file-versions{path}").body) == 2, 30, "both versions are kept")
+    api("POST", f"/file-versions{path}?version={first[1:-1]}")
+    with open_files(cluster.stores[1].socket) as other:
+        other.barrier()
+        assert (other.get(f"/d/{name}").data, other.stat(f"/d/{name}").mode) == (data, 0o640)
+
+
+def test_a_file_is_restored_with_its_deleted_directories(api):
+    api("PUT", "/directories/gone")
+    api("PUT", "/directories/gone?mode=700&owner=app")
+    api("PUT", "/directories/gone/deep")
+    version = api("PUT", "/files/gone/deep/f", b"back").body["version"]
+    wait_until(lambda: api("GET", "/replicas").body["committed"] >= version, 30, "the file is stored")
+    api("DELETE", "/files/gone?recursive=true")
+    wait_until(lambda: api("GET", "/file-versions/gone/deep/f").body, 30, "the deleted file is kept")
+    api("POST", f"/file-versions/gone/deep/f?version={version}", If_Match="0")
+    api("POST", f"/file-versions/gone/deep/f?version={version}", If_Match="0", status=412)
+    assert api("GET", "/files/gone/deep/f").body == b"back"
+    (gone,) = [each for each in api("GET", "/files").body["entries"] if each["path"] == "/gone"]
+    assert (gone["mode"], gone["owner"]) == (0o700, "app")
+
+
+def test_a_waiter_that_disconnects_leaves_the_queue(cluster, api):
+    def waiting():
+        return next(lock["waiting"] for lock in api("GET", "/locks").body["locks"] if lock["name"] == "queue")
+
+    token = api("POST", "/locks/queue", {"lease_ms": 600_000}).body["token"]
+    with closing(HTTPConnection("127.0.0.1", cluster.web.port)) as waiter:
+        waiter.request(
+            "POST", "/api/v1/locks/queue", '{"wait_s": 60}', {"Authorization": f"Bearer {cluster.tokens['admin']}"}
+        )
+        wait_until(waiting, 30, "the request waits")
+    wait_until(lambda: not waiting(), 30, "the request is withdrawn")
+    api("DELETE", f"/locks/queue?token={token}", status=204)
+
+
+def test_writes_are_attributed_and_secrets_are_for_admins(cluster, api):
+    api("PUT", "/files/d/audited", b"", role="operator")
+    api("PUT", "/files/private/hidden-name", b"secret")
+    for method, path in (("GET", "/files/private/hidden-name"), ("PUT", "/files/private/x"), ("PUT", "/files/x")):
+        api(method, path, role="operator", status=403)
+    with blocking.connect(cluster.nodes[1].socket) as other:
+        wait_until(lambda: "/private" in str(other.history(kinds="token_write")), 30, "the history is replicated")
+        texts = "\n".join(event.text for event in other.history(kinds="token_write"))
+    assert "token the-operator: write /d/audited" in texts
+    assert "hidden-name" not in texts
+    assert "/x" not in texts
+
+
+def test_token_commands(cluster, api, capsys):
+    def run(*words, status=0):
+        assert ctl.main([f"--socket={cluster.nodes[0].socket}", "token", *words]) == status
+        return capsys.readouterr()
+
+    token = run("create", "cron", "--ttl=90d").out.strip()
+    assert api("GET", "/whoami", role=token).body == {"name": "cron", "role": "viewer"}
+    assert token[-64:].encode() not in (cluster.nodes[0].state / "api_tokens_1").read_bytes()
+    assert "exists" in run("create", "cron", status=1).err
+    assert "letters" in run("create", "a b", status=1).err
+    run("revoke", "cron")
+    assert re.search(r"cron +viewer +revoked", run("list").out)
+    assert "revoked" in api("GET", "/whoami", role=token, status=401).body["error"]
+
+
+def test_bad_requests_change_nothing(cluster, api):
+    api("PUT", "/files/kept", b"x" * limits.FILE_BYTES_MAX)
+    api("PUT", "/files/kept", b"y" * (limits.FILE_BYTES_MAX + 1), status=413)
+    for target in ("kept?mode=9", "kept?mdoe=600", "kept?mode=600&mode=644", "kept%FF"):
+        api("PUT", f"/files/{target}", b"y", status=400)
+    api("PUT", "/files/kept", b"y", status=400, If_Match="")
+    api("PUT", "/files/kept", b"y", status=403, Origin="http://other.example")
+    api("PUT", "/files/kept", b"y", status=403, Host="other.example")
+    with socket.create_connection(("127.0.0.1", cluster.web.port), 60) as cut_short:
+        head = f"Host: localhost\r\nAuthorization: Bearer {cluster.tokens['admin']}\r\nContent-Length: 9"
+        cut_short.sendall(f"PUT /api/v1/files/kept HTTP/1.1\r\n{head}\r\n\r\nhalf".encode())
+        cut_short.shutdown(socket.SHUT_WR)
+        cut_short.recv(1000)
+    api("PUT", "/files/later", b"")
+    assert api("GET", "/files/kept").body == b"x" * limits.FILE_BYTES_MAX
+
+
+def test_a_lock_outlives_its_request(api):
+    token = api("POST", "/locks/jobs/backup", {"lease_ms": 600_000}, role="operator").body["token"]
+    assert api("POST", "/locks/jobs/backup", status=409).body["code"] == "locked"
+    assert [lock["token"] for lock in api("GET", "/locks", role="operator").body["locks"]] == [token]
+    api("PUT", f"/locks/jobs/backup?token={token + 1}", status=409)
+    api("PUT", f"/locks/jobs/backup?token={token}", role="operator")
+    api("DELETE", f"/locks/jobs/backup?token={token}", role="operator", status=204)
+    assert api("POST", "/locks/jobs/backup").body["token"] > token
+
+
+def test_a_configuration_change_is_validated_and_attributed(cluster, api):
+    active = api("GET", "/configuration")
+    text = active.body["text"].replace("token: 10000", "token: 11000")
+    invalid = {"text": text.replace("11000", "many")}
+    assert "many" in api("POST", "/configuration/validate", invalid).body["problem"]
+    checked = api("POST", "/configuration/validate", {"text": text}, role="operator").body
+    assert checked["valid"]
+    assert re.search(r"^\+\s*token: 11000$", checked["diff"], re.MULTILINE)
+    api("PUT", "/configuration", {"text": text}, status=400)
+    api("PUT", "/configuration", {"text": text, "comment": "slower"}, If_Match=active.headers["ETag"])
+    api("PUT", "/configuration", {"text": text}, status=412, If_Match=active.headers["ETag"])
+    api("POST", f"/configuration/versions/{active.body['version']}/rollback")
+    assert "token: 10000" in api("GET", "/configuration").body["text"]
+    with blocking.connect(cluster.nodes[1].socket) as other:
+        assert "the-admin" in next(entry.who for entry in other.config_history() if entry.what == "slower")
+
+
+def test_streams_resume_and_end_when_the_token_is_revoked(cluster, api):
+    with blocking.connect(cluster.nodes[1].socket) as other, ExitStack() as opened:
+        token = other.token_create("watcher", "viewer")
+        wait_until(lambda: api("GET", "/whoami", role=token, status=None).status == 200, 30, "the token is valid")
+        paths, positions = ("/api/v1/history/stream", "/api/v1/file-changes?path=/watched"), []
+        for path in paths:
+            with cluster.web.open("GET", path, token) as response:
+                positions.append(next(events(response))["id"])
+        missed = api("PUT", "/files/watched", b"1").body["version"]
+        other.history_note("file_rescued", "missed")
+        history, changes = (
+            (
+                each
+                for each in events(opened.enter_context(cluster.web.open("GET", path, token, Last_Event_ID=position)))
+                if "data" in each
+            )
+            for path, position in zip(paths, positions, strict=True)
+        )
+        live = api("PUT", "/files/watched", b"2").body["version"]
+        other.history_note("file_rescued", "live")
+        assert [next(changes)["data"]["version"] for _ in range(2)] == [missed, live]
+        notes = (each["data"]["text"].split()[-1] for each in history if each["data"]["kind"] == "file_rescued")
+        assert [next(notes), next(notes)] == ["missed", "live"]
+        other.token_revoke("watcher")
+        assert [list(stream)[-1]["event"] for stream in (history, changes)] == ["error", "error"]
+        api("GET", "/status", role=token, status=401)
+
+
+def test_open_streams_are_limited_and_do_not_block_requests(cluster, api):
+    with ExitStack() as opened:
+        request = ("GET", "/api/v1/history/stream", cluster.tokens["viewer"])
+        statuses = [opened.enter_context(cluster.web.open(*request)).status for _ in range(limits.STREAMS_MAX + 1)]
+        assert set(statuses) == {200, 429}
+        api("GET", "/status")
+    wait_until(lambda: api("HEAD", "/history/stream", status=None).status == 200, 30, "closed streams are released")
+
+
+def test_tickets_and_the_report(cluster, api):
+    made = api("POST", "/tickets", {"node_name": "tope"}).body
+    api("DELETE", f"/tickets/{made['id']}", status=204)
+    assert {each["id"]: each["state"] for each in api("GET", "/tickets").body}[made["id"]] == "revoked"
+    with tarfile.open(fileobj=io.BytesIO(api("GET", "/report", role="viewer").body)) as archive:
+        parts = {Path(each.name).name: archive.extractfile(each).read().decode() for each in archive}
+    assert json.loads(parts["status.json"])["name"] == "hake"
+    assert "the-admin" in parts["history.json"]
+    assert not [secret for secret in (made["ticket"], *cluster.tokens.values()) if secret in "".join(parts.values())]
+
+
+@pytest.mark.slow
+def test_the_examples_in_the_manual_work(cluster, tmp_path):
+    page = (Path(__file__).parents[2] / "docs/http-api.md").read_text()
+    script = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL)).replace("http://127.0.0.1:5480", cluster.web.url)
+    environment = {"PATH": os.environ["PATH"], "TOKEN": cluster.tokens["admin"]}
+    subprocess.run(["sh", "-ec", script], env=environment, cwd=tmp_path, check=True, timeout=120)
+    assert cluster.api("GET", "/files/motd").body == b"Welcome\nMaintenance on Friday\n"
+
+
+@pytest.mark.slow
+def test_the_api_conforms_to_its_openapi_document(cluster, tmp_path):
+    """API_EXAMPLES=100 makes a longer run with fresh random requests."""
+    examples = os.environ.get("API_EXAMPLES")
+    command = [
+        Path(sys.executable).with_name("schemathesis"),
+        f"--config-file={Path(__file__).parent}/schemathesis.toml",
+    ]
+    command += [
+        "run",
+        f"{cluster.web.url}/api/v1/openapi.json",
+        f"--header=Authorization: Bearer {cluster.tokens['admin']}",
+    ]
+    command += (
+        [f"--max-examples={examples}"]
+        if examples
+        else ["--max-examples=3", "--phases=fuzzing", "--generation-deterministic"]
+    )
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False, timeout=550)
+    print(*(line[:300] for line in done.stdout.splitlines() if line), done.stderr, sep="\n")
+    assert done.returncode == 0
+
+
+def test_the_probes_follow_the_health_checks(cluster, api):
+    """This test comes last, because it stops the cluster."""
+
+    def wait_for(healthz, readyz):
+        def verdicts():
+            return [
+                (each.status, each.body)
+                for each in (cluster.web.ask("GET", path, Host="lb.example") for path in ("/healthz", "/readyz"))
+            ]
+
+        wait_until(lambda: verdicts() in [[each, readyz] for each in healthz], 60, f"{healthz}, {readyz}")
+
+    down = [(503, b"critical\n")], (503, b"not ready\n")
+    wait_for([(200, b"ok\n"), (200, b"warning\n")], (200, b"ready\n"))
+    api("POST", "/nodes/2/kill", status=204)
+    wait_for(*down)
+    wait_until(lambda: len(api("GET", "/status", role="viewer").body["members"]) == 1, 60, "node 2 has left")
+    wait_until(lambda: api("PUT", "/files/x", b"", status=None).status == 503, 60, "writes are refused")
+    cluster.nodes[0].stop()
+    api("GET", "/status", status=503)
+    wait_for(*down)

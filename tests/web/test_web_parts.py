@@ -1,0 +1,71 @@
+"""The parts of the web service that need no server: rate limits, incidents and charts."""
+
+import re
+from bisect import bisect_right
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from fake_daemon import STATUS
+from totemd.client.records import HistoryEvent, Node, decode_status
+from totemd.record import replace
+from totemd.web import charts
+from totemd.web.api.limits import BURST, CLIENTS_MAX, REQUESTS_PER_S, RateLimiter
+from totemd.web.incidents import group_by_incident
+
+
+@given(st.lists(st.tuples(st.floats(0, 10), st.integers(1, 2 * BURST)), max_size=6))
+def test_no_second_has_more_requests_than_the_limit(bursts):
+    limiter = RateLimiter()
+    allowed = [now for now, count in sorted(bursts) for _ in range(count) if limiter.allows("busy", now)]
+    assert all(bisect_right(allowed, now + 1) - n <= BURST + REQUESTS_PER_S for n, now in enumerate(allowed))
+    assert len(allowed) >= min(BURST - 1, sum(count for _, count in bursts))
+    assert limiter.allows("other", 10.0)
+    assert limiter.allows("busy", 11.0)
+
+
+def test_the_rate_limiter_forgets_the_oldest_clients():
+    limiter = RateLimiter()
+    assert all(limiter.allows(client, 0.0) for client in range(CLIENTS_MAX + 1))
+    assert (limiter.knows(0), limiter.knows(1)) == (False, True)
+
+
+def event(time, kind, nodeid, **details):
+    return HistoryEvent(1, time, time, kind, (nodeid,), f"{kind} {nodeid}", details)
+
+
+def test_an_incident_lasts_from_a_departure_to_the_return():
+    events = [
+        event(0, "membership", 2, left={"crash": [2]}),
+        event(1, "quorum_lost", 1),
+        event(500, "configuration", 1),
+        event(900, "started", 2),
+        event(901, "membership", 2, joined=[2]),
+        event(1990, "token_write", 1),
+        event(2000, "membership", 2, left={"left": [2, {}], "other": 1}, joined="malformed"),
+    ]
+    found = group_by_incident(events, [Node(2, "ling", "", 1, False, "dead")])
+    assert [(each.severity, each.ongoing, [one.time for one in each.events]) for each in found] == [
+        ("warning", True, [2000]),
+        ("info", False, [1990]),
+        ("critical", False, [0, 1, 900, 901]),
+        ("info", False, [500]),
+    ]
+
+
+def test_a_restart_leaves_a_gap_instead_of_a_wrong_rate():
+    samples, status = charts.Samples(), decode_status(STATUS)
+    for time, incarnation, delivered in ((0, "a", 5), (10, "a", 105), (100, "b", 900), (110, "b", 920)):
+        samples.add(time, replace(status, incarnation=incarnation), (), delivered)
+    assert [sample.messages_per_s for sample in samples.latest()] == [None, 10, None, 2]
+    members, rate, *_ = charts.draw_charts(samples.latest(), 110)
+    assert (members.path.count("M"), rate.latest) == (2, "2/s")
+    assert charts.draw_charts(samples.latest(), 1000)[1].latest == "no data"
+
+
+@given(st.lists(st.tuples(st.floats(0, 9000), st.floats(0, 1e9))))
+def test_lines_stay_inside_their_chart(values):
+    for chart in charts.draw_charts([charts.Sample(time, 3, value, value, None) for time, value in values], 5000):
+        for x, y in re.findall(r"([-\d.]+),([-\d.]+)", chart.path):
+            assert 0 <= float(x) <= charts.WIDTH
+            assert 0 <= float(y) <= charts.HEIGHT
