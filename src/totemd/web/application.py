@@ -28,6 +28,7 @@ from totemd.cli.render import latency_text, loss_text
 from totemd.client import prometheus
 from totemd.client.api_tokens import TOKEN_PREFIX
 from totemd.client.errors import Refused, TotemdClientError
+from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.model import Severity
 from totemd.diagnosis.health.registry import Verdict, verdict
 from totemd.errors import printable
@@ -187,7 +188,8 @@ class Application:
             return PlainTextResponse(text, 401, {"WWW-Authenticate": "Bearer"})
         try:
             seen = await self._source.seen()
-            found = prometheus.text(seen.status, await self._source.metrics(), seen.nodes)
+            assert seen.measured is not None
+            found = metrics_text(seen.measured, await self._source.metrics())
         except TotemdClientError:
             found = prometheus.text(None)
         return Response(found, headers={"Content-Type": prometheus.CONTENT_TYPE})

@@ -77,6 +77,7 @@ def _replica_state(node: Node, store: StoreStatus | None) -> str:
     replicas = [replica for replica in store.copies if replica.nodeid == node.nodeid]
     if any(replica.damaged for replica in replicas):
         return "damaged"
-    if node.local and store.behind:
-        return "catching up"
+    for report in store.reports:
+        if report.nodeid == node.nodeid and (report.is_unresponsive or report.disk_error or report.behind):
+            return "unresponsive" if report.is_unresponsive else "disk error" if report.disk_error else "catching up"
     return "online" if any(replica.here for replica in replicas) else "offline" if replicas else "none"

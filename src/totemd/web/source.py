@@ -16,7 +16,7 @@ from totemd.client.metrics import Metric
 from totemd.client.records import DaemonRestarted, HistoryEvent, Node, Status
 from totemd.diagnosis.explanation import Explanation
 from totemd.diagnosis.health.measure import measure
-from totemd.diagnosis.health.model import Result, StoreStatus
+from totemd.diagnosis.health.model import Measured, Result, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, diagnose, evaluate, verdict
 from totemd.record import record
 from totemd.web.charts import INTERVAL_S, Samples
@@ -32,7 +32,7 @@ CACHE_TTL_S: Final = 2.0
 REPLY_TIMEOUT_S: Final = 5.0
 """The timeout for one reply from the daemon."""
 
-CHECK_TIMEOUT_S: Final = 2.0
+CHECK_TIMEOUT_S: Final = 3.0
 """The timeout for each measurement of the health checks."""
 
 RECONNECT_S: Final = 2.0
@@ -54,7 +54,12 @@ class ClusterSnapshot:
     verdict: Verdict = Verdict.UNKNOWN
     results: tuple[Result, ...] = ()
     """The results of the health checks."""
-    store: StoreStatus | None = None
+    measured: Measured | None = None
+
+    @property
+    def store(self) -> StoreStatus | None:
+        """The state of the shared files; None if this node's store does not run or does not answer."""
+        return None if self.measured is None else self.measured.store
 
 
 class QueryCache(Generic[T]):
@@ -185,7 +190,7 @@ class Source:
         )
         results = evaluate(state)
         found = tuple(map(with_daemon_unit, diagnose(state, results)))
-        self.last = ClusterSnapshot(now, status, nodes, events, found, verdict(results), results, state.store)
+        self.last = ClusterSnapshot(now, status, nodes, events, found, verdict(results), results, state)
         return self.last
 
     async def _fetch_metrics(self) -> tuple[Metric, ...]:
