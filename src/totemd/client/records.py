@@ -389,6 +389,8 @@ class PathEvidence:
     unicast: bool | None = None
     """Whether small unicasts to the ring's port are answered."""
     full_size: bool | None = None
+    reduced_mtu_bytes: int | None = None
+    """knet's path MTU, if it has shrunk in the last ten minutes."""
     multicast: bool | None = None
     side_port: bool | None = None
     """Whether the daemon answers on a UDP port other than the ring's."""

@@ -152,6 +152,14 @@ RULES: Final = (
         mutual=True,
     ),
     Rule(
+        "mtu",
+        lambda path: path.reduced_mtu_bytes and path.absent_s is None and path.answered_rounds == path.rounds,
+        "the path MTU to {who} has dropped to {path.reduced_mtu_bytes} bytes; knet now fragments larger packets",
+        "check the MTU of every hop",
+        members=True,
+        mutual=True,
+    ),
+    Rule(
         "reboot",
         lambda path: path.departure == "left" and path.host is False and not _is_running(path),
         "{who} left cleanly, and the host went down: it is rebooting or was shut down",

@@ -72,6 +72,8 @@ class Link:
         self.mtu_bytes = self._mtu_min = MTU_MIN[":" in address]
         self.carried_bytes = self.mtu_bytes
         """The path MTU that the link had before it went down. `mtu_bytes` is reset at that point."""
+        self._lost_mtu = (0, -inf)
+        """The packet size that last stopped getting through, and when."""
         self.counts = LinkCounts()
         self.latency_s = 0.0
         self.latencies = Latencies()
@@ -226,6 +228,7 @@ class Link:
         self._probe, self._probe_until, self._search_at = 0, inf, inf
         self.carried_bytes, self.mtu_bytes = self.mtu_bytes, self._mtu_min
         self.counts.downs += 1
+        self._lost_mtu = (0, -inf)
         wire.changed(self)
 
     @property
@@ -278,6 +281,11 @@ class Link:
             self._send_probe((self._too_large + size) // 2, now, wire)
         self._reschedule()
 
+    def mtu_has_shrunk(self, since: float) -> bool:
+        """Return whether a size that used to work has failed after `since`, and discovery has confirmed a lower MTU."""
+        size, at = self._lost_mtu
+        return at > since and self.mtu_bytes < self._too_large < size
+
     def _search(self, now: float, wire: Wire) -> None:
         """Restart path MTU discovery."""
         self._search_at = now + self.settings.mtu_interval_s
@@ -318,6 +326,7 @@ class Link:
             return
         self._probe, self._too_large = 0, size
         if size <= self.mtu_bytes:
+            self._lost_mtu = (size, now)
             self.mtu_bytes = self._mtu_min
             wire.changed(self)
         if size - self.mtu_bytes > MTU_PRECISION_BYTES:

@@ -227,7 +227,7 @@ class Node:
         self.kept_out = MtuExclusion(context, self.ring, self.gate, self.envelope)
         self.beats = LinkQuality(context, self.ring, self.envelope)
         self.whispers = UnorderedUnicasts(context, self.ring)
-        self.paths = PathProber(context, self.ring.core, self.unlisted_peers.sightings, self.incarnation)
+        self.paths = PathProber(context, self.ring.core, self.envelope, self.unlisted_peers.sightings, self.incarnation)
         self.beats.on_interval = self.paths.check
         self.gate.on_echo = self.paths.heard
         self.gate.on_beat = self.beats.heard

@@ -13,6 +13,7 @@ from totemd.ids import NodeId
 from totemd.limits import MCAST_HEADER_SIZE
 from totemd.node.context import NodeContext
 from totemd.node.effects import SendToSidePort
+from totemd.node.links.envelope import Envelope
 from totemd.node.paths.peer import Peer
 from totemd.node.paths.rounds import FULL_SIZE, MULTICAST, SIDE_PORT, SLOTS, SMALL
 from totemd.node.paths.sightings import Sightings
@@ -33,18 +34,23 @@ SLOW_AFTER_S: Final = 120.0
 HOST_PROBE_S: Final = 3.0
 """The interval of ICMP probes. It leaves the kernel's burst allowance to the failure detector."""
 REPLIES_PER_S: Final = 4 * SLOTS
+REDUCED_MTU_S: Final = 600.0
 STALL_MIN_S: Final = 0.5
 STALLS_WITHIN_S: Final = 20.0
 
+_NOTABLE: Final = ("rounds", "duplicate", "stall_ms", "dropouts", "reduced_mtu_bytes")
 _TIMER: Final = "path probes"
 
 
 class PathProber:
     """Sends and answers echo probes. It does nothing until `enable` is called."""
 
-    def __init__(self, context: NodeContext, core: Core, sightings: Sightings, incarnation: str) -> None:
+    def __init__(
+        self, context: NodeContext, core: Core, envelope: Envelope, sightings: Sightings, incarnation: str
+    ) -> None:
         self._context = context
         self._core = core
+        self._envelope = envelope
         self._sightings = sightings
         self._instance = crc32(incarnation.encode())
         self._enabled = self._running = self._is_lossy = False
@@ -71,12 +77,19 @@ class PathProber:
     def report(self) -> list[dict[str, object]]:
         """Return the evidence about absent nodes, and about members that are being probed or behave oddly."""
         context = self._context
-        found = [peer.evidence(context.now, is_member=context.in_ring(peer.nodeid)) for peer in self._listed()]
-        return [
-            each
-            for each in found
-            if each["absent_s"] is not None or any(each[key] for key in ("rounds", "duplicate", "stall_ms", "dropouts"))
+        found = [
+            peer.evidence(context.now, is_member=context.in_ring(peer.nodeid))
+            | {"reduced_mtu_bytes": self._reduced_mtu(peer)}
+            for peer in self._listed()
         ]
+        return [each for each in found if each["absent_s"] is not None or any(each[key] for key in _NOTABLE)]
+
+    def _reduced_mtu(self, peer: Peer) -> int | None:
+        # knet fragments packets to fit the path, so that full-size echoes pass an MTU black hole.
+        links, since = self._envelope.monitored_links(), self._context.now - REDUCED_MTU_S
+        if links is None or not self._envelope.fragments:
+            return None
+        return min((link.mtu_bytes for link in links.links_to(peer.nodeid) if link.mtu_has_shrunk(since)), default=None)
 
     def _listed(self) -> list[Peer]:
         nodes = self._context.configuration.nodes if self._enabled else ()
