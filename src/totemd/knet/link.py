@@ -74,6 +74,8 @@ class Link:
         """The path MTU that the link had before it went down. `mtu_bytes` is reset at that point."""
         self._lost_mtu = (0, -inf)
         """The packet size that last stopped getting through, and when."""
+        self._confirmed_limit = 0
+        """A smaller size that has failed since then, or 0."""
         self.counts = LinkCounts()
         self.latency_s = 0.0
         self.latencies = Latencies()
@@ -283,8 +285,7 @@ class Link:
 
     def mtu_has_shrunk(self, since: float) -> bool:
         """Return whether a size that used to work has failed after `since`, and discovery has confirmed a lower MTU."""
-        size, at = self._lost_mtu
-        return at > since and self.mtu_bytes < self._too_large < size
+        return self._lost_mtu[1] > since and self.mtu_bytes < self._confirmed_limit
 
     def _search(self, now: float, wire: Wire) -> None:
         """Restart path MTU discovery."""
@@ -325,8 +326,10 @@ class Link:
             self._send_probe(size, now, wire)
             return
         self._probe, self._too_large = 0, size
+        if size < self._lost_mtu[0]:
+            self._confirmed_limit = size
         if size <= self.mtu_bytes:
-            self._lost_mtu = (size, now)
+            self._lost_mtu, self._confirmed_limit = (size, now), 0
             self.mtu_bytes = self._mtu_min
             wire.changed(self)
         if size - self.mtu_bytes > MTU_PRECISION_BYTES:
