@@ -54,7 +54,7 @@ def test_a_new_status_field_reaches_the_json_output(
     with FakeDaemon(tmp_path / "socket") as daemon:
         daemon.on("status", node_status | added)
         monkeypatch.setattr(commands_ring, "connect", lambda _: blocking.connect(daemon.path))
-        commands_ring.status(Namespace(json=True))
+        commands_ring.status(Namespace(json=True, socket=str(daemon.path)))
     assert json.loads(capsys.readouterr().out).get("sensors") == printed
 
 

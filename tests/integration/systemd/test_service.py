@@ -105,7 +105,8 @@ def test_the_daemon_is_unprivileged_and_serves_permitted_users(power_on: PowerOn
     assert wait_until(evaluates_all_checks, PATIENCE_S), written()
     # And programs that are told of alerts, by a service that may gain a mail system's group.
     place = "/etc/totemd/alerts.d"
-    program = f"printf '#!/bin/sh\\nid -un; totemctl health --timeout 10; totemctl status\\n' >{place}/show"
+    commands = "id -un; totemctl health --timeout 10 | cut -c -35; totemctl status"
+    program = f"printf '#!/bin/sh\\n{commands}\\n' >{place}/show"
     assert machine.run("sh", "-c", f"install -d {place} && {program} && chmod 755 {place}/show") == (0, "")
     assert machine.systemctl("start", "totemd-alerts")[0] == 0, machine.journal()
     status, text = machine.run("totemctl", "alerts", "test", "--json")
