@@ -4,8 +4,8 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 PYTEST_ARGS ?=
-# Two CPUs are enough for four workers: tests with daemons mostly wait (tests/lab/lanes.py).
-WORKERS ?= 4
+# The default is 4, and 5 for test-system. Two CPUs are enough: tests with daemons mostly wait (tests/lab/lanes.py).
+WORKERS ?=
 SECONDS ?= 60
 MIXED ?=
 SEED ?=
@@ -39,6 +39,13 @@ $(VENV)/installed: pyproject.toml
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[dev]"
 	touch $@
 
+# Installs only an extra's requirements: ".[docs]" would also rebuild totemd, which takes longer.
+$(VENV)/%-installed: $(VENV)/installed
+	$(BIN)/python -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["optional-dependencies"]["$*"], sep="\n")' \
+		<pyproject.toml >$(VENV)/$*-requirements.txt
+	$(BIN)/python -m pip install --quiet --disable-pip-version-check --requirement $(VENV)/$*-requirements.txt
+	touch $@
+
 demo: $(VENV)/installed
 	$(BIN)/python -m totemd.cli.ctl demo
 
@@ -56,15 +63,11 @@ test-bytecode: $(VENV)/installed
 	$(BIN)/pytest --collect-only -qq >/dev/null || true
 
 test: lint test-bytecode
-	$(BIN)/pytest -n $(WORKERS) --suite basic $(PYTEST_ARGS)
+	$(BIN)/pytest -n $(or $(WORKERS),4) --suite basic $(PYTEST_ARGS)
 
 # These tests start daemons from the compiled build; everything else is tested from source.
 test-system: .venv-compiled/installed test-bytecode
-	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest -n $(WORKERS) --suite system $(PYTEST_ARGS)
-
-$(VENV)/fuzz-installed: $(VENV)/installed
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[fuzz]"
-	touch $@
+	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest -n $(or $(WORKERS),5) --suite system $(PYTEST_ARGS)
 
 fuzz: $(VENV)/fuzz-installed
 	$(BIN)/python tests/fuzz/run_fuzz.py --seconds $(SECONDS)
@@ -72,10 +75,6 @@ fuzz: $(VENV)/fuzz-installed
 chaos: $(VENV)/installed
 	PYTHONPATH=tests/lab:tests/chaos $(BIN)/python -m totemd_chaos --seconds $(SECONDS) \
 		$(if $(MIXED),--mixed) $(if $(SEED),--seed $(SEED)) $(CHAOS_ARGS)
-
-$(VENV)/bench-installed: $(VENV)/installed
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[bench]"
-	touch $@
 
 # Everything that goes into the wheel or builds it, except README.md, which is only its description.
 SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol examples \
@@ -104,13 +103,6 @@ man: $(VENV)/installed
 
 pages: $(VENV)/installed
 	$(BIN)/python packaging/pages.py
-
-# Installs only the extra's requirements: ".[docs]" would also rebuild totemd, which takes longer than the manual.
-$(VENV)/docs-installed: $(VENV)/installed
-	$(BIN)/python -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["optional-dependencies"]["docs"], sep="\n")' \
-		<pyproject.toml >$(VENV)/docs-requirements.txt
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --requirement $(VENV)/docs-requirements.txt
-	touch $@
 
 docs: $(VENV)/docs-installed
 	$(BIN)/python -m mkdocs build --strict

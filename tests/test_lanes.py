@@ -19,10 +19,23 @@ def item(nodeid: str, *, fixtures: tuple[str, ...] = (), root: bool = False) -> 
 
 def test_one_worker_runs_cpu_bound_tests_and_the_others_daemon_tests() -> None:
     units = ["tests/daemon/test_a.py", "tests/cli/test_b.py", "tests/sim/test_c.py", "tests/wire/test_d.py"]
-    assert lanes.next_unit(units, computes=False) == units[0]
-    assert lanes.next_unit(units, computes=True) == units[2]
-    assert lanes.next_unit(units[2:], computes=False) == units[2]
-    assert lanes.next_unit(units[:2], computes=True) == units[0]
+    assert lanes.next_unit(units, 0, 4) == units[0]
+    assert lanes.next_unit(units, 3, 4) == units[2]
+    assert lanes.next_unit(units[2:], 0, 4) == units[2]
+    assert lanes.next_unit(units[:2], 3, 4) == units[0]
+
+
+def test_a_fifth_worker_installs_and_computes_but_takes_no_daemon_tests() -> None:
+    crmsh, compiled = "tests/integration/systemd/test_crmsh.py", "tests/compiled/test_a.py"
+    daemon, wire = "tests/daemon/test_b.py", "tests/wire/test_c.py"
+
+    def choices(*units: str) -> list[str | None]:
+        return [lanes.next_unit(units, worker, 5) for worker in range(5)]
+
+    assert choices(crmsh, daemon, compiled, wire) == [daemon, daemon, daemon, compiled, wire]
+    assert choices(daemon, wire) == [daemon, daemon, daemon, wire, wire]
+    assert choices(daemon) == [daemon, daemon, daemon, None, daemon]
+    assert choices(crmsh) == [crmsh] * 5
 
 
 def test_daemon_tests_run_first_then_slow_tests() -> None:
@@ -40,7 +53,7 @@ def test_unlisted_daemon_tests_are_rejected(needs: dict[str, Any]) -> None:
 
 def test_every_listed_path_exists() -> None:
     assert [name for name in lanes.DAEMONS if not (ROOT / name).exists()] == []
-    assert [name for name in lanes.LONG if not (ROOT / name).exists()] == []
+    assert [name for name in (*lanes.LONG, *lanes.INSTALLING) if not (ROOT / name).exists()] == []
     assert [name for name in (*suites.SYSTEM_PATHS, *suites.BASIC_PATHS) if not (ROOT / name).exists()] == []
 
 

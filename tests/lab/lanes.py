@@ -1,15 +1,36 @@
-"""Which tests are run beside each other when there are several worker processes: `make test`, `pytest -n 4`.
+"""Decides which test files run side by side when pytest has several workers, and at what priority.
 
-Tests with daemons live in real time, and mostly wait: all workers but one take them, file by file. The last worker
-takes the others, which only compute, at the lowest priority, so that daemons do not wait for it. Who finds nothing of
-its own kind any more helps with the other.
+Tests with daemons run in real time and mostly wait; most workers take those. The last worker takes the tests that only
+compute, at the lowest priority, so that daemons do not wait for it. With five or more workers, another one takes the
+tests that build and install software, one at a time and at a priority in between.
 """
 
 import os
 from collections.abc import Iterable
+from enum import Enum
 from typing import Any, Final
 
 import pytest
+
+
+class Lane(Enum):
+    """A kind of test. The value is added to the nice value of its processes."""
+
+    DAEMONS = 0
+    INSTALLING = 10
+    COMPUTING = 19
+
+
+INSTALLING: Final = (
+    "tests/compiled/",
+    "tests/integration/systemd/test_new_machines.py",
+    "tests/integration/systemd/test_migration.py",
+    "tests/integration/systemd/test_crmsh.py",
+)
+"""Tests that spend minutes in tools such as pip, apt, pcs and crmsh. The first has no daemons that could suffer from
+the floods at the start of a run."""
+
+INSTALLING_WORKERS_MIN: Final = 5
 
 DAEMONS: Final = (
     # The first three begin together. The floods and the many nodes take all processors, which chaos does not mind.
@@ -23,14 +44,19 @@ DAEMONS: Final = (
     "tests/integration/systemd/test_crmsh.py",
     "tests/integration/corosync/test_knet_rings.py",
     "tests/integration/test_sick_node.py",
-    "tests/packaging/",
-    "tests/integration/",
     "tests/management/",
     "tests/promise/",
+    "tests/bench/test_bench_run.py",
+    "tests/files/mount/",
+    "tests/knet/test_knet_beside_libknet.py",
+    "tests/integration/test_silent_machines.py",
+    "tests/integration/test_nodelists_that_differ.py",
+    "tests/integration/test_one_order.py",
+    "tests/packaging/",
+    "tests/integration/",
     "tests/daemon/",
     "tests/host/",
     "tests/client/",
-    "tests/files/mount/",
     "tests/files/store/",
     "tests/cli/",
     "tests/web/",
@@ -47,9 +73,6 @@ LONG: Final = ("tests/compiled/", "tests/sim/")
 """What computes longest is handed out before the rest, so that nobody is left with it at the end."""
 
 PRIORITY: Final = os.getpriority(os.PRIO_PROCESS, 0)
-NICE: Final = min(19, PRIORITY + 19)
-COMPILING: Final = "tests/compiled/"
-"""One long step that nobody can share, so it goes before all else that only computes."""
 
 
 def is_worker() -> bool:
@@ -61,6 +84,13 @@ def place_of(nodeid: str) -> int | None:
     """The place of a test, or of its file, among those with daemons; None if it only computes."""
     places = [(len(beginning), place) for place, beginning in enumerate(DAEMONS) if nodeid.startswith(beginning)]
     return max(places)[1] if places else None
+
+
+def lane_of(nodeid: str) -> Lane:
+    """Return the lane of a test or a test file."""
+    if nodeid.startswith(INSTALLING):
+        return Lane.INSTALLING
+    return Lane.COMPUTING if place_of(nodeid) is None else Lane.DAEMONS
 
 
 def takes_long(item: pytest.Item) -> bool:
@@ -82,14 +112,28 @@ def turn(item: pytest.Item) -> tuple[int, int]:
 def set_priority(item: pytest.Item) -> None:
     """Give this process, and what it starts, the priority of the test that comes. Nobody but root could go back."""
     if is_worker() and os.geteuid() == 0:
-        nice = NICE - 9 if item.nodeid.startswith(COMPILING) else NICE
-        os.setpriority(os.PRIO_PROCESS, 0, nice if place_of(item.nodeid) is None else PRIORITY)
+        os.setpriority(os.PRIO_PROCESS, 0, min(19, PRIORITY + lane_of(item.nodeid).value))
 
 
-def next_unit(units: Iterable[str], *, computes: bool) -> str:
-    """Which of these files a worker is given: the first of its kind, or else the first."""
+def next_unit(units: Iterable[str], worker: int, workers: int) -> str | None:
+    """Return the next file for a worker (numbered from 0), or None if that worker is finished.
+
+    A worker whose own lane is empty helps with the others. The installing worker never helps with the daemon tests,
+    which would raise the load on them.
+    """
     files = list(units)
-    return next((file for file in files if (place_of(file) is None) == computes), files[0])
+    daemons = [file for file in files if lane_of(file) is Lane.DAEMONS]
+    computing = [file for file in files if lane_of(file) is Lane.COMPUTING]
+    installing = [file for prefix in INSTALLING for file in files if file.startswith(prefix)]
+    if workers < INSTALLING_WORKERS_MIN:
+        choices = [file for file in files if (place_of(file) is None) == (worker == workers - 1)] + files
+    elif worker == workers - 1:
+        choices = computing + daemons + installing
+    elif worker == workers - 2:
+        choices = installing + computing
+    else:
+        choices = daemons + installing + computing
+    return next(iter(choices), None)
 
 
 def scheduler(config: pytest.Config, log: Any) -> Any:
@@ -98,7 +142,11 @@ def scheduler(config: pytest.Config, log: Any) -> Any:
 
     class Scheduling(LoadFileScheduling):
         def _assign_work_unit(self, node: Any) -> None:
-            unit = next_unit(self.workqueue, computes=node is self.nodes[-1])
+            # A worker that replaces a crashed one has a higher number, and so takes daemon tests first.
+            unit = next_unit(self.workqueue, int(node.gateway.id.removeprefix("gw")), self.numnodes)
+            if unit is None:
+                node.shutdown()
+                return
             self.workqueue.move_to_end(unit, last=False)
             super()._assign_work_unit(node)
 

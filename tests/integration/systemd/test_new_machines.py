@@ -47,7 +47,8 @@ mount --bind /lab/out/lists /var/lib/apt/lists
 INSTALL = f"""
 mkdir /root/totemd
 cd /root/totemd
-tar --create --directory=/lab/source --exclude=./.venv* --exclude=./.git --exclude=./build . | tar --extract
+tar --create --directory=/lab/source --exclude=./.venv* --exclude=./.git --exclude=./build \
+    --exclude=./.*_cache --exclude=./.hypothesis --exclude=__pycache__ . | tar --extract
 PIP_NO_INDEX=1 PIP_FIND_LINKS=/lab/out/wheels make install PYTHON={PYTHON}
 totemd --version | grep "plain Python: "
 totemctl replace-corosync
@@ -63,7 +64,7 @@ docs/corosync.md."""
 
 def fetched(*argv: str | Path) -> None:
     """Run what needs the network."""
-    done = subprocess.run(list(map(str, argv)), capture_output=True, text=True, check=False, timeout=150)
+    done = subprocess.run(list(map(str, argv)), capture_output=True, text=True, check=False, timeout=400)
     if re.search("Failed to establish a new connection|Could not (resolve|connect)|Unable to locate", done.stderr):
         refuse(f"needs pip's index and Debian's archive: {done.stderr[-300:]}")
     assert done.returncode == 0, done.stdout + done.stderr
