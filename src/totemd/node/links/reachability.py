@@ -207,7 +207,12 @@ class LinkQuality:
     def heard(self, beat: Beat) -> None:
         """Update the loss and latency measurements from a member's beat (link quality probe)."""
         peer, now = self._peers.get(beat.sender), self._context.now
-        if peer is None or beat.sender not in self._members or not peer.heard(beat.number, now):
+        if peer is None or beat.sender not in self._members:
+            return
+        if peer.number and beat.number == peer.number + 1 and now - peer.heard_at > (CUT_BEATS - 1) * self._every_s:
+            # No beat was lost, so one of the two nodes was stalled. The ages that members have reported are outdated.
+            self._beating_since = now
+        if not peer.heard(beat.number, now):
             return
         peer.asked_again = beat.asked_again
         if beat.ring != self._ring.ring or len(beat.heard) != len(self._members):
