@@ -201,3 +201,16 @@ def test_a_cut_soon_after_a_crash_is_not_blamed_on_the_crash():
     cluster.network.heal()
     cluster.settle()
     assert "its network had been cut" in cluster.explained(1)[0].sentence
+
+
+def test_a_host_that_rate_limits_icmp_is_not_taken_for_down():
+    peer = Probing().lives[1].node.paths.peer(3)
+    peer.host_answered(1.0, port_closed=False)
+    peer.host_probes.extend((0.0, 3.0))
+    assert not peer.has_stopped_answering_icmp
+    peer.host_probes.append(6.0)
+    assert peer.has_stopped_answering_icmp
+    peer.answered_tcp(6.1)
+    for now, host in ((9.0, None), (12.0, None), (15.0, False)):
+        peer.host_probes.append(now)
+        assert peer.evidence(now, is_member=False)["host"] is host

@@ -397,7 +397,7 @@ class PathEvidence:
     sends_steadily: bool = False
     """Whether the node's own probes have kept arriving since it last answered."""
     host: bool | None = None
-    """Whether the host answers with ICMP. None if it has never done so."""
+    """Whether the host answers with ICMP. None if it has never done so, or answers only over TCP."""
     port_closed: bool = False
     prohibited: bool = False
     """Whether probes of the ring's port get an ICMP "administratively prohibited"."""

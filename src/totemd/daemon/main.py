@@ -426,9 +426,16 @@ class Daemon:
         }
         packets = {nodeid: self._transport.wrap(nodeid, effect.data) for nodeid in endpoints if effect.data}
         self._host_prober.ask(endpoints, packets)
+        for nodeid, found in endpoints.items():
+            if found and self._node.paths.peer(nodeid).has_stopped_answering_icmp:
+                self._nursery.start_soon(self._probe_with_tcp, self._host_prober, nodeid, found[0][0])
         if trio.current_time() > self._neighbours_due:
             self._neighbours_due = trio.current_time() + NEIGHBOURS_S
             self._nursery.start_soon(self._read_neighbours)
+
+    async def _probe_with_tcp(self, prober: HostProber, nodeid: NodeId, address: str) -> None:
+        if await prober.answers_tcp(address):
+            self._node.paths.peer(nodeid).answered_tcp(trio.current_time())
 
     def _send_to_side_port(self, effect: SendToSidePort) -> None:
         configuration = self._node.configuration

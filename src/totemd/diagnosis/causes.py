@@ -164,6 +164,7 @@ RULES: Final = (
         lambda path: path.departure == "left" and path.host is False and not _is_running(path),
         "{who} left cleanly, and the host went down: it is rebooting or was shut down",
         "wait for the reboot; if it takes too long, check that host's console",
+        "whether the host is down, or a firewall or rate limit suppresses its replies",
         refines="left",
     ),
 )

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 import trio
+import trio.testing
 
 from totemd.config import load
 from totemd.config.model import TransportSettings
@@ -98,3 +99,12 @@ def test_probing_works_with_the_highest_port() -> None:
     with closing(HostProber(replace(CONFIGURATION.transport, port=65535), lambda *_: None)) as machines:
         machines.ask({2: [("127.0.0.2", 65535)]}, {})
         assert select.select([machines._socket], [], [], 5)[0], "the kernel's refusal"
+
+
+def test_a_refused_tcp_connection_is_an_answer(transport: TransportSettings) -> None:
+    prober = HostProber(transport, lambda *_: None)
+    try:
+        # The clock stands still, so that load cannot cause a timeout.
+        assert trio.run(prober.answers_tcp, "127.0.0.2", clock=trio.testing.MockClock())
+    finally:
+        prober.close()

@@ -36,6 +36,7 @@ _CONTROL_SIZE: Final = 512
 _PROHIBITED: Final = frozenset({(2, 3, 9), (2, 3, 10), (2, 3, 13), (3, 1, 1)})
 """The (origin, type, code) of "administratively prohibited" in ICMP and ICMPv6."""
 _DATAGRAM_SIZE_MAX: Final = 512
+_TCP_TIMEOUT_S: Final = 2.0
 
 
 def endpoints_of(node: NodeEntry, settings: TransportSettings, local: NodeEntry | None = None) -> list[tuple[str, int]]:
@@ -125,6 +126,20 @@ class HostProber:
             with suppress(OSError):
                 self._socket.sendto(data, (address, target[1], 0, int(zone)) if zone else target)
                 return
+
+    async def answers_tcp(self, address: str) -> bool:
+        """Return whether a host accepts or refuses a TCP connection to the unused port.
+
+        Kernels rate-limit ICMP errors, and the ring's packets to a stopped daemon use up that allowance. TCP resets
+        have no such limit.
+        """
+        host, _, zone = address.partition("%")
+        target = (host, self._unused_port, 0, int(zone)) if zone else (host, self._unused_port)
+        with trio.move_on_after(_TCP_TIMEOUT_S), suppress(OSError), trio.socket.socket(self._socket.family) as probe:
+            with suppress(ConnectionRefusedError):
+                await probe.connect(target)
+            return True
+        return False
 
     async def watch(self) -> None:
         """Read the ICMP replies to host probes until cancelled, and report each to the `answered` callback."""

@@ -43,7 +43,7 @@ class Peer:
         self._changed_at = now
         """When the node last joined or left the ring."""
         self._heard_at = self._answered_at = -inf
-        self._host_at = self._port_closed_at = self._prohibited_at = -inf
+        self._host_at = self._port_closed_at = self._prohibited_at = self._tcp_at = -inf
         self._instances: deque[int] = deque(maxlen=INSTANCES_MAX)
         self._stall_ms = 0
         self._requests: deque[tuple[int, float]] = deque(maxlen=VERDICT_ROUNDS)
@@ -97,6 +97,15 @@ class Peer:
         if port_closed:
             self._port_closed_at = now
 
+    @property
+    def has_stopped_answering_icmp(self) -> bool:
+        """Whether a host that used to answer has ignored the probe before the latest one."""
+        return len(self.host_probes) > 1 and -inf < self._host_at < self.host_probes[-2]
+
+    def answered_tcp(self, now: float) -> None:
+        """Record that the host has answered over TCP. Missing ICMP replies then do not show that it is down."""
+        self._tcp_at = now
+
     def prohibited(self, now: float) -> None:
         """Record an ICMP "administratively prohibited" for the ring's port."""
         self._prohibited_at = now
@@ -111,7 +120,7 @@ class Peer:
         """Return the fields of `totemd.client.PathEvidence`."""
         asked_at = self.host_probes[0] if self.host_probes else inf
         # A host that has never answered may just filter ICMP.
-        is_down = len(self.host_probes) == HOST_PROBES and self._host_at > -inf
+        is_down = len(self.host_probes) == HOST_PROBES and self._host_at > -inf and self._tcp_at < asked_at
         return {
             "nodeid": self.nodeid,
             "departure": None if self._departure is None else self._departure.value,
