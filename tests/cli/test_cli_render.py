@@ -133,7 +133,7 @@ def test_node_without_a_name_shows_its_address() -> None:
 def test_all_nodes() -> None:
     assert render.all_nodes_text(decode_nodes(NODES)).splitlines()[::4] == [
         "    Nodeid      Votes      State Address         Name",
-        "         4          1      never 192.0.2.4       n4",
+        "         4          1     absent 192.0.2.4       n4",
     ]
 
 

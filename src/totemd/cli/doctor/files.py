@@ -45,14 +45,17 @@ def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
         "files_space": [file_checks.space(store)],
     }
     for check in CHECKS:
-        yield from (finding(check.result(each)) for each in seen.get(check.id, ()) if each.outcome is Outcome.FAILED)
+        yield from (
+            finding(check.result(each), store) for each in seen.get(check.id, ()) if each.outcome is Outcome.FAILED
+        )
     if not store.reason:
         yield check_redundancy(store)
 
 
-def finding(failed: Result) -> Finding:
-    """Present a failed health check. An outage or a faulty disk is a problem, and anything else is advice."""
-    rate = problem if failed.severity is Severity.CRITICAL or failed.id == "files_disk" else advice
+def finding(failed: Result, store: StoreStatus | None) -> Finding:
+    """Present a failed health check. An outage or a disk error is a problem, and anything else is advice."""
+    disk_error = failed.id == "files_disk" and store is not None and any(each.disk_error for each in store.reports)
+    rate = problem if failed.severity is Severity.CRITICAL or disk_error else advice
     name = "files" if failed.id.startswith("files_") else failed.id
     return rate(name, printable(failed.observation.evidence), printable(failed.observation.advice))
 

@@ -12,7 +12,7 @@ from totemd.diagnosis.health.registry import Verdict, evaluate, verdict
 def check_health(state: Measured) -> Iterator[Finding]:
     """Report each health check that failed or could not be evaluated, or that all passed."""
     results = evaluate(state)
-    yield from map(finding, further_failures(state.status, results))
+    yield from (finding(each, state.store) for each in further_failures(state.status, results))
     for each in results:
         if each.observation.outcome is Outcome.UNKNOWN:
             yield unknown("health", f"{each.id}: {each.observation.evidence}", each.observation.advice)
