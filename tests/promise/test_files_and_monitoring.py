@@ -159,6 +159,8 @@ def recorded(second_release: Installed, tmp_path_factory: pytest.TempPathFactory
                 cluster.start_daemons(PRESENT)
                 cluster.start_stores(PRESENT)
             check_equal(cluster.replicas)
+            with blocking.connect(cluster.nodes[0].socket) as daemon:
+                wait_until(lambda: daemon.config_show().confirmed, 30, "the latest configuration is confirmed")
             found.answers.update({f"{by} on {name}": ask(cluster, client) for by, client in versions.items()})
             found.web[name] = browse(cluster, installed, tmp_path_factory.mktemp("w"))
     return found

@@ -6,7 +6,6 @@ in any order, and a node that was offline cannot bring a revoked token back.
 
 import re
 from collections.abc import Callable, Iterable
-from hashlib import sha256
 from struct import Struct
 from typing import Final
 
@@ -43,6 +42,14 @@ class StoredToken:
     revoked: bool = False
     session: bool = False
     """Whether this is the token of a web login, which exists only in the memory of one daemon."""
+
+
+def sha256(data: bytes) -> bytes:
+    """Return the SHA-256 hash of `data`."""
+    # Imported here, so that a daemon without encryption or tokens does not load OpenSSL.
+    import hashlib
+
+    return hashlib.sha256(data).digest()
 
 
 def encode_table(tokens: Iterable[StoredToken]) -> bytes:
@@ -222,7 +229,7 @@ class ApiTokens:
 
     def _save(self, stored: Callable[[str | None], None]) -> None:
         body = encode_table(self._tokens.values())
-        self._host.persist(self._file, sha256(self._cluster + body).digest() + body, stored)
+        self._host.persist(self._file, sha256(self._cluster + body) + body, stored)
 
     def _log_failure(self, error: str | None) -> None:
         if error is not None:
@@ -231,7 +238,7 @@ class ApiTokens:
     def _load(self) -> None:
         try:
             if (data := self._host.load(self._file)) is not None:
-                if data[:32] != sha256(self._cluster + data[32:]).digest():
+                if data[:32] != sha256(self._cluster + data[32:]):
                     raise BadPacket("token table damaged", "the file is damaged or belongs to another cluster")
                 self._tokens = {each.digest: each for each in decode_table(data[32:])}
         except (BadPacket, MachineError) as error:

@@ -1,7 +1,6 @@
 """The requests that manage API tokens, and the access rules for a connection that has authenticated with one."""
 
 from collections.abc import Callable
-from hashlib import sha256
 from typing import Final
 
 from totemd.errors import Code, ServiceError
@@ -10,7 +9,7 @@ from totemd.ipc.native.client import Client
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
-from totemd.services.api_tokens import NAME, ApiTokens, StoredToken
+from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, sha256
 from totemd.services.history.event import EventKind
 
 QUERIES: Final = {"config_validate": "operator", "cluster_tickets": "admin"}
@@ -84,7 +83,7 @@ def _authenticate(services: Services, client: Client, ident: int, given: Argumen
     if client.subscriptions:
         raise BadRequest("a connection can authenticate only once, and before it subscribes to anything")
     tokens = _tokens(services)
-    token = tokens.verify(sha256(given["secret"].encode()).digest())
+    token = tokens.verify(sha256(given["secret"].encode()))
     client.token_digest, client.token_name = token.digest, token.name
     client.subscriptions[_LOGIN] = _Login(tokens, client)
     return _describe(tokens, token)
@@ -120,7 +119,7 @@ def _name(value: object) -> str:
 
 
 def _digest(value: object) -> bytes:
-    if type(value) is not bytes or len(value) != sha256().digest_size:
+    if type(value) is not bytes or len(value) != 32:
         raise ValueError
     return value
 
