@@ -18,6 +18,7 @@ from replicas import check_equal
 
 from kept_answers import MEASURED, Kept, changed_json
 from managed import Cluster, cluster_with_files
+from totemd.client import blocking
 from totemd_lab.machines import wait_until
 from totemd_lab.places import SLOWNESS, Machine, Process
 from totemd_lab.released import PRESENT, Ended, Installed
