@@ -268,9 +268,9 @@ class ClientProtocol:
 def _encode(request_id: int, request: Request[Any]) -> bytes:
     try:
         return encode_frame({"id": request_id, "do": request.do, "with": request.arguments})
-    except BadFrame as error:
+    except BadFrame as too_big:
         text = f"the request {request.do} is too large: at most {FRAME_SIZE_MAX} bytes, with all its data, are allowed"
-        raise Refused("too_big", text) from error
+        raise Refused("too_big", text) from too_big
     except (OverflowError, ValueError, TypeError) as error:
         raise Refused("bad_request", f"{request.do}: {error}") from None
 

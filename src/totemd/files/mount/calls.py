@@ -121,8 +121,8 @@ class StoreCalls:
         began = self._count_change()
         try:
             version = self._commit(request)
-        except CannotConnect as error:
-            raise OSError(errno.ECONNREFUSED, str(error)) from None
+        except CannotConnect as refused:
+            raise OSError(errno.ECONNREFUSED, str(refused)) from None
         except TotemdClientError as error:
             raise OSError(
                 ERRNOS["open"],

@@ -300,8 +300,8 @@ class Daemon:
             data = self._socket.recv(_RECEIVE_BYTES)
         except BlockingIOError:
             return
-        except OSError as error:
-            self.end(self._protocol.ended(error.strerror or str(error)))
+        except OSError as broken:
+            self.end(self._protocol.ended(broken.strerror or str(broken)))
             return
         try:
             if not data:

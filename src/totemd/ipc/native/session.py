@@ -235,8 +235,8 @@ class Session(Client):
                 self._owes_ready = True
             self.refuse_later(ident, error.code, str(error))
             return True
-        except BadRequest as error:
-            self.refuse(ident, "bad_request", str(error))
+        except BadRequest as invalid:
+            self.refuse(ident, "bad_request", str(invalid))
             return True
         if value is not LATER and not quiet:
             self.answer(ident, value)
