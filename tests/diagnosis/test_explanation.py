@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from totemd.client.records import ClusterWarning, HistoryEvent, Refusal
-from totemd.diagnosis.explanation import explain
+from totemd.client.records import ClusterWarning, HistoryEvent, Refusal, Votes
+from totemd.diagnosis.explanation import current_problems, explain
 from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
 from worlds.node_world import lose
 from worlds.noting import Cluster
@@ -45,10 +45,24 @@ def test_a_crashed_daemon(cluster):
     assert [each.kind for each in found.evidence] == ["membership", "crashed", "membership"]
 
 
+def test_repeated_crashes_are_reported_while_the_node_runs(cluster):
+    crashes = [event(3, number, "crashed", time=100.0 * number) for number in (1, 2, 3)]
+    assert [(each.cause, each.nodes) for each in current_problems(*cluster.seen(1), crashes, 301.0)] == [
+        ("crash_loop", (3,))
+    ]
+    assert current_problems(*cluster.seen(1), crashes, 701.0) == ()
+
+
+def test_too_many_expected_votes(cluster):
+    status, nodes = cluster.seen(1)
+    (found,) = current_problems(replace(status, quorate=False, votes=Votes(9, 9, 3, 5)), nodes, (), 0.0)
+    assert "no listed node is absent" in found.sentence
+
+
 def test_a_clean_leave(cluster):
     cluster.leave(3)
     cluster.run(5.0)
-    assert first(cluster).sentence == "node 3 left cleanly and has not been restarted"
+    assert first(cluster).sentence == "node 3 left cleanly and has not rejoined"
 
 
 def test_cable_fault_and_power_loss_look_the_same_at_first(cluster):

@@ -40,9 +40,9 @@ _CABLE: Final = "check the cables, switches and firewalls between the nodes"
 
 ABSENT: Final = {
     "left": AbsenceTexts(
-        "left cleanly and has not been restarted",
-        "left cleanly and have not been restarted",
-        "run systemctl start totemd there",
+        "left cleanly and has not rejoined",
+        "left cleanly and have not rejoined",
+        "run systemctl start totemd there; if it does not rejoin, run totemctl why there",
     ),
     "crash": AbsenceTexts(
         "has crashed: its host is up, but its daemon exited unexpectedly",

@@ -5,6 +5,7 @@ yet, such as a pulled cable and a power cut, are reported as undecided. When the
 events it recorded, the explanation changes.
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
@@ -54,6 +55,9 @@ LOST_RINGS: Final = 3
 
 PAUSE_GRACE_S: Final = 10.0
 """How long a node may overrun a pause announced with `totemctl pause` before it is reported as a problem."""
+
+CRASH_LOOP_MIN: Final = 3
+"""The number of recent crashes of one node that count as a crash loop."""
 
 _LOSS: Final = "loss"
 """The value of the `kind` field in the daemon's status warnings about packet loss."""
@@ -136,7 +140,7 @@ def problems_by_area(
         "configuration_file": [*_refused_files(events)],
         "links": [*suspects, *_links(status, nodes, events), *losses],
         "daemon_warnings": [*_warnings(status, events)],
-        "ring_stability": [] if losses or suspects else [*_lost_tokens(events, now)],
+        "ring_stability": [*_crash_loops(events, now), *(() if losses or suspects else _lost_tokens(events, now))],
     }
 
 
@@ -359,6 +363,13 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
     count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed"
     if votes.total >= votes.quorum > 0:
         return _despite_votes(status, found)
+    if (
+        not found
+        and status.ring_state == "operational"
+        and 0 < votes.total == sum(each.votes for each in status.members)
+    ):
+        sentence = f"there is no quorum: {count}; no listed node is absent, so expected_votes counts unlisted nodes"
+        return [Explanation("no_quorum", sentence, "start those nodes, or correct quorum.expected_votes if none exist")]
     if not found:
         why = (
             "wait_for_all requires all nodes to be present once"
@@ -522,6 +533,17 @@ def stalled(event: HistoryEvent) -> Explanation:
     sentence = f"node {event.node} was frozen, with no sign of overload: {event.text}"
     remedy = "if its hypervisor paused, migrated or snapshotted it, announce that next time: totemctl pause SECONDS"
     return Explanation("frozen", sentence, remedy, "", (event.node,), (event,))
+
+
+def _crash_loops(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:
+    """Report the nodes whose daemons have recently crashed several times, even if they are running now."""
+    crashes = [event for event in events if event.kind == "crashed" and _is_recent(event, now)]
+    for nodeid, count in Counter(event.node for event in crashes).items():
+        if count >= CRASH_LOOP_MIN:
+            sentence = f"the daemon or host of node {nodeid} has crashed {count} times in ten minutes"
+            remedy = "check journalctl -u totemd there, and dmesg for the out-of-memory killer"
+            own = tuple(event for event in crashes if event.node == nodeid)
+            yield Explanation("crash_loop", sentence, remedy, "", (nodeid,), own)
 
 
 def _lost_tokens(events: Sequence[HistoryEvent], now: float) -> Iterator[Explanation]:

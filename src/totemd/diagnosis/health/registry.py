@@ -86,7 +86,7 @@ CHECKS: Final = (
     _diagnosed("configuration_file", "no node has rejected its configuration file"),
     _diagnosed("links", "no link is reported down or lossy"),
     _diagnosed("daemon_warnings", "the daemon has no other warnings"),
-    _diagnosed("ring_stability", "no repeated token loss is unexplained"),
+    _diagnosed("ring_stability", "no repeated crashes, and no unexplained token loss"),
     Check("quorum_device", Severity.WARNING, checks.quorum_device),
     Check("quorum_margin", Severity.WARNING, checks.quorum_margin),
     Check("files_disk", Severity.WARNING, of_store(file_checks.disks)),
