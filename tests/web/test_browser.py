@@ -196,6 +196,7 @@ def test_32_nodes_in_a_split(page, tmp_path, capsys):
         daemon.on("history_track", {})
         pairs = permutations(range(1, 17), 2)
         links = [{"sender": a, "receiver": b, "latency_ms": 0.3, "loss_percent": 12 * (b == 7)} for a, b in pairs]
+        daemon.features = ["link_matrix"]
         daemon.on("link_matrix", {"links": links})
         with web_service(tmp_path, daemon.path) as web:
             assert ctl.main(["web", "login", f"--socket={tmp_path}/login.sock"]) == 0

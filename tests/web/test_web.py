@@ -233,6 +233,13 @@ def test_a_stalled_command_times_out(monkeypatch):
     trio.run(run)
 
 
+def test_an_older_daemon_gets_no_request_that_it_does_not_know(page, session, daemon):
+    assert "too old" in page.ask("/api/v1/status", Authorization="Bearer totemdt1-0").text
+    assert page.ask("/view/network", Authorization=f"Bearer {session}").status == 200
+    assert not {"authenticate", "link_matrix"} & {do for do, _ in daemon.seen}
+    assert "/readyz" in json.loads(page.ask("/api/v1/openapi.json").text)["paths"]
+
+
 def test_logout_ends_the_session(page, session):
     assert page.ask("/logout", "POST", Authorization=f"Bearer {session}", Origin=page.origin).status == 204
     assert page.ask("/view/", Authorization=f"Bearer {session}").status == 401

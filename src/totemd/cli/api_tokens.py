@@ -8,6 +8,7 @@ from totemd.cli.command_line import EXIT_OK
 from totemd.cli.monitoring.history import moment
 from totemd.cli.render import jsonable
 from totemd.cli.table import Table
+from totemd.client.api_tokens import check_support
 
 _TABLE: Final = Table({"Name": "<24", "Role": "<9", "State": "<8", "Created": "<20", "Expires": ""})
 
@@ -15,6 +16,7 @@ _TABLE: Final = Table({"Name": "<24", "Role": "<9", "State": "<8", "Created": "<
 def create(arguments: Namespace) -> int:
     """Run `totemctl token create`."""
     with connect(arguments) as client:
+        check_support(client.welcome)
         secret = client.token_create(arguments.name, arguments.role, arguments.ttl and round(arguments.ttl))
     print_result(arguments, secret, token=secret, name=arguments.name, role=arguments.role)
     progress(arguments, f"the token has the role {arguments.role}; save it now, because it cannot be shown again")
@@ -24,6 +26,7 @@ def create(arguments: Namespace) -> int:
 def show(arguments: Namespace) -> int:
     """Run `totemctl token list`."""
     with connect(arguments) as client:
+        check_support(client.welcome)
         tokens = client.token_list()
     if arguments.json:
         print_json({"tokens": jsonable(tokens)})
@@ -38,6 +41,7 @@ def show(arguments: Namespace) -> int:
 def revoke(arguments: Namespace) -> int:
     """Run `totemctl token revoke`."""
     with connect(arguments) as client:
+        check_support(client.welcome)
         client.token_revoke(arguments.name)
         absent = [node for node in client.nodes() if node.state != "member"]
     text = f"Revoked token {arguments.name}."

@@ -13,7 +13,7 @@ from totemd.cli.monitoring.why import with_daemon_unit
 from totemd.client import Client, open_client
 from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.metrics import Metric
-from totemd.client.records import DaemonRestarted, HistoryEvent, Node, Status
+from totemd.client.records import DaemonRestarted, HistoryEvent, LinkMeasurement, Node, Status
 from totemd.diagnosis.explanation import Explanation
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.model import Measured, Result, StoreStatus
@@ -92,6 +92,10 @@ class QueryCache(Generic[T]):
             return self._answers[0]
 
 
+async def _link_matrix(client: Client) -> tuple[LinkMeasurement, ...]:
+    return await client.link_matrix() if "link_matrix" in client.welcome.features else ()
+
+
 class Source:
     """A connection to the daemon that reconnects automatically."""
 
@@ -104,7 +108,7 @@ class Source:
         self._metrics = QueryCache(self._fetch_metrics, CACHE_TTL_S)
         self.last: ClusterSnapshot | None = None
         """The last snapshot that was fetched successfully."""
-        self.link_matrix = QueryCache(lambda: self.ask(lambda client: client.link_matrix()), CACHE_TTL_S)
+        self.link_matrix = QueryCache(lambda: self.ask(_link_matrix), CACHE_TTL_S)
         self.samples = Samples()
         self.starts: dict[int, HistoryEvent] = {}
         """The latest start of each node's daemon."""

@@ -17,7 +17,7 @@ from totemd.cli.ctl import build_parser
 from totemd.cli.doctor.command import ask_daemon, examine
 from totemd.cli.monitoring.health import health_report
 from totemd.cli.monitoring.top_page import LOSS_PERCENT
-from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.errors import TotemdClientError
 from totemd.client.records import HistoryEvent
 from totemd.diagnosis.doctor.report import PROBLEM, Finding, summary
 from totemd.web import actions
@@ -166,10 +166,7 @@ class Views:
     async def network(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
         """Build the matrix of latency and packet loss between all nodes."""
         seen = await self._source.seen()
-        try:
-            measured = await self._source.link_matrix.get()
-        except Refused:
-            return message_page("This daemon is too old to report the links between other nodes: restart it.")
+        measured = await self._source.link_matrix.get()
         return "network.html", {
             "nodes": seen.nodes,
             "names": names_of(seen.nodes),

@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from totemd.client.api_tokens import ApiToken, authenticate
+from totemd.client.api_tokens import ApiToken, authenticate, check_support
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.files.core.errors import FileError
 from totemd.files.core.operations import GROUPS_MAX, NAME_MAX
@@ -95,6 +95,7 @@ async def follow_token(
     # The store's main connection blocks while the ring is stalled.
     try:
         async with Daemon(daemon_socket, readiness, lambda event: None, lambda: None) as daemon:
+            check_support(daemon.welcome)
             task_status.started(await daemon.ask(authenticate(secret)))
             await daemon.ended()
     except Refused as refusal:
