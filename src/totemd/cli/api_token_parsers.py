@@ -18,7 +18,9 @@ totemd-operator may write. An admin also changes nodes, the configuration and al
 example:
   totemctl token create deploy --role operator --ttl 90d""",
     )
-    create.add_argument("name", metavar="NAME", help="the name under which the history records the token's changes")
+    create.add_argument(
+        "name", metavar="NAME", help="the API token's name, shown in the history beside each change made with it"
+    )
     create.add_argument("--role", choices=API_ROLES, default="viewer", help="the token's role (default: viewer)")
     create.add_argument(
         "--ttl",

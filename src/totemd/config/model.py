@@ -18,7 +18,7 @@ CmapValue: TypeAlias = int | float | str | bytes
 
 # Must not change: released versions of totemd-files look for it, and refuse to use /private if they find it.
 HASH_ONLY_SUFFIX: Final = " alone"
-"""Marks a ring that is authenticated but not encrypted in status output, as in "sha256 alone"."""
+"""The word that status output appends to the hash's name if the ring has no cipher, as in "sha256 alone"."""
 
 
 class CmapType(Enum):

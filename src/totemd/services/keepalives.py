@@ -40,7 +40,7 @@ class Keepalives:
         self._listeners.pop(listener, None)
 
     def pause_announced(self, seconds: float) -> None:
-        """Tell the clients to tolerate a stall of this node during the next `seconds`."""
+        """Tell the local clients that receive keepalives not to treat this daemon as frozen for the next `seconds`."""
         self._paused_until = self._host.now + seconds
         self._send()
 

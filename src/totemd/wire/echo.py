@@ -25,7 +25,7 @@ class Echo:
     instance: int
     """A number that differs between runs of the sender's daemon."""
     side_port: int
-    """The UDP port of the sender's host prober, or 0."""
+    """A second UDP port on which the sender answers probes if the ring's port is blocked; 0 if it has none."""
     stall_ms: int
     """The length of the sender's latest event loop stall if it stalls repeatedly, or 0."""
     padding: int = 0

@@ -200,7 +200,7 @@ class Operations:
     # Open files
 
     def open(self, inode: Inode, flags: int) -> int:
-        """Open a file, and return the handle's number."""
+        """Open a file, and return its FUSE file handle."""
         changes = flags & os.O_ACCMODE != os.O_RDONLY or bool(flags & os.O_TRUNC)
         if changes:
             self.backend.rescue.prepare()

@@ -56,7 +56,7 @@ HELLO_S: Final = 10.0
 """Seconds that a newly connected client has to send its handshake message."""
 
 GOODBYE_S: Final = 0.2
-"""Timeout for telling a client why its connection is closed."""
+"""How long to wait for a client's socket to accept the final error message before closing the connection."""
 
 CHANGES_MAX: Final = 16
 """How many file changes and lock operations may be in progress at once; further ones wait.

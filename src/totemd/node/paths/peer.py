@@ -47,7 +47,7 @@ class Peer:
         self._instances: deque[int] = deque(maxlen=INSTANCES_MAX)
         self._stall_ms = 0
         self._requests: deque[tuple[int, float]] = deque(maxlen=VERDICT_ROUNDS)
-        """The number and arrival time of the node's latest rounds of probes."""
+        """The latest probes received from this peer, as (round number, arrival time)."""
         self._hardware = ""
         self._hardware_changed_at = -inf
 
