@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from totemd.client.records import ClusterWarning, HistoryEvent, Refusal, Votes
+from totemd.client.records import ClusterWarning, HistoryEvent, QuorumLease, Refusal, Votes
 from totemd.diagnosis.explanation import current_problems, explain
 from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
 from worlds.node_world import lose
@@ -51,6 +51,14 @@ def test_repeated_crashes_are_reported_while_the_node_runs(cluster):
         ("crash_loop", (3,))
     ]
     assert current_problems(*cluster.seen(1), crashes, 701.0) == ()
+
+
+@pytest.mark.parametrize(("withheld_by", "root_cause"), [((), "unknown"), ((2,), "")])
+def test_a_lapsed_lease_is_not_given_as_a_cause(cluster, withheld_by, root_cause):
+    status, nodes = cluster.seen(1)
+    lease = QuorumLease((1,), withheld_by, 0.0, "votes are not granted")
+    (found,) = current_problems(replace(status, quorate=False, lease=lease), nodes, (), 0.0)
+    assert (found.cause, found.root_cause) == ("lease", root_cause)
 
 
 def test_too_many_expected_votes(cluster):

@@ -354,12 +354,15 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
     assumed to be the cause and is merged into that explanation.
     """
     votes = status.votes
-    if votes.total >= votes.quorum > 0 and found and is_measured(found[0]):
+    if votes.total >= votes.quorum > 0 and any(map(is_measured, found)):
+        found = sorted(found, key=lambda each: not is_measured(each))
         sentence = f"there is no quorum ({quorum_blocker(status) or 'although enough votes are present'})"
         return [replace(found[0], sentence=f"{sentence}: {found[0].sentence}"), *found[1:]]
     if lease := lease_text(status):
         remedy = "wait: quorum returns by itself when the votes are granted, or a new ring forms"
-        return [Explanation("lease", f"there is no quorum although enough votes are present: {lease}", remedy), *found]
+        lost = Explanation("lease", f"there is no quorum although enough votes are present: {lease}", remedy)
+        # A withheld vote is a cause. A lapsed lease is only a symptom.
+        return [lost if status.lease and status.lease.withheld_by else _unexplained(lost, status), *found]
     count = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed"
     if votes.total >= votes.quorum > 0:
         return _despite_votes(status, found)
@@ -390,7 +393,14 @@ def _despite_votes(status: Status, found: list[Explanation]) -> list[Explanation
         # wait_for_all waits for the absent nodes, so their diagnosis and remedy apply.
         return [replace(found[0], sentence=f"{text}: {reason}, and {found[0].sentence}"), *found[1:]]
     remedy = "if this lasts, run totemctl cluster doctor on two nodes at once"
-    return [Explanation("no_quorum", f"{text}: {reason or 'the cause is unknown'}", remedy), *found]
+    lost = Explanation("no_quorum", f"{text}: {reason}" if reason else text, remedy)
+    return [lost if reason and not forming_text(status) else _unexplained(lost, status), *found]
+
+
+def _unexplained(symptom: Explanation, status: Status) -> Explanation:
+    """Add to a symptom that its cause is unknown, and which causes the probes have ruled out."""
+    sentence = f"{symptom.sentence}; the cause is unknown"
+    return replace(symptom, sentence=sentence, root_cause="unknown", ruled_out=ruled_out_for(status))
 
 
 def _disks(events: Sequence[HistoryEvent]) -> Iterator[Explanation]:
