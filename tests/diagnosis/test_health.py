@@ -15,7 +15,16 @@ from fake_daemon import STATUS, FakeDaemon, FakeRefusal
 from totemd.cli import service_units
 from totemd.cli.monitoring import health_state
 from totemd.cli.render import jsonable
-from totemd.client.records import ClusterWarning, HistoryEvent, MemberDevice, Vitals, Votes, decode_status
+from totemd.client.records import (
+    ClusterWarning,
+    HistoryEvent,
+    MemberDevice,
+    PathEvidence,
+    QuarantinedNode,
+    Vitals,
+    Votes,
+    decode_status,
+)
 from totemd.diagnosis.detector_messages import quorum_blocker
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.model import (
@@ -47,6 +56,28 @@ def healthy():
 def test_the_manual_has_every_anchor():
     lines = (Path(__file__).parents[2] / "docs/health.md").read_text().splitlines()
     assert [line[4:] for line in lines if line.startswith("### ")] == [check.id for check in CHECKS]
+
+
+def test_a_fault_comes_before_a_clean_departure(healthy):
+    cluster = Cluster()
+    cluster.leave(3)
+    cluster.run(5.0)
+    status, nodes = cluster.seen(1)
+    status = replace(status, paths=(PathEvidence(2, unicast=True, full_size=False),))
+    state = replace(healthy, status=status, nodes=nodes, events=cluster.explained(1)[0].evidence)
+    assert [each.cause for each in diagnose(state, evaluate(state))[:2]] == ["mtu", "left"]
+
+
+@pytest.mark.parametrize(("fastest_ms", "root_cause"), [(None, "unknown"), (0.4, "unknown"), (250.0, "delay")])
+def test_only_probes_confirm_a_slow_network(healthy, fastest_ms, root_cause):
+    status = replace(
+        healthy.status,
+        members=healthy.status.members[:2],
+        quarantined=(QuarantinedNode(3, "delay", "a round trip takes 0.3 s", 1, 1.0, "waiting", 4.0, 1.0),),
+        paths=(PathEvidence(3, absent_s=1.0, round_trip_ms=fastest_ms),),
+    )
+    state = replace(healthy, status=status)
+    assert diagnose(state, evaluate(state))[0].root_cause == root_cause
 
 
 def test_healthy_only_if_every_applicable_check_passed(healthy):

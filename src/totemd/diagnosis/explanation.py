@@ -56,6 +56,9 @@ LOST_RINGS: Final = 3
 PAUSE_GRACE_S: Final = 10.0
 """How long a node may overrun a pause announced with `totemctl pause` before it is reported as a problem."""
 
+FAST_ROUND_TRIP_MS: Final = 100.0
+"""A network path is blamed for delays only if even its fastest probe takes this long."""
+
 CRASH_LOOP_MIN: Final = 3
 """The number of recent crashes of one node that count as a crash loop."""
 
@@ -231,6 +234,10 @@ def _refined(found: Explanation, status: Status) -> Explanation:
         reasons = [each.reason for each in status.quarantined if each.nodeid in found.nodes]
         # The detector cannot tell a flapping link from a stalling daemon, or say why a node is unreachable.
         known = [reason for reason in reasons if reason in ("loss", "delay", "mtu", "cut")]
+        # The failure detector's round trips include the time for which a daemon stalls. The fastest probe does not.
+        fastest_ms = [path_to(nodeid, status).round_trip_ms for nodeid in found.nodes]
+        if "delay" in known and not any(each is not None and each >= FAST_ROUND_TRIP_MS for each in fastest_ms):
+            known, found = [], replace(found, undecided="whether the network is slow or the node's daemon stalls")
         found = replace(found, root_cause=known[0] if known else "unknown")
     if "unknown" not in (found.cause, found.root_cause):
         return found

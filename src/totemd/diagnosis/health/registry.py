@@ -132,11 +132,12 @@ def concerns(results: Sequence[Result]) -> list[Result]:
     return failed or [each for each in results if each.observation.outcome is Outcome.UNKNOWN]
 
 
-def _rank(result: Result) -> tuple[bool, bool]:
+def _rank(result: Result) -> tuple[bool, bool, bool]:
     # The explanation of lost quorum names its cause. A stalled ring and read-only files are often just symptoms.
     found = result.observation.explanation
     is_cause = found is not None and (result.id == "members" or is_measured(found))
-    return result.id != "quorum", not is_cause
+    # A node that left cleanly does not disturb the others, so any fault matters more.
+    return result.id != "quorum", not is_cause, found is not None and found.cause == "left"
 
 
 def verdict(results: Sequence[Result]) -> Verdict:
