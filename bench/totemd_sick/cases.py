@@ -79,6 +79,9 @@ class Case(ABC):
             overlap = overlap_s(traces, time.monotonic())
             result.require("overlap_s", overlap, overlap <= limits.overlap_s)
             result.require_zero("daemons_ended", self.setup.nodes - len(cluster.lab.running()))
+            for node in cluster.nodes.values():
+                if not node.running():
+                    result.figures[f"exit_status_{node.nodeid}"] = node.wait_end(1.0)
             result.figures["rings"] = len({ring for trace in traces.values() for ring in trace.rings_since(began)})
         return result
 
