@@ -159,7 +159,7 @@ class ClientProtocol:
 
     @property
     def silence_timeout_s(self) -> float | None:
-        """How long the daemon may send nothing before `events_at_silence` is due; None if there is no limit."""
+        """The time without data from the daemon after which the client reports lost quorum; None if unlimited."""
         return None if self._liveness is None else self._liveness.timeout_s
 
     def events_at_silence(self) -> list[Pushed]:

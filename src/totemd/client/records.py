@@ -351,7 +351,7 @@ class Vitals:
     client_backlogs: tuple[ClientBacklog, ...] = ()
     """Up to five clients with the most queued output, largest first."""
     token_overdue_s: float = 0.0
-    """How much longer the token has been away than an idle ring may hold it."""
+    """The time since this node last saw the token, minus the normal hold time of an idle ring."""
     member_devices: tuple[MemberDevice, ...] = ()
 
 
@@ -371,7 +371,7 @@ class PathEvidence:
 
     nodeid: NodeId
     departure: str | None = None
-    """How the node left this node's ring, as in a membership event."""
+    """The reason for the peer's departure from the ring, such as "left" or "crashed"."""
     absent_s: float | None = None
     """Seconds for which the node has been absent; None for a member."""
     heard_ago_s: float | None = None

@@ -104,7 +104,7 @@ def test_probing_works_with_the_highest_port() -> None:
 def test_a_refused_tcp_connection_is_an_answer(transport: TransportSettings) -> None:
     prober = HostProber(transport, lambda *_: None)
     try:
-        # The clock stands still, so that load cannot cause a timeout.
+        # The mock clock does not advance, so that load cannot cause a timeout.
         assert trio.run(prober.answers_tcp, "127.0.0.2", clock=trio.testing.MockClock())
     finally:
         prober.close()

@@ -9,7 +9,7 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 UNRESPONSIVE_S: Final = 2.5
-"""How long a store may take to answer a survey, and the ring to deliver one."""
+"""The timeout for delivering a status request to all file stores, and for each store's reply."""
 
 
 class Outcome(StrEnum):
@@ -56,7 +56,7 @@ class StoreReport:
 
     nodeid: NodeId
     silent_s: float | None = None
-    """How long the store has owed an answer, or None if it has answered."""
+    """The time spent waiting for this store's reply to a status request; None if it has replied."""
     stored: int | None = None
     behind: bool = False
     disk_error: str = ""
@@ -75,7 +75,7 @@ class SurveyResults:
 
     stores: tuple[StoreReport, ...]
     undelivered_s: float | None = None
-    """How long the local store's message has waited for delivery, or None if it was delivered."""
+    """The time spent waiting for the ring to deliver the local store's survey message; None once delivered."""
 
     @property
     def is_stalled(self) -> bool:

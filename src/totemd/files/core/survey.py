@@ -15,7 +15,7 @@ from totemd.files.core.operation_bytes import unpack
 from totemd.record import record
 
 REUSE_S: Final = 1.0
-"""How long a survey also serves later requests, on all nodes. This limits the traffic that any user can cause."""
+"""How long all nodes cache the stores' status reports. This limits the traffic that any user can cause."""
 
 ERROR_CHARS_MAX: Final = 200
 
