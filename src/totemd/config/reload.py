@@ -142,10 +142,11 @@ def _reload(key: str) -> Reload:
 
 
 def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportSettings:
-    """Merge the knet settings of a reloaded corosync.conf (`new`) into the running transport settings (`old`).
+    """Return the knet transport settings to run with after corosync.conf is reloaded.
 
-    The result has the new links and encryption key, but links that already exist keep their UDP ports. Its top-level
-    address and port are those of its first link. Unless both settings use knet, the result is `old`.
+    The links and the encryption key come from the reloaded file (`new`), but existing links keep their current UDP
+    ports (`old`). The transport's main address and port are those of the first link. If either side does not use knet,
+    return `old`.
     """
     if old.knet is None or new.knet is None:
         return old
@@ -156,10 +157,9 @@ def _knet_in_force(old: TransportSettings, new: TransportSettings) -> TransportS
 
 
 def _links_in_force(old: TransportSettings, new: TransportSettings) -> tuple[LinkSettings, ...]:
-    """Return the settings of the redundant udp or udpu links to use after corosync.conf is reloaded.
+    """Return the udp or udpu links of a reloaded corosync.conf (`new`), with the ports that they use until a restart.
 
-    The links come from the reloaded file (`new`). Their UDP ports still derive from the mcastport with which the daemon
-    is running (`old`).
+    The ports are computed from the running daemon's mcastport (`old`), even if the file has a new one.
     """
     # Each link's port derives from mcastport. A new mcastport needs a restart, so the old one is used here.
     return tuple(replace(link, port=link.port - new.port + old.port) for link in new.links)

@@ -25,10 +25,10 @@ class RingPort(Protocol):
         """
 
     def restart_unfinished(self, preface: bytes) -> None:
-        """Resend a fragmented message from its start, if a membership change interrupted its transmission.
+        """Resend a fragmented message from its first fragment, if a membership change interrupted it.
 
-        Only the send queue now in use is affected. The packet `preface` is sent first, to make receivers discard the
-        fragments that they already have.
+        The packet `preface` is sent first, to make receivers discard the fragments that they already have. The ring has
+        one send queue for service synchronization and one for ordinary messages; only the active queue is affected.
         """
 
     def synchronized(self) -> None:

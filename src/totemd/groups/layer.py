@@ -275,10 +275,10 @@ class Groups:
         return available >= size // self._per_packet + 1
 
     def _may_send(self) -> bool:
-        """Return False if a new message would overtake older ones that were postponed until after service
-        synchronization.
+        """Return whether a new message can be queued without overtaking older ones.
 
-        Try to send the postponed messages first. While synchronization is still running, just return True.
+        Ordinary messages are held back during service synchronization. Once it has ended, this method tries to queue
+        them, and returns False if any remain. During synchronization it always returns True.
         """
         if self._held and self._synchronized:
             self._release()

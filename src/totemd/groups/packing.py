@@ -67,9 +67,9 @@ class Packer:
         return not self._pieces
 
     def packets_needed(self, size: int) -> int:
-        """Return an upper bound for the packets that sending a message of `size` bytes adds to the ring's send queue.
+        """Return how many free slots the ring's send queue needs, at most, for a message of `size` bytes.
 
-        It includes one for the partly filled packet of earlier small messages, which may have to be sent first.
+        That is one per fragment, plus one for flushing any small messages that are still buffered.
         """
         largest_piece = self.payload_size - PART_OVERHEAD
         return 1 - (-size // largest_piece)

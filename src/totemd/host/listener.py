@@ -91,10 +91,10 @@ def _lock_file(path: Path, opened: ExitStack) -> bool:
 
 
 def _lock_directory(path: Path, opened: ExitStack) -> bool:
-    """Try to lock the directory of the Unix socket `path`, which is how older totemd releases claim that socket.
+    """Lock the directory of the Unix socket `path`, and return False if another daemon is using the socket.
 
-    Return False if such a daemon holds the lock and is listening. A holder that does not listen is ignored after a
-    wait.
+    Older totemd releases lock the directory instead of a lock file. If some process holds that lock but nothing listens
+    on the socket, wait briefly and then continue without the lock.
     """
     # Older versions have no lock file: they lock the directory, and detect this daemon only by that lock. Anyone who
     # can read a directory can lock it, so the holder counts as a daemon only if it also listens.

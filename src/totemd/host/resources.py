@@ -54,10 +54,9 @@ class Pressure:
                 os.close(descriptor)
 
     def look(self) -> float:
-        """Return the daemon's average scheduling delay since the last call: the seconds from runnable to running.
+        """Return how many seconds the daemon has waited for a CPU each time it ran, on average since the last call.
 
-        Call this regularly. It also restarts the measurement of CPU, memory and disk waits that the method `during`
-        reports after a stall.
+        Call this regularly: it also resets the counters from which `Pressure.during` explains a stall.
         """
         # Without a fresh baseline, `during` would attribute old waits to a later stall.
         waits = self._cpu_waits()
@@ -95,9 +94,10 @@ class Pressure:
         return {name: round(min(100.0, 100 * waited_s / length_s), 1) for name, waited_s in waited.items()}
 
     def _waited_s(self, waits: tuple[int, int] | None) -> dict[str, float]:
-        """Return the kernel's running totals of the seconds spent waiting for CPU, memory and disk, by resource.
+        """Return the total seconds spent waiting for CPU, memory and disk so far, keyed by resource.
 
-        `waits` supplies the CPU figure, as the main thread's (nanoseconds waited, times scheduled), or None if unknown.
+        The CPU total is taken from `waits`, the main thread's scheduler statistics: (nanoseconds waited, times
+        scheduled), or None if they are unavailable.
         """
         found = {}
         if waits is not None:

@@ -37,9 +37,10 @@ _TEXT_MAX: Final = 1024
 
 @record
 class LeaderAnnouncement:
-    """The message that identifies the leader while `totemctl cluster adopt` runs on all nodes.
+    """The message by which one node tells the others that it coordinates `totemctl cluster adopt`.
 
-    `digest` is a hash of the settings in the leader's corosync.conf.
+    That command runs on all nodes at once, and hands the management of corosync.conf over to totemd. `digest` is a hash
+    of the settings in the sender's corosync.conf.
     """
 
     # The leader sends this whenever the command starts on another node. The hash ignores comments and formatting.
@@ -292,10 +293,9 @@ class Leader:
                 self.unfit[sender] = message.reason
 
     def gone(self, nodeid: NodeId) -> None:
-        """Handle the exit of `totemctl cluster adopt`, which must run on all nodes at once, on the node `nodeid`.
+        """Forget node `nodeid`, because its `totemctl cluster adopt` command has exited.
 
-        Forget the identity that the node had registered, and any new configuration that was already offered to the
-        nodes.
+        The command needs all nodes, so also discard any new corosync.conf that was already proposed to them.
         """
         self.cards.pop(nodeid, None)
         self._forget_offer()

@@ -311,10 +311,9 @@ class _Fetch:
         return offset
 
     def window_done(self) -> bool:
-        """Return whether all chunks of corosync.conf from the last download request have arrived.
+        """Return True, and move on to the next batch, if all requested chunks of corosync.conf have arrived.
 
-        The file is requested a few chunks (WINDOW_PIECES) at a time. If the result is True, the next such batch becomes
-        the one to wait for.
+        The file is downloaded from another node in batches of WINDOW_PIECES chunks.
         """
         if self.first_missing() < min(self._asked_from + WINDOW_PIECES * PIECE_SIZE, self._total):
             return False

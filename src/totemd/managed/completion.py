@@ -156,8 +156,8 @@ class CompletionPlanner:
     def decide(self, now: float) -> Completion | None:
         """Return the next edit of corosync.conf for a joining or leaving node, or None if none is due.
 
-        The caller proposes it to the cluster. An edit that has no effect is returned again after a delay, which doubles
-        with each edit returned.
+        The caller proposes the edit to the cluster. It is returned again, with exponential backoff, until it has taken
+        effect.
         """
         # The delay is capped at RETRY_MAX_S.
         if now < self.next_deadline():

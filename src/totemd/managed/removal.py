@@ -69,7 +69,7 @@ def plan_removal(
 
 
 def plan_leaving(configuration: Configuration) -> Removal:
-    """Plan this node's departure. Raise OperatorError if no other node has a vote."""
+    """Return the plan for removing the local node from the cluster. Raise OperatorError if no other node has a vote."""
     local = configuration.local
     if not any(node.quorum_votes for node in configuration.nodes if node.nodeid != local.nodeid):
         raise OperatorError(

@@ -76,7 +76,10 @@ def decode_table(data: bytes) -> list[StoredToken]:
 
 
 class ApiTokens:
-    """The API tokens that this node accepts. Tokens that were saved for another `cluster` are discarded."""
+    """The service that creates, revokes and verifies API tokens, and replicates their hashes to all nodes.
+
+    `cluster` identifies this node's cluster. Tokens on disk that belong to another cluster are discarded.
+    """
 
     def __init__(self, host: Host, cluster: bytes, unix_time: Callable[[], float]) -> None:
         self._host = host
@@ -140,7 +143,7 @@ class ApiTokens:
         self._change([each for each in revoked if not each.session], done)
 
     def log_use(self, text: str) -> None:
-        """Write a change that concerns a token to the daemon's log."""
+        """Write the audit line `text` to the daemon's log. It describes a change made to, or with, an API token."""
         self._host.log("notice", printable(text))
 
     def watch(self, digest: bytes, close: Callable[[str], None]) -> None:
@@ -192,7 +195,10 @@ class ApiTokens:
             done(ServiceError(Code.TIMEOUT, text))
 
     def _merge(self, entries: Iterable[StoredToken]) -> bool:
-        """Merge `entries` into the table, drop tokens that expired long ago, and return whether the table changed."""
+        """Merge `entries` into this node's list of API tokens, and return whether the list changed.
+
+        Also drop the tokens that expired long ago.
+        """
         before, merged = self._tokens, dict(self._tokens)
         for entry in entries:
             # Partitions may each have created tokens up to the limit.
@@ -204,18 +210,18 @@ class ApiTokens:
         return self._tokens != before
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Prepare to send this node's table to a new ring."""
+        """Schedule a multicast of this node's API tokens, so that all members of a new ring learn them."""
         self._unsent |= change.kind is MembershipKind.REGULAR and bool(self._tokens)
 
     def retry_pending(self) -> None:
-        """Multicast this node's table if it is due."""
+        """Multicast this node's list of API tokens, if it is waiting to be sent and the ring has synchronized."""
         if self._unsent and not self._host.sync_in_progress:
             body = encode_table(self._tokens.values())
             header = encode_service_header(ServiceId.API_TOKENS, TABLE_FUNCTION, SERVICE_HEADER_SIZE + len(body))
             self._unsent = not self._host.multicast(header + body, safe=True)
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
-        """Merge a member's table. Raise BadPacket if it is malformed."""
+        """Merge a member's list of API tokens into the local list. Raise BadPacket if the message is malformed."""
         if function != TABLE_FUNCTION:
             raise BadPacket("tokens function unknown", f"node {sender} sent unknown message type {function}")
         table = decode_table(message[SERVICE_HEADER_SIZE:])

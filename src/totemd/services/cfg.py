@@ -105,10 +105,10 @@ class Cfg:
         network: Network | None = None,
         tells: Callable[[NodeId], bool] = lambda nodeid: True,
     ) -> None:
-        """Create the cfg service.
+        """Create the cfg service. Link status comes from `network`; without it, no links are reported.
 
-        Link status comes from `network`; without it, no links are reported. `tells(nodeid)` must return whether that
-        member is able to tell other nodes if its configuration reload succeeded.
+        The callback `tells(nodeid)` returns whether that member supports reporting the result of a configuration
+        reload.
         """
         self._host = host
         self._cmap = cmap

@@ -121,7 +121,7 @@ class LinkTrials:
 
 
 def _ignore(trial: Trial | None) -> None:
-    """Do nothing (the default callback)."""
+    """Ignore the start or end of a link test. This is the default until a real callback is set."""
 
 
 def _number(value: object, most: int) -> int:

@@ -33,8 +33,9 @@ class PausableRing(Protocol):
 
     @property
     def notices_silence(self) -> bool:
-        """Whether the ring detects silent nodes by heartbeats, rather than only by the token timeout. Pauses need
-        that.
+        """Whether the ring detects failed nodes by heartbeats, rather than only by the token timeout.
+
+        Only then can a node ask the others to tolerate a planned stall, such as a VM snapshot.
         """
 
     def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:

@@ -77,9 +77,10 @@ class Quorum:
 
     @property
     def membership(self) -> MembershipChanged:
-        """The membership as clients know it, in the form of an event in which no node joined or left.
+        """The ring id and members last reported to quorum clients, as an event with empty `joined` and `left`.
 
-        It is updated when a ring completes service synchronization. Until the first ring does, the ring id is NO_RING.
+        They are updated when a ring completes service synchronization. Before the first ring does, the ring id is the
+        placeholder NO_RING.
         """
         return MembershipChanged(self._membership.ring, self._membership.members, (), ())
 

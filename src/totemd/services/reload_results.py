@@ -80,7 +80,10 @@ class ReloadResults:
             self._finish_if_complete(cookie, request)
 
     def tell(self, asker: NodeId, cookie: int, error: str | None) -> None:
-        """Report this node's result to `asker`, which requested the reload."""
+        """Tell node `asker` the result of the corosync.conf reload that it requested.
+
+        `cookie` is the request's id, and `error` is None on success.
+        """
         if self._tells(asker) and len(self._unsent) < UNSENT_MAX:
             self._unsent.append(encode_reload_result(ReloadResult(asker, cookie, error)))
             self.retry_pending()

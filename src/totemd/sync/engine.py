@@ -240,9 +240,9 @@ class SyncEngine:
 
     @property
     def _sends_state_early(self) -> bool:
-        """Whether to multicast this node's service state without waiting to learn which services the other members run.
+        """Whether to send the first services' state now, before all members have listed the services that they run.
 
-        Each member lists its services in a SERVICE_BUILD message at the start of synchronization.
+        This shortens synchronization after a membership change. All members must support it.
         """
         return self._phase is _BUILD and self.at_once and not self._barrier_sent and bool(self._turns)
 

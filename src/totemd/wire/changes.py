@@ -119,8 +119,8 @@ class Rejected:
 class Unable:
     """A node's reply that a proposed change to corosync.conf is valid, but that the node cannot write it to disk.
 
-    `number` identifies the proposal. Members store each proposal before it is committed; `remembers` warns that an
-    earlier one may still be on the sender's disk.
+    `number` identifies the proposal. `remembers` is true if an earlier, uncommitted proposal may still be on that disk,
+    where a restart would find it.
     """
 
     ring: RingId

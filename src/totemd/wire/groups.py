@@ -107,10 +107,10 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
 
 
 def continued_as(payload: bytes, continuation: int) -> int:
-    """Recognize a packet that holds only a fragment from the middle of a large message, and return its fragment number.
+    """Return the fragment number of a packet that carries only a middle fragment of a large message; otherwise 0.
 
-    Return 0 for any other packet, or if it does not follow the fragment numbered `continuation`. The fragment's data
-    starts at offset PART_OVERHEAD.
+    `continuation` is the number of the sender's previous fragment. A packet that does not follow it also gives 0. The
+    fragment's data starts at offset PART_OVERHEAD.
     """
     size = len(payload) - PART_OVERHEAD
     # Compiled code reads single bytes without allocating an object.

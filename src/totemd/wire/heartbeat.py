@@ -63,7 +63,7 @@ The peer reads this flag.
 
 
 class Condition(IntEnum):
-    """The state of the path from a peer to the reporting node."""
+    """A node's assessment of its network path from a peer, such as good, lossy or slow, as sent in heartbeats."""
 
     UNKNOWN = 0
     """The path is not being measured."""
@@ -104,10 +104,10 @@ class PeerReport(NamedTuple):
 
 @record
 class Heartbeat:
-    """The packet with which nodes monitor each other when the token cannot do that job.
+    """A packet that shows that its sender is alive, and reports how well it receives each peer.
 
-    It is sent while the ring is stalled, and while a node that was dropped for network faults is tested for
-    readmission. It reports network quality, and renews the sender's quorum vote, which would otherwise expire.
+    Nodes send heartbeats while the token is stalled, and while testing whether a node that was excluded for network
+    faults can rejoin. A heartbeat also renews the sender's quorum vote, which is valid only for a limited time.
     """
 
     sender: NodeId

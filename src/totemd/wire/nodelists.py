@@ -51,10 +51,10 @@ def stated_node(nodeid: NodeId, votes: int, address: str) -> StatedNode:
 
 @record
 class Nodelist:
-    """A list of the cluster's nodes, which one node sends to its peers so that they can compare it with their own.
+    """A nodelist as sent to peers, so that they can detect differences from their own.
 
-    The sender has read the list from its corosync.conf or adopted it from another node. `digest` always describes the
-    sender's own corosync.conf: it is the hash of the nodelist and quorum options in that file.
+    `nodes` comes from the sender's corosync.conf, or was learned from another node. In both cases, `digest` is the hash
+    of the nodelist and quorum options in the sender's own file.
     """
 
     transport: int

@@ -279,9 +279,10 @@ class TokenAsk:
 
 
 class Lap(IntEnum):
-    """Whether a token that has stopped rotating should go around the ring again: no, for one lap, or continuously.
+    """A request for how an idle ring's token should resume rotating: not at all, for one rotation, or continuously.
 
-    A member sends this value to the representative when it returns a borrowed token.
+    On an idle ring, the representative holds the token and lends it to members that want to send. A member makes this
+    request when it gives the token back.
     """
 
     NONE = 0
@@ -299,12 +300,13 @@ LOAN_WAITING_MAX: Final = 32
 
 @record
 class TokenLoan:
-    """A packet that hands over the token out of ring order.
+    """A packet that passes the token directly to a member, instead of to the next node in the ring.
 
-    On an idle ring, the representative holds the token. This packet lends it to a member that wants to send, and also
-    returns it.
+    On an idle ring, the representative holds the token. It lends the token to a member that wants to send, which gives
+    it back in the same kind of packet.
 
-    All members have every message up to sequence number `base`. `age_us` is the time since the token last rotated.
+    `base` is the sequence number up to which all members have every message. `age_us` is the time in microseconds since
+    the token last went around the ring.
     """
 
     sender: NodeId
@@ -557,9 +559,10 @@ def _decode_join(data: bytes) -> Join:
 
 
 def _decode_tail(data: bytes, offset: int, nodes: int | None) -> tuple[int, bytes, bytes]:
-    """Decode the features, nodelist and reachability data that totemd appends to a join or merge detect packet.
+    """Return (feature bits, encoded nodelist, encoded reachable nodes) from the end of a join or merge detect packet.
 
-    `nodes` is the length of a join's proc list, or None for a merge detect. Unrecognized trailing bytes are ignored.
+    totemd appends these to corosync's packet format, at `offset`. `nodes` is the length of a join's proc list, or None
+    for a merge detect. Unrecognized trailing bytes are ignored.
     """
     if len(data) < offset + _FEATURES.size:
         return 0, b"", b""

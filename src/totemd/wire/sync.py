@@ -64,7 +64,10 @@ def encode_service_build(message: ServiceBuild) -> bytes:
 
 
 def decode_service_build(body: bytes) -> ServiceBuild:
-    """Decode a SERVICE_BUILD, with or without the appended flags. Like corosync, ignore trailing bytes."""
+    """Decode a SERVICE_BUILD message, in which a member lists the services that it will synchronize.
+
+    totemd appends a flags field that corosync does not send. Any further bytes are ignored, as in corosync.
+    """
     ring = _decode_head(body, _SERVICE_BUILD_ID, SERVICE_BUILD_SIZE)
     count, *services = _SERVICES.unpack_from(body, _HEAD.size)
     if not 0 <= count <= SYNC_SERVICES_MAX:

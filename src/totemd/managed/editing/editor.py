@@ -86,7 +86,7 @@ class EditedText:
     def set(self, block: Block, key: str, value: str) -> None:
         """Set `key` to `value` in the corosync.conf section `block`, adding the key at the end if it is missing.
 
-        Every occurrence is updated. Other lines keep their indexes.
+        If the key is repeated, every occurrence is updated. Line indexes that the caller holds stay valid.
         """
         written = [line for known, _, line in block.settings if known == key]
         for line in written:

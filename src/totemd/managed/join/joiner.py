@@ -59,9 +59,9 @@ class Close:
 
 @record
 class Propose:
-    """Tells the caller to propose a change of corosync.conf that adds the joining node or aborts its join.
+    """An instruction to the caller to propose adding the joining node to corosync.conf, or dropping it again.
 
-    This happens on the member that admits the node (the `Sponsor`). The caller gets the new corosync.conf from
+    It comes from `Sponsor`, the state machine of the member that admits the node. The caller gets the new text from
     `Sponsor.compose`, and reports the outcome to `Sponsor.committed` or `Sponsor.rejected`.
     """
 

@@ -129,10 +129,10 @@ def probe_key(secret: bytes, cluster_id: bytes, probe_id: bytes) -> bytes:
 
 
 def answer_proof(secret: bytes, cluster_id: bytes, probe_id: bytes, way: ProbePath, address: str) -> bytes:
-    """Return the HMAC with which the joining node at `address` can prove that a member answered its test datagram.
+    """Compute the receipt, an HMAC, that a member puts in its reply to a joining node's connectivity test.
 
-    The member includes it in the reply. `secret` is the cluster key, `probe_id` identifies the connectivity test, and
-    `way` is (the member's node id, the kind of test datagram).
+    `secret` is the cluster key, `probe_id` identifies the test, and `address` is the joining node's. `way` is (the
+    member's node id, the kind of test datagram).
     """
     # The joining node lacks the cluster's `secret` and cannot compute this value. So by presenting the value, the node
     # proves that it received the reply.
@@ -170,9 +170,9 @@ class Responder:
         self._refilled_at = 0.0
 
     def answer(self, data: bytes, now: float) -> tuple[str | None, bytes, int] | None:
-        """Return the reply to a probe as (address, datagram, link), or None if there is none to send.
+        """Return the reply to a joining node's connectivity test datagram, or None if there is none to send.
 
-        An address of None means the multicast group.
+        The reply is (address, datagram, link number). An address of None means the multicast group.
         """
         self._allowed = min(float(ANSWERS_PER_S), self._allowed + (now - self._refilled_at) * ANSWERS_PER_S)
         self._refilled_at = now

@@ -91,10 +91,9 @@ class Environment(Protocol):
         """
 
     def has_keys(self, key_ring: bytes) -> bool:
-        """Return whether this node already encrypts with the sending key of `key_ring`, a serialized set of cluster
-        keys.
+        """Return whether this node can skip switching to the encryption keys `key_ring`, a serialized key set.
 
-        Also return True if encryption is off. In either case there is no need to call `switch_keys`.
+        It can if it already encrypts its packets with the set's active key, or if encryption is off.
         """
 
     def accept_keys(self, key_ring: bytes) -> None:

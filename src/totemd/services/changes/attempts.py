@@ -51,9 +51,10 @@ class Attempts:
         self.current = None
 
     def synchronized(self, *, spares: bool) -> None:
-        """Set whether this ring may commit a change to corosync.conf without the members that fail to write it to disk.
+        """Record whether a change to corosync.conf may be committed even if some members fail to write it to disk.
 
-        Call this when a new ring has synchronized. `spares` is true if every member's totemd release supports that.
+        Pass `spares=True` to allow that, which requires support in every member's totemd release. Call this when a new
+        ring has synchronized.
         """
         self._tolerates_disk_failure = spares
 

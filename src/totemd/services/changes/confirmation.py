@@ -104,10 +104,10 @@ class Confirmation:
         )
 
     def ring_begins(self) -> None:
-        """Restore the previous corosync.conf if the new one has left this node without quorum for its rollback timeout.
+        """Roll back to the previous corosync.conf, if a rollback is due or was postponed.
 
-        This also performs a rollback that was decided earlier but postponed. Call it at the start of service
-        synchronization, before the members compare their versions of the file.
+        A rollback is due when this node has had no quorum for too long after applying a new file. Call this when a new
+        ring starts to synchronize, before the members compare their versions of the file.
         """
         if self._revert_is_due or self._revert_deferred:
             self._revert_deferred = False
@@ -134,11 +134,13 @@ class Confirmation:
             self._environment.form_ring(Cause(CauseKind.VERSION_REVERTED, (), (message.version,)))
 
     def rollback(self, members: tuple[NodeId, ...], version: int) -> Change | None:
-        """Return a change that commits the previous corosync.conf again, under the new version number `version`.
+        """Build a proposal that makes an automatic rollback of corosync.conf permanent.
 
-        Nodes that lose quorum with a new file go back to the previous one, but only provisionally. This change makes
-        that permanent. Return None if this node is not the member with the lowest id, if the partition may not change
-        the file now, or if this node has tried within the last ROLLBACK_AGAIN_S seconds.
+        Nodes that lose quorum with a new file temporarily use the previous file. The proposal commits that previous
+        text with `version` as its new config_version.
+
+        Return None if this node must not propose now: another member has a lower id, the partition may not change the
+        file, or the last attempt was less than ROLLBACK_AGAIN_S seconds ago.
         """
         ledger, now = self._store.ledger, self._host.now
         if (

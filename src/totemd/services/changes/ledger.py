@@ -91,9 +91,9 @@ class Ledger:
         return Ledger(change, previous, confirmed=False, highest=max(self.highest, change.version))
 
     def without_own_vote(self) -> "Ledger":
-        """Return a copy of this record of corosync.conf versions that is suitable for sending to another node.
+        """Return a copy of the stored corosync.conf versions, without this node's vote on a pending change.
 
-        The copy omits the field `accepted`, which holds this node's own vote on a change that is not committed yet.
+        The copy is for sending to another node, which must not mistake the vote for its own.
         """
         return replace(self, accepted=None)
 
@@ -206,10 +206,10 @@ class WriteOrder:
         )
 
     def written(self, name: str, *, stored: bool) -> None:
-        """Record whether a write of the state file `name` succeeded.
+        """Record whether the file `name` was written to the state directory successfully (`stored`).
 
-        Only the file named "committed" matters, which holds the corosync.conf that the daemon starts with. After a
-        failure to write it, the version record (the file "state") must not be written.
+        If writing the active corosync.conf (the file "committed") fails, writes of its version metadata (the file
+        "state") are blocked until a retry succeeds. Results for other files are ignored.
         """
         if name == COMMITTED_FILE:
             self._committed_write_failed = not stored
@@ -247,7 +247,10 @@ class History:
             self.entries = sorted([*lacking, *self.entries], key=lambda entry: entry.version)[-HISTORY_MAX:]
 
     def latest(self) -> list[HistoryEntry]:
-        """Return the recent configuration history for an outdated node, without file contents and rejection reasons."""
+        """Return a summary of the recent changes to corosync.conf, to send to a node that has missed them.
+
+        The entries omit the file's text and the nodes' reasons for rejections.
+        """
         return [_without_texts(entry) for entry in self.entries[-HANDED_OVER_MAX:]]
 
 

@@ -64,10 +64,10 @@ def overlap(old: VotingRights, new: VotingRights) -> bool:
 
 
 def _max_new_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], left: int) -> int:
-    """Return the most votes that a partition can have after a change of votes, if it had at most `left` before.
+    """Return the most votes that a minority partition could hold after the nodes' quorum votes are reassigned.
 
-    `old` and `new` give each node's quorum votes before and after the change. The result shows whether the nodes
-    outside an old majority could form a new majority, which would allow split brain.
+    `old` and `new` map nodes to their votes before and after. Every set of nodes with at most `left` old votes is
+    considered. If the result is a majority of the new votes, the reassignment could cause split brain.
     """
     # This is a knapsack problem.
     free = 0

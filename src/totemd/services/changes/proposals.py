@@ -72,9 +72,9 @@ class Proposals:
                     self.finish(proposal, Outcome(False, why=CLIENT_DISCONNECTED))
 
     def ring_changed(self) -> None:
-        """Update the local clients' pending changes to corosync.conf after a new ring has formed.
+        """After a membership change, mark the outcome of corosync.conf changes that were already sent as uncertain.
 
-        Each change that was multicast in an earlier ring is marked as possibly stored on a node that has since left.
+        A node that has left the ring may have saved such a change, so it could still be committed later.
         """
         # The new ring recovers such a change only if some node has stored it.
         for proposal in self._queue:
@@ -88,12 +88,11 @@ class Proposals:
         proposal.done(outcome)
 
     def settle(self, change: Change, outcome: Outcome, *, forgettable: bool = False, remembered: bool = False) -> None:
-        """Report the cluster's decision on a change to corosync.conf to the local client that requested it, if any.
+        """Tell the local client that requested a change to corosync.conf, if any, whether the cluster accepted it.
 
-        A rejection is reported as undecided if a later ring could still commit the change. That takes two conditions:
-
-        - Too few nodes have written the rejection to disk (`forgettable`).
-        - The change itself may still be on the disk of a member (`remembered`), or of a node from an earlier ring.
+        A rejection may not be final. If too few nodes saved the rejection (`forgettable`), a later ring could find a
+        copy of the change and commit it. So the client is told "undecided" if a copy may exist: on a member's disk
+        (`remembered`), or on a node that has left the ring.
         """
         for proposal in list(self._queue):
             if proposal.change.ident == change.ident:

@@ -129,9 +129,7 @@ class ReplicatedConfiguration:
         return self._store.ledger.current
 
     def active(self) -> Change:
-        """Return the configuration in use. This is `current`, unless that was automatically rolled back to its
-        predecessor.
-        """
+        """Return the version of corosync.conf in use: the latest, or the previous one after an automatic rollback."""
         return self._store.ledger.active
 
     def obstacle(self) -> str:
@@ -147,9 +145,7 @@ class ReplicatedConfiguration:
 
     @property
     def settled(self) -> bool:
-        """Whether nothing is left to do: the latest configuration is `confirmed`, and no other change is in
-        progress.
-        """
+        """Whether corosync.conf is stable: no change is in progress, and no automatic rollback can still happen."""
         return self._store.ledger.confirmed and not self._has_pending_work
 
     def pending(self) -> dict[str, object] | None:

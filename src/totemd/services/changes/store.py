@@ -186,9 +186,9 @@ class ChangeStore:
 
     @property
     def remembers(self) -> bool:
-        """Whether this node's disk may hold a corosync.conf change that the node voted for, but that is not committed.
+        """Whether a restart could find a proposed, uncommitted change to corosync.conf on this node's disk.
 
-        Unfinished writes count too, because a restart might find their data.
+        A node saves each change that it votes for. Writes that have not finished count too.
         """
         current = self.ledger.current.ident
         known = [ledger.accepted for ledger in self._on_disk if ledger.current.ident == current]
@@ -279,11 +279,11 @@ class ChangeStore:
         self.enforce(None)
 
     def enforce(self, key_ring: bytes | None) -> None:
-        """Apply the stored configuration version that this node should be running with, and write it to corosync.conf.
+        """Make the running daemon use the stored configuration (`ledger.active`), and write it to corosync.conf.
 
-        That version, `ledger.active`, must already be parsed. If `key_ring` is given, also use and save those
-        encryption keys. Do nothing if the version is already applied and no keys are given. Shut the daemon down if the
-        new settings require a restart.
+        The configuration must already be parsed. If `key_ring` is given, also use and save those encryption keys. Do
+        nothing if the configuration is already in use and no keys are given. Shut the daemon down if the new settings
+        require a restart.
         """
         active = self.ledger.active
         if active.ident == self.in_force and key_ring is None:

@@ -161,9 +161,10 @@ class Cpg:
             self._begin_leave(process, CpgReason.PROC_DOWN)
 
     def dismiss(self, gone: Callable[[], None]) -> bool:
-        """Disconnect all cpg clients for shutdown.
+        """Disconnect all cpg clients because the daemon is stopping.
 
-        Return True if some have yet to leave their groups. `gone` is then called once they all have.
+        Return True if some clients are still leaving their groups. In that case the callback `gone` runs after the last
+        one has left.
         """
         for endpoint in (*self._connected.values(), *self._local.listeners()):
             self.disconnect(endpoint)

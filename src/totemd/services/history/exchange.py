@@ -56,9 +56,9 @@ class Store(Protocol):
         """Append received history events to the local copy of `node`'s log. They must follow that log's last event."""
 
     def settle(self) -> None:
-        """Mark the events that this node has added to the cluster's event log as replicated, without sending them.
+        """Stop waiting to send this node's new history events: treat them as already replicated.
 
-        This is used when no other member runs the history service, so that there is no node to send them to.
+        Called when no other member runs the history service, so that no node could receive them.
         """
         # Members that do not support the history do not count.
 
@@ -98,9 +98,10 @@ class Exchange:
         self._awaiting_states = False
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Decide, after a membership change, whether this node must tell the new ring which history events it has.
+        """Prepare to compare the cluster's event log with the members of a new ring.
 
-        It need not if the members already know, or if another node with the same events will report for it.
+        Normally each member multicasts a summary of the events that it has. This node skips its summary if the members
+        already know it, or if a member with an identical log sends one for both.
         """
         if change.kind is MembershipKind.TRANSITIONAL:
             self._transitional = change.members
@@ -219,9 +220,9 @@ class Exchange:
         return list({id(lasts): lasts for lasts in self._positions.values()}.values())
 
     def _share_equal_positions(self) -> None:
-        """Make the members that have the same history events share one dict object in `_positions`.
+        """Deduplicate the members' summaries of their event logs, so that equal summaries are the same object.
 
-        `_positions` holds a dict for each member, which gives the latest event that the member has from each node.
+        A summary is a dict from node id to the number of the latest event that the member has from that node.
         """
         # The tables can then be compared by identity; comparing them by value is slow with many nodes.
         distinct: list[LatestNumbers] = []
@@ -235,10 +236,10 @@ class Exchange:
     # Choosing what to send
 
     def _next_chunk(self) -> tuple[NodeId, int, list[Entry]] | None:
-        """Return the next batch of history events that this node must multicast to members that lack them, or None.
+        """Return the next batch of history events that this node must multicast, or None if there is none.
 
-        Each node numbers the events that it records, and a batch holds consecutive events of one node. The result is
-        (that node's id, the number of the last event before the batch, the events).
+        The result is (node id, number, events). The events were all recorded by that node, and follow its event with
+        that sequence number.
         """
         me, positions = self._host.nodeid, self._positions
         if me not in positions or (self._awaiting_states and not all(map(self._has_announced, self._members))):

@@ -26,8 +26,7 @@ quorate at once, whatever splits, merges, crashes and restarts occur. Each devia
                              based on the number of nodes, and never below the configured value
     expected_votes_tracking  never
     wait_for_all             never, unless the operator cancels it
-    quorum device            the device, which is trusted to vote for one partition at a time, does not; likewise for
-                             master_wins
+    quorum device            the device wrongly votes for both partitions at once; the same holds with master_wins
 
 Eight rules are stricter than in corosync 3.1. At most, a peer notices that a node stays inquorate for longer:
 
@@ -36,12 +35,12 @@ Eight rules are stricter than in corosync 3.1. At most, a peer notices that a no
 - The tie breaker counts the absent nodes' votes, not only their number.
 - The tie breaker remembers the members when this node was last quorate, not only the previous configuration.
 - Quorum is recalculated when a configuration begins, before NODEINFO is sent (see `rules.enter_configuration`).
-- A quorate peer ends wait_for_all only once the round is complete (see `rules.activate_configuration`).
+- A quorate peer ends wait_for_all only once synchronization is complete (see `rules.activate_configuration`).
 - The quorum device has votes for as long as any member's file gives it some; the last announcement does not decide.
 - While nodelists differ the tie breaker is off, and an inquorate ring needs enough votes to rule out that another
   partition has won a tie under the previous list (`Electorate.half_may_win_elsewhere`).
 
-Quorum is not truncated to eight bits.
+Unlike corosync 3.1, totemd does not truncate the number of votes needed for quorum to eight bits.
 """
 
 from totemd.config.model import TieBreaker
@@ -162,7 +161,10 @@ def _with_verdict(electorate: Electorate, quorate: bool) -> Electorate:
 
 
 def with_own_verdict_flags(electorate: Electorate) -> Electorate:
-    """Return the quorum state with `quorate` and `waiting_for_all` copied into this node's NODEINFO flags."""
+    """Return the quorum state with the flags that this node announces to its peers brought up to date.
+
+    The two flags concerned say whether the node is quorate, and whether wait_for_all is blocking it.
+    """
     flags = (NODE_QUORATE if electorate.quorate else 0) | (NODE_WAITING_FOR_ALL if electorate.waiting_for_all else 0)
     if electorate.own.flags & (NODE_QUORATE | NODE_WAITING_FOR_ALL) == flags:
         return electorate
@@ -182,11 +184,10 @@ def _wins_tie(electorate: Electorate, count: Tally) -> bool:
 
 
 def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
-    """Return whether a partition that won an even split under auto_tie_breaker may keep its quorum.
+    """Return whether this partition may keep a quorum that it got from auto_tie_breaker, now that the option is off.
 
-    The question arises while the nodes' configurations differ, because totemd then suspends that option. A quorate
-    partition stays quorate if it has at least half of the expected votes, and has lost no member since it was last
-    found quorate.
+    totemd turns auto_tie_breaker off while the nodes' corosync.conf files differ. The partition keeps quorum if it
+    still has half of the expected votes and has lost no member.
     """
     if not (electorate.quorate and electorate.unsure_of_ties) or 2 * count.votes < electorate.own.expected_votes:
         return False

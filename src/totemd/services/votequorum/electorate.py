@@ -158,9 +158,9 @@ class Electorate:
 
     @property
     def ends_waiting(self) -> bool:
-        """Whether this node has quorum while wait_for_all still blocks quorum on another member of the same ring.
+        """Whether this node is quorate while another member is still blocked by wait_for_all.
 
-        This node can then end that member's wait, by announcing that it is quorate.
+        That member stops waiting once this node announces that it has quorum.
         """
         # This can happen if their nodelists differ. This node must then announce its quorum, which ends the member's
         # wait.

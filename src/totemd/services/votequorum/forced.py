@@ -107,10 +107,9 @@ class ForcedExpectation:
 
     @property
     def reported(self) -> Forced | None:
-        """An operator's current override of the expected votes, for status output; None if there is none.
+        """The expected votes that an operator has forced, for status output; None if they are not forced.
 
-        This covers both a time-limited override and a value that was lowered with no time limit. The property `now`
-        covers only the first.
+        This includes a value that was lowered without a time limit.
         """
         if self._until is not None:
             return self.now
@@ -180,10 +179,10 @@ class ForcedExpectation:
         return encode_reconfigure(Reconfigure(0, left_s, RECONFIGURE_FORCED))
 
     def activated(self) -> None:
-        """End or adopt an operator's temporary override of the expected votes, now that a new ring has synchronized.
+        """Update an operator's temporary override of the expected votes after a new ring has synchronized.
 
-        The override ends if enough nodes have rejoined to have quorum without it. If this node has no override, it
-        adopts any that a member announced during synchronization. Called from sync_activate.
+        End the override if enough nodes have rejoined to have quorum without it. If only other members have an
+        override, start it on this node too.
         """
         electorate, announced_left_s, self._announced_left_s = self._owner.electorate, self._announced_left_s, None
         if self._until is not None and self._lowered and set(electorate.members) - self._original_members:

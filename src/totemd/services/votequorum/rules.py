@@ -183,9 +183,9 @@ def _expect(electorate: Electorate, votes: int, *, passing: bool = False) -> Ele
 
 
 def tracks_more(electorate: Electorate, votes: int) -> bool:
-    """Return whether this node's expected votes are still above `votes` after a request to lower them to that value.
+    """Return whether the option expected_votes_tracking has kept the expected votes from dropping to `votes`.
 
-    Only an excess caused by the option expected_votes_tracking counts. That option keeps the highest value ever seen.
+    That option holds them at the highest value ever seen.
     """
     # The expected votes never drop below the votes present, so only an excess over both values is due to tracking.
     present = sum(voter.votes for voter in electorate.present()) + electorate.device_votes

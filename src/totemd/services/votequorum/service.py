@@ -193,7 +193,7 @@ class VoteQuorum:
     def quorate(self) -> bool:
         """Whether this node has quorum.
 
-        With quorum leases, a member's vote counts only while its time-limited promise of that vote is valid.
+        If quorum leases are in use, votes expire unless the members renew them, and expired votes do not count.
         """
         return self._electorate.quorate and not self._lease_lapsed
 
@@ -211,10 +211,11 @@ class VoteQuorum:
         return alone.quorate and tally(alone).votes - electorate.own.votes >= alone.quorum
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
-        """Count towards quorum only the votes of `granted`, the members that currently give this node a quorum lease.
+        """Count only the votes of the members in `granted` towards quorum; None means all members.
 
-        A lease is a time-limited promise to a node not to vote in a ring without it. If `granted` is None, all members
-        count. `withheld` lists the members that are still bound by a lease to a node that has left the ring.
+        Votes work like leases: a member promises its vote to this node for a limited time, during which it does not
+        vote in a ring without this node. `granted` lists the members whose promise is valid now. `withheld` lists those
+        that cannot promise yet, because their promise to a departed node has not expired.
         """
         # A member grants its vote by promising, for a limited time, not to vote in a ring without this node. The
         # members in `withheld` are still bound by such a promise to a node outside the ring.
@@ -226,9 +227,9 @@ class VoteQuorum:
                 self._publish_quorum_loss()
 
     def _update_lease_state(self) -> bool:
-        """Recheck this node's quorum lease. Return True if it has just expired or become valid again.
+        """Recheck whether the unexpired votes still make a quorum, and return True if the answer has changed.
 
-        The lease is valid while a quorum of members promises not to vote in a ring without this node.
+        Each member gives this node its vote as a lease: a time-limited promise not to vote in a ring without this node.
         """
         granted, lapsed = self._granted, False
         if granted is not None and (self._electorate.quorate or self._host.sync_in_progress):
@@ -607,9 +608,10 @@ class VoteQuorum:
             self.announce()
 
     def _expects_too_many(self) -> bool:
-        """Return whether a newly synchronized ring should reset its expected votes to the configured value.
+        """Return whether the expected votes are needlessly high, and should be reset to the configured value.
 
-        They can be left too high by a cause that has passed, such as a former member with a longer nodelist.
+        For example, they may have been raised for a member with a longer nodelist, which has since left. Call this
+        after a new ring has synchronized.
         """
         # Checked after synchronization. If so, they need a reset to the configured value.
         electorate = self._electorate
@@ -621,10 +623,10 @@ class VoteQuorum:
         return apply_reconfigure(electorate, stated).quorum < electorate.quorum
 
     def _members_may_disagree(self) -> bool:
-        """Return whether nodes that have just joined may have other expected votes than an operator set on this node.
+        """Return whether newly joined nodes may have missed an operator's run-time change of the expected votes.
 
-        A joining node copies the expected votes only from quorate members. So it misses the operator's value if this
-        node had no quorum when it joined.
+        A joining node copies the expected votes only from quorate members. So it keeps its own value if this node had
+        no quorum at the time.
         """
         # The members may then disagree on the expected votes.
         # Nodes adopt expected votes only from quorate members, so the newcomers keep their own value. The
@@ -638,10 +640,10 @@ class VoteQuorum:
         return set_by_operator and not set(electorate.members) <= set(electorate.previous)
 
     def _last_man_standing_is_stale(self) -> bool:
-        """Return whether the expected votes that last_man_standing has lowered must be restored after partitions merge.
+        """Return whether to undo last_man_standing's reduction of the expected votes, now that partitions have merged.
 
-        They must if none of the partitions had quorum, and this node would need fewer votes for quorum than another
-        member.
+        It must be undone if none of the partitions had quorum, and this node now needs fewer votes for quorum than
+        another member does.
         """
         # This is needed if only inquorate partitions have merged, and this node needs fewer votes for quorum than
         # another member.
