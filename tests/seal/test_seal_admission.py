@@ -385,7 +385,7 @@ def test_a_duplicate_node_id_is_rejected_while_the_first_is_alive() -> None:
         assert not hears(second, twin, air)
         assert hears(second, first, air)
         air.wait(0.4)
-    text = "node 1 is already connected and running; give one of the two another node id, or stop it"
+    text = "node 1 is already connected and running; two daemons use this node id: renumber or stop one"
     assert second.logged[1:] == [("warning", f"another node 1 (n1) is refused (duplicate): {text}")]
     assert ("warning", f"node 2 refuses this node (duplicate): {text}") in twin.logged
     assert not any("refuses" in line for _, line in first.logged)

@@ -30,7 +30,7 @@ SENTENCES = {
     "the quorum lease lapsed: no answer from node 2, 3": Cause(CauseKind.ISOLATED, (2, 3)),
     "node 2 has quarantined this node": Cause(CauseKind.REFUSED, (2,)),
     "node 2 is reachable again": Cause(CauseKind.READMITTED, (2,)),
-    "the agreed ring was never proposed": Cause(CauseKind.NO_PROPOSAL),
+    "consensus was reached but no commit token arrived": Cause(CauseKind.NO_PROPOSAL),
     "recovery stalled": Cause(CauseKind.RECOVERY_STALLED),
     "synchronization stalled": Cause(CauseKind.SYNC_STALLED, (2,)),
     "no node has messages that the token reports as sent": Cause(CauseKind.MESSAGES_MISSING),

@@ -27,4 +27,4 @@ def test_a_late_token_warning_names_the_running_timeout(configured_s: float) -> 
     resend_token(core)
     resend_token(core)
     told = [effect.text for effect in effects if isinstance(effect, Log)]
-    assert told == ["the token has not been seen for 800 ms; it is lost after 1000 ms"]
+    assert told == ["the token has not been seen for 800 ms; token timeout: 1000 ms"]

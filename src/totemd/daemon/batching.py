@@ -61,7 +61,7 @@ class Batching:
         """The time at which the next batch must be read from the sockets; inf while each message wakes the daemon."""
 
     def was_read(self, now: float, datagrams: int, size_bytes: int, *, may_delay: bool = True) -> None:
-        """Record a batch that was read from the sockets, and decide when to read the next one."""
+        """Record a read from the ring sockets, and decide whether to delay the next read to save CPU time."""
         self._datagrams += datagrams
         elapsed_s = now - self._sampled_at
         is_sparse = elapsed_s * SAMPLE_DATAGRAMS > BATCHING_DURATION_S * max(SAMPLE_DATAGRAMS, self._datagrams)
@@ -84,7 +84,7 @@ class Batching:
         return self._interval_s > 0
 
     def wake_for_next(self) -> None:
-        """Let the next message wake the daemon at once."""
+        """Stop delaying socket reads, so that the next ring message wakes the daemon at once."""
         if self.read_at != inf:
             self._wake_for_messages(True)
             self.read_at = inf

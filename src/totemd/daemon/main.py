@@ -449,7 +449,10 @@ class Daemon:
         self._pump()
 
     async def _read_neighbours(self) -> None:
-        """Tell the path prober the other nodes' MAC addresses, once the host probes have resolved them."""
+        """Read the other nodes' MAC addresses from the kernel's neighbour (ARP) table, for network diagnosis.
+
+        First wait briefly, so that the probes just sent to those hosts can fill the table.
+        """
         await trio.sleep_until(self._neighbours_due)
         with suppress(OSError):
             found = hardware_addresses()

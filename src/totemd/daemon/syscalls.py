@@ -1,4 +1,7 @@
-"""The system calls on the message path. The compiled build replaces each with its faster twin in _syscalls.c."""
+"""Python wrappers for the system calls that send, receive and deliver messages.
+
+The compiled build replaces them with faster C versions from _syscalls.c.
+"""
 
 import ctypes
 import os

@@ -233,7 +233,10 @@ class Knet:
         return None
 
     def peek(self, data: bytes, source: str) -> tuple[bytes, NodeId] | None:
-        """Return the packet and sender of an unfragmented, uncompressed data datagram. No link state changes."""
+        """Decode a knet datagram without updating any link state, and return (Totem packet, sender's node id).
+
+        Return None unless it is unfragmented, uncompressed data from an address in the nodelist.
+        """
         plain = self._open(data)
         if plain is None or len(plain) <= DATA_HEAD_SIZE:
             return None

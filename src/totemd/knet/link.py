@@ -284,7 +284,7 @@ class Link:
         self._reschedule()
 
     def mtu_has_shrunk(self, since: float) -> bool:
-        """Return whether a size that used to work has failed after `since`, and discovery has confirmed a lower MTU."""
+        """Return whether the link's path MTU has dropped after the time `since`, as confirmed by path MTU discovery."""
         return self._lost_mtu[1] > since and self.mtu_bytes < self._confirmed_limit
 
     def _search(self, now: float, wire: Wire) -> None:

@@ -98,7 +98,10 @@ class WriteConfiguration:
 
 @record
 class SendToSidePort:
-    """Send a packet from this node's host prober to that of another node, avoiding the ring's port."""
+    """Request to send a diagnostic ping, or its reply, to another daemon's second UDP port (its "side port").
+
+    Neither end uses the ring's port, so the packet can arrive even if a firewall blocks that port.
+    """
 
     nodeid: NodeId
     port: int

@@ -515,7 +515,7 @@ class Node:
             self.context.stale_joins = False
 
     def receive_on_side_port(self, data: bytes, source: str, now: float) -> None:
-        """Handle a datagram that reached the host prober's socket. Only echoes are accepted there."""
+        """Handle a datagram from the diagnostic UDP port ("side port"). Only pings and their replies are valid."""
         self.context.now = now
         opened = self.envelope.open_from_side_port(data, source, now)
         if opened is None or len(opened[0]) < HEADER_SIZE or opened[0][3] != PacketType.ECHO:

@@ -1,8 +1,8 @@
-"""Tells the local file system daemon (totemd-files) whether the cluster still counts it as alive.
+"""Tells totemd-files, the local daemon for shared files and locks, whether the cluster still counts it as alive.
 
-A cluster lock cannot expire on other nodes while the holder's totemd-files counts as alive. During that time,
-totemd-files can renew the lock without a multicast, even if the ring is stalled (docs/locks.md, "Why two holders never
-overlap").
+Other nodes do not expire a lock while the totemd-files on the lock holder's node counts as alive. That process can
+therefore renew its clients' locks without a multicast, even if the ring is stalled (docs/locks.md, "Why two holders
+never overlap").
 """
 
 from collections.abc import Callable, Collection, Mapping

@@ -128,7 +128,7 @@ class NodeVoting:
             if error is not None:
                 text = (
                     f"cannot store {BOUND_FILE}: {error}; "
-                    "after a restart this node may vote before the quorum leases that it granted have expired"
+                    "after a restart, two partitions may briefly both count this node's vote towards quorum"
                 )
                 self._context.log("err", "TOTEM", text)
             self._note_stored(min(milliseconds / 1000, self._asked_s))
@@ -148,10 +148,10 @@ class NodeVoting:
             context.timers.set(_TIMER, context.now + LOWER_AFTER_S, self._lower)
 
     def _lower(self) -> None:
-        """Shorten the time for which this node would have to withhold its quorum vote after a restart, if possible.
+        """Reduce the quorum lease duration that is saved on disk, once all longer leases have expired.
 
-        A node promises its vote to the other members for a limited time, and stores the longest such time in the state
-        file BOUND_FILE. That value can be reduced once no promise lasts as long any more.
+        A quorum lease lets another member count this node's vote for a limited time. After a restart, this node may
+        have to withhold its vote for the saved duration, so a lower value lets it vote sooner.
         """
         # A restarted node waits for the stored duration before its vote counts, so a lower value shortens that wait.
         needed_s = self._ring.needed_bound_s(self._context.now)

@@ -286,7 +286,7 @@ class Handshake:
         other.verdict = refused(
             Reason.DUPLICATE,
             f"node {peer.nodeid} is already connected and running",
-            "give one of the two another node id, or stop it",
+            "two daemons use this node id: renumber or stop one",
         )
         self.on_judged(peer.nodeid, other.credentials, other.verdict)
         self._counters[f"refused: {Reason.DUPLICATE}"] += 1
@@ -342,7 +342,7 @@ class Handshake:
             self.forget(peer.nodeid)
 
     def forget_rejections(self) -> None:
-        """Stop ignoring the peers that have rejected this node, because its keys or configuration have changed."""
+        """Forget which peers have rejected this node, so that it can retry with its new keys or configuration."""
         for peer in self.peers:
             peer.shunned_until_s = -inf
 

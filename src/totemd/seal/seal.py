@@ -171,7 +171,10 @@ class Seal:
         return opener.nodeid, plain
 
     def open_admitted(self, data: bytes, now: float) -> tuple[NodeId, bytes] | None:
-        """Like `open`, but accept only packets of sessions already in use, so that no handshake can result."""
+        """Decrypt a datagram only if it belongs to an authenticated session that is already in use; else return None.
+
+        Unlike `open`, this never starts a handshake with the sender.
+        """
         return self.open(data, now) if data[:PREFIX_SIZE] in self._openers else None
 
     def _open_other(self, data: bytes, now: float) -> tuple[NodeId, bytes] | None:

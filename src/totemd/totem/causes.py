@@ -74,7 +74,7 @@ _TEMPLATES: Final = {
     CauseKind.ISOLATED: "the quorum lease lapsed: no answer from node {nodes}",
     CauseKind.REFUSED: "node {nodes} has quarantined this node",
     CauseKind.READMITTED: "node {nodes} is reachable again",
-    CauseKind.NO_PROPOSAL: "the agreed ring was never proposed",
+    CauseKind.NO_PROPOSAL: "consensus was reached but no commit token arrived",
     CauseKind.RECOVERY_STALLED: "recovery stalled",
     CauseKind.SYNC_STALLED: "synchronization stalled",
     CauseKind.MESSAGES_MISSING: "no node has messages that the token reports as sent",

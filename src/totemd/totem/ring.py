@@ -336,12 +336,16 @@ class Ring:
         return grants.needed_bound_s(self._core)
 
     def bound_stored(self, seconds: float, now: float) -> None:
-        """Record that the limit for granting quorum leases is now on disk: `seconds` of failure timeout plus pause."""
+        """Tell the ring that the disk write requested by `Voting.store_bound` is complete.
+
+        The saved value, `seconds`, limits how long this node may let peers count its vote without hearing from it. It
+        is the failure timeout plus any planned pause (`totemctl pause`).
+        """
         self._core.now = now
         grants.bound_stored(self._core, seconds)
 
     def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
-        """Tolerate silence from a node that has announced a pause of up to `seconds`."""
+        """Do not declare node `nodeid` failed during its announced pause (`totemctl pause`) of up to `seconds`."""
         self._core.now = now
         grants.expect_pause(self._core, nodeid, seconds)
 

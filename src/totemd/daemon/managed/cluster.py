@@ -64,7 +64,7 @@ NO_QUORUM: Final = Code.NO_RESOURCES
 class ClusterFront:
     """The handler for cluster administration requests: inviting and removing nodes, and adding and removing links.
 
-    It serves both local clients (as their `ClusterPort`) and joining nodes (as their `ClusterView`).
+    It implements two interfaces: `ClusterPort` for local clients, and `ClusterView` for admitting new nodes.
     """
 
     def __init__(

@@ -226,7 +226,7 @@ class ConfigurationFront:
             return []
         return [change.key for change in compare(self._node.configuration, parsed).kept]
 
-    async def _check(self, text: str, remedy: str = "Keep the entries of the removed section") -> None:
+    async def _check(self, text: str, remedy: str = "Keep all entries of the 'removed' section") -> None:
         """Validate a proposed corosync.conf. Raises ServiceError.
 
         It must parse, keep every node of the current nodelist, and keep every entry of the "removed" section.

@@ -1,4 +1,4 @@
-"""The path allowlist, which limits where a managed cluster's configuration can make this host write.
+"""Limits the paths to which a replicated corosync.conf can make this host write.
 
 All nodes share one configuration, so whoever changes it on one host could make root write files on all of them. Log
 files must therefore be below /var/log, and the state directory cannot change. Paths that were configured when this host

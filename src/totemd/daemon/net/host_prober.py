@@ -128,10 +128,10 @@ class HostProber:
                 return
 
     async def answers_tcp(self, address: str) -> bool:
-        """Return whether a host accepts or refuses a TCP connection to the unused port.
+        """Return whether a host is up, by connecting to an unused TCP port. A refused connection also counts as up.
 
-        Kernels rate-limit ICMP errors, and the ring's packets to a stopped daemon use up that allowance. TCP resets
-        have no such limit.
+        This works when ICMP does not: kernels rate-limit ICMP errors, and the ring's packets to a stopped daemon use up
+        that allowance. TCP resets have no such limit.
         """
         host, _, zone = address.partition("%")
         target = (host, self._unused_port, 0, int(zone)) if zone else (host, self._unused_port)

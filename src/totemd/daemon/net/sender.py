@@ -58,7 +58,10 @@ class SendSocket:
             targets = targets[served + 1 :]
 
     def _retry(self, run: list[bytes], target: Target) -> None:
-        """Send to a target on its own, because sendmmsg(2) does not say why it has failed there."""
+        """Resend the datagrams in `run` to one target, after a sendmmsg(2) call for several targets failed at that one.
+
+        sendmmsg(2) does not report the cause of such a failure, but a separate call does.
+        """
         if len(run) > 1:
             try:
                 return send_together(self.socket, run, target)

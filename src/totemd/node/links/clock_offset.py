@@ -8,18 +8,21 @@ SAMPLES: Final = 2
 
 
 class ClockOffset:
-    """Bounds on how far a peer's wall clock is ahead of this node's. Delays widen the bounds, but do not shift them."""
+    """Estimates how far a peer's wall clock is ahead of this node's, as a lower and an upper bound.
+
+    Network delay widens that range, but the true offset stays inside it.
+    """
 
     def __init__(self) -> None:
         self._bounds: deque[tuple[float, float]] = deque(maxlen=SAMPLES)
 
     def add(self, sent: float, received: float, round_trip_s: float) -> None:
-        """Record a packet that was `sent` by the peer's clock and `received` by this node's."""
+        """Add a clock sample: a packet's send time by the peer's wall clock, and its arrival time by this node's."""
         # The packet took between no time and the whole round trip.
         self._bounds.append((sent - received, sent - received + round_trip_s))
 
     def report(self) -> dict[str, float | None]:
-        """Return the status fields: the estimated offset and its largest possible error."""
+        """Return the estimated offset of the peer's wall clock and its maximum error, for the `status` reply."""
         if len(self._bounds) < SAMPLES:
             return {"clock_offset_s": None, "clock_error_s": None}
         low, high = min(low for low, _ in self._bounds), max(high for _, high in self._bounds)

@@ -27,10 +27,9 @@ class ClusterKeys:
         return b""
 
     def file_after_change(self, received: bytes) -> bytes:
-        """Return the new content of this node's key file after a configuration change has brought the keys `received`.
+        """Return what to write to this node's key file after a key rotation has delivered the new keys `received`.
 
-        If totemd's own encryption is in use, the content is all keys that the node now holds. Otherwise it is
-        `received`, unchanged.
+        On an encrypted udp or udpu ring, that is all keys that the node now holds. Otherwise it is `received` itself.
         """
         return received
 

@@ -141,7 +141,10 @@ class Envelope:
         return []
 
     def open_from_side_port(self, data: bytes, source: str, now: float) -> Datagram | None:
-        """Authenticate and unwrap a datagram that reached the host prober, without affecting sessions or links."""
+        """Authenticate and decode a datagram from the diagnostic UDP port ("side port"); None if it is rejected.
+
+        Unlike a datagram on the ring's port, it starts no handshake and changes no link state.
+        """
         return data, source
 
     # Status

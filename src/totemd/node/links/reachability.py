@@ -231,7 +231,7 @@ class LinkQuality:
                     peer.clock.add(beat.wall_clock_us / 1e6, received, round_trip_s)
 
     def _wall_clock(self) -> float:
-        """Return the Unix time of the input being handled, or 0 if this node has no wall clock."""
+        """Return the current Unix time, or 0 if this node has no wall clock."""
         ahead_s = self._context.clock_ahead_s()
         return self._context.now + ahead_s if ahead_s else 0.0
 
@@ -267,7 +267,10 @@ class LinkQuality:
         return found
 
     def cuts(self) -> set[Way]:
-        """Return the (sender, receiver) pairs of members whose beats have stopped, while other members get them."""
+        """Return the broken network paths between members, as (sender, receiver) pairs.
+
+        A path is broken if the sender's periodic probes no longer reach the receiver, but still reach another member.
+        """
         now, me = self._context.now, self._context.nodeid
         overdue_s, cut_s = OVERDUE_BEATS * self._every_s, CUT_BEATS * self._every_s
         if now - self._beating_since <= cut_s:

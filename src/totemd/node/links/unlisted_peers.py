@@ -56,7 +56,10 @@ class UnlistedPeers:
         self.sightings = Sightings(context)
 
     def inspect(self, data: bytes, source: str, reason: str) -> None:
-        """Look for evidence about a listed node in a datagram that an unencrypted ring has dropped."""
+        """Check whether a dropped datagram reveals a misconfigured node, and if so record that for diagnosis.
+
+        Used on unencrypted rings. It detects nodes in the nodelist that encrypt, or that send from an unlisted address.
+        """
         if data.startswith(SEALED):
             self.sightings.note_source(source, Anomaly.ENCRYPTED)
         elif reason == UNLISTED_SOURCE:

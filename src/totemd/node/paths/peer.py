@@ -1,4 +1,4 @@
-"""The evidence that the path prober has about one other node."""
+"""The network test results for one other node, kept to explain why it is unreachable or unreliable."""
 
 from collections import deque
 from itertools import pairwise
@@ -25,7 +25,7 @@ JITTER: Final = 3.0
 
 
 class Peer:
-    """Probe results and passive observations of one node."""
+    """The diagnostic data on one other node: its replies to pings, how it left the ring, and unexpected packets."""
 
     def __init__(self, nodeid: NodeId, sightings: Sightings, now: float) -> None:
         self.nodeid = nodeid
@@ -52,7 +52,7 @@ class Peer:
         self._hardware_changed_at = -inf
 
     def joined(self, now: float) -> None:
-        """Discard the evidence of the absence that has ended."""
+        """Record that the node has joined the ring, and discard the network test results from while it was away."""
         self._departure, self._changed_at, self.greetings = None, now, GREETINGS
         self.rounds.clear()
         self.host_probes.clear()
@@ -71,11 +71,11 @@ class Peer:
             self._heard_at, self._stall_ms, self.side_port = -inf, 0, 0
 
     def sent_join(self, flags: int) -> None:
-        """Record the flags of a join message from the node."""
+        """Record whether the node's daemon answers diagnostic pings, according to the `flags` of its join message."""
         self.answers_echoes = self._announced = bool(flags & JOIN_ECHO)
 
     def heard(self, echo: Echo, now: float) -> bool:
-        """Record an echo from the node. Return whether it answers a probe."""
+        """Record a ping or reply (`echo`) from the node's daemon. Return True if it answers one of our pings."""
         self._heard_at, self.side_port, self._stall_ms = now, echo.side_port, echo.stall_ms
         self.answers_echoes = self.answers_echoes is not False
         if not self._instances or echo.instance != self._instances[-1]:
@@ -92,14 +92,17 @@ class Peer:
         return True
 
     def host_answered(self, now: float, *, port_closed: bool) -> None:
-        """Record an ICMP "port unreachable". `port_closed` means that it concerns the ring's port."""
+        """Record that the node's host is up, because it has sent an ICMP "port unreachable".
+
+        `port_closed` means that the error was for the ring's UDP port, so no daemon is listening there.
+        """
         self._host_at = now
         if port_closed:
             self._port_closed_at = now
 
     @property
     def has_stopped_answering_icmp(self) -> bool:
-        """Whether a host that used to answer has ignored the probe before the latest one."""
+        """Whether the node's host used to send ICMP replies to probes, but has sent none for the last two."""
         return len(self.host_probes) > 1 and -inf < self._host_at < self.host_probes[-2]
 
     def answered_tcp(self, now: float) -> None:
@@ -107,7 +110,7 @@ class Peer:
         self._tcp_at = now
 
     def prohibited(self, now: float) -> None:
-        """Record an ICMP "administratively prohibited" for the ring's port."""
+        """Record that a firewall rejected a packet to the node's ring port (ICMP "administratively prohibited")."""
         self._prohibited_at = now
 
     def resolves_to(self, hardware: str, now: float) -> None:
@@ -117,7 +120,7 @@ class Peer:
         self._hardware = hardware
 
     def evidence(self, now: float, *, is_member: bool) -> dict[str, object]:
-        """Return the fields of `totemd.client.PathEvidence`."""
+        """Return the network test results for the node, as a dict with the fields of `totemd.client.PathEvidence`."""
         asked_at = self.host_probes[0] if self.host_probes else inf
         # A host that has never answered may just filter ICMP.
         is_down = len(self.host_probes) == HOST_PROBES and self._host_at > -inf and self._tcp_at < asked_at
@@ -138,7 +141,10 @@ class Peer:
         }
 
     def _sends_steadily(self, now: float) -> bool:
-        """Return whether the node's probes have kept arriving, without gaps, since it last answered."""
+        """Return whether pings from the peer have arrived at regular intervals since it last answered one of ours.
+
+        That suggests that its daemon is running, but that packets get through in one direction only.
+        """
         times = [at for _, at in self._requests if at > self._answered_at]
         gaps = [later - earlier for earlier, later in pairwise(times)]
         return len(times) == VERDICT_ROUNDS and max(*gaps, now - times[-1]) <= JITTER * min(gaps)

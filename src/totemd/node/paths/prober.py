@@ -1,6 +1,8 @@
-"""Probes the paths to absent nodes, and to the members of a troubled ring (protocol/, chapter "Path probes").
+"""Pings other nodes to diagnose network faults (protocol/, chapter "Path probes").
 
-A healthy, complete ring sets no timer here. The results appear in `status`, where `diagnosis` interprets them.
+It pings nodes that are missing from the ring, and also members if the ring stalls or loses packets. The pings
+("echoes") are UDP packets that the other daemon answers. A healthy, complete ring sets no timer here. The results
+appear in the `status` reply, and the package `diagnosis` interprets them.
 """
 
 from collections import Counter
@@ -43,7 +45,7 @@ _TIMER: Final = "path probes"
 
 
 class PathProber:
-    """Sends and answers echo probes. It does nothing until `enable` is called."""
+    """Exchanges pings with other daemons to diagnose network faults. It does nothing until `enable` is called."""
 
     def __init__(
         self, context: NodeContext, core: Core, envelope: Envelope, sightings: Sightings, incarnation: str
@@ -64,18 +66,21 @@ class PathProber:
         self._stall_ms = 0
 
     def enable(self, side_port: int = 0) -> None:
-        """Announce the feature. Call this before the node starts. `side_port` is the host prober's UDP port."""
+        """Turn on diagnostic pings, and advertise support for them in join messages. Call this before the node starts.
+
+        `side_port` is a second local UDP port, on which pings can arrive even if the ring's port is blocked.
+        """
         self._enabled, self._side_port = True, side_port
         self._core.answers_echoes = True
 
     def peer(self, nodeid: NodeId) -> Peer:
-        """Return the evidence about a listed node."""
+        """Return the record of network test results for a node in the nodelist, creating it if needed."""
         if nodeid not in self._peers:
             self._peers[nodeid] = Peer(nodeid, self._sightings, self._context.now)
         return self._peers[nodeid]
 
     def report(self) -> list[dict[str, object]]:
-        """Return the evidence about absent nodes, and about members that are being probed or behave oddly."""
+        """Return each node's network test results for the `status` reply, omitting members with nothing to report."""
         context = self._context
         found = [
             peer.evidence(context.now, is_member=context.in_ring(peer.nodeid))
@@ -98,7 +103,9 @@ class PathProber:
     # Symptoms
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Start probing the nodes that have left, and greet those that have joined."""
+        """Start pinging the nodes that have left the ring. Ping new members briefly, to learn their diagnostic UDP
+        ports.
+        """
         now = self._news_at = self._context.now
         for nodeid, departure in zip(change.left, change.departures, strict=False):
             self.peer(nodeid).left(departure, now)
@@ -118,7 +125,10 @@ class PathProber:
             self.check(self._is_lossy)
 
     def check(self, is_lossy: bool) -> None:
-        """Start probing if there is a symptom. `is_lossy` says whether beats are being lost."""
+        """Start diagnostic pings if any node needs them, as when it is missing from the ring or the ring has stalled.
+
+        `is_lossy` says whether packet loss between members is currently being observed.
+        """
         self._is_lossy = is_lossy
         if not self._running and self._targets():
             self._schedule()
@@ -206,7 +216,10 @@ class PathProber:
     # Receiving
 
     def heard(self, echo: Echo) -> None:
-        """Handle an echo from a listed node. A reply takes the request's route, and is never larger."""
+        """Handle a diagnostic ping from another daemon, or its reply to a ping from this node.
+
+        A ping is answered in the way it came (unicast, multicast or diagnostic port), and never with a larger packet.
+        """
         context = self._context
         if not self._enabled or echo.target != context.nodeid or echo.slot >= SLOTS or context.stopping:
             return

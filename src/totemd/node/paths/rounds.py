@@ -1,4 +1,8 @@
-"""The results of the latest rounds of echo probes to one node (protocol/, chapter "Path probes")."""
+"""The results of recent diagnostic pings to one node (protocol/, chapter "Path probes").
+
+Pings are sent in batches, called rounds. A ping's number within its round (its slot) determines its kind: small,
+full-size, multicast, or sent to a second UDP port (the side port) instead of the ring's.
+"""
 
 from collections import deque
 from collections.abc import Collection, Sequence
@@ -21,7 +25,7 @@ OUTAGE_ROUNDS: Final = 2
 
 
 class Round:
-    """The probes that were sent to one node at one time."""
+    """One batch of diagnostic pings that were sent to a node together, and which of them were answered."""
 
     def __init__(self, number: int, sent_at: float, slots: Collection[int]) -> None:
         self.number = number
@@ -32,22 +36,22 @@ class Round:
 
     @property
     def is_partial(self) -> bool:
-        """Whether only some of several identical probes were answered."""
+        """Whether some, but not all, of the identical pings in this batch were answered, which suggests random loss."""
         return any(0 < len(self.answered & slots) < len(slots) for slots in (SMALL, SIDE_PORT))
 
 
 class Rounds:
-    """A sliding window of rounds."""
+    """The most recent batches ("rounds") of diagnostic pings sent to one node, with their results."""
 
     def __init__(self) -> None:
         self._rounds: deque[Round] = deque(maxlen=ROUNDS_MAX)
 
     def begin(self, number: int, now: float, slots: Collection[int]) -> None:
-        """Record that probes were sent."""
+        """Record that batch `number` of diagnostic pings was sent. `slots` identifies the pings in the batch."""
         self._rounds.append(Round(number, now, slots))
 
     def answered(self, number: int, slot: int, now: float) -> bool:
-        """Record a reply, and return whether it matches a probe."""
+        """Record the reply to ping `slot` of batch `number`. Return False if no such ping was sent recently."""
         for each in reversed(self._rounds):
             if each.number == number and slot in each.sent:
                 if not each.answered:
@@ -61,16 +65,19 @@ class Rounds:
 
     @property
     def last_was_answered(self) -> bool:
-        """Whether a small probe of the latest round was answered on the ring's port."""
+        """Whether the node answered any of the small pings in the latest batch sent to its ring port."""
         return bool(self._rounds and self._rounds[-1].answered & SMALL)
 
     def shows_fault(self, now: float) -> bool:
-        """Return whether one of the latest probes on the ring's port was lost, or is late."""
+        """Return whether any recent ping to the node's ring port is still unanswered."""
         latest = [*self._rounds][-VERDICT_ROUNDS:]
         return any(each.sent_at < now and not each.answered >= each.sent - SIDE_PORT for each in latest)
 
     def summary(self, now: float) -> dict[str, object]:
-        """Return the probe results in `totemd.client.PathEvidence`."""
+        """Summarize the pings to the node: replies, round-trip time, and which kinds of packet get through.
+
+        The keys are fields of `totemd.client.PathEvidence`.
+        """
         rounds = [each for each in self._rounds if now - each.sent_at >= REPLY_S]
         answered = [each for each in rounds if each.answered]
         # Size and multicast are judged only while small unicasts get through without loss.

@@ -1,4 +1,7 @@
-"""Evidence from packets that name a listed node, but have the wrong address, session or encryption."""
+"""Tracks packets that claim to be from a node in the nodelist, but have the wrong address, session or encryption.
+
+They help to diagnose mistakes such as a changed IP address, or two daemons with the same node id.
+"""
 
 from enum import Enum, auto
 from math import inf
@@ -14,7 +17,7 @@ LASTING_S: Final = 5.0
 
 
 class Anomaly(Enum):
-    """The way in which a packet differs from those expected of its node."""
+    """A way in which a packet does not match its claimed sender, such as a source address other than the nodelist's."""
 
     OTHER_ADDRESS = auto()
     OTHER_DAEMON = auto()
@@ -25,7 +28,7 @@ class Anomaly(Enum):
 
 @record
 class Sighting:
-    """An unbroken series of anomalous packets, and their source: an address, or a session id."""
+    """The first and last arrival time of a series of unexpected packets from one source (an address or session id)."""
 
     first_at: float
     last_at: float
@@ -33,7 +36,7 @@ class Sighting:
 
 
 class Sightings:
-    """The latest series of each anomaly, for each listed node."""
+    """Remembers, for each node in the nodelist, its latest packets with a wrong address, session or encryption."""
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
@@ -41,7 +44,10 @@ class Sightings:
         self._duplicate_at: dict[NodeId, float] = {}
 
     def note(self, nodeid: NodeId, anomaly: Anomaly, source: str = "") -> None:
-        """Record an anomalous packet. Unlisted nodes are ignored, which bounds the memory."""
+        """Record a packet that claims to be from node `nodeid` but has a mismatch (`anomaly`), such as a wrong address.
+
+        Nodes outside the nodelist are ignored, which bounds memory use.
+        """
         if self._context.configuration.node(nodeid) is None:
             return
         now, before = self._context.now, self.current(nodeid, anomaly)
@@ -53,13 +59,13 @@ class Sightings:
             self._duplicate_at[nodeid] = now
 
     def note_source(self, source: str, anomaly: Anomaly) -> None:
-        """Record an anomalous packet for the node that has the address `source`."""
+        """Record a mismatch (`anomaly`), such as missing encryption, in a packet from the node at address `source`."""
         for node in self._context.configuration.nodes:
             if node.address == source:
                 self.note(node.nodeid, anomaly, source)
 
     def forget(self, nodeid: NodeId) -> None:
-        """Discard the anomalies that a node has disproved by joining the ring."""
+        """Forget that a node's packets had the wrong address or encryption, now that it has joined the ring."""
         for anomaly in (Anomaly.OTHER_ADDRESS, Anomaly.UNENCRYPTED, Anomaly.ENCRYPTED):
             self._seen.pop((nodeid, anomaly), None)
 
@@ -67,7 +73,7 @@ class Sightings:
         return self._seen.get((nodeid, anomaly))
 
     def current(self, nodeid: NodeId, anomaly: Anomaly) -> Sighting | None:
-        """Return the series unless it has expired."""
+        """Return the record of a node's packets with the mismatch `anomaly`; None if none arrived within EXPIRES_S."""
         found = self.latest(nodeid, anomaly)
         return found if found and self._context.now - found.last_at <= EXPIRES_S else None
 

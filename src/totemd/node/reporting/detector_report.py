@@ -21,7 +21,7 @@ from totemd.wire.heartbeat import Condition
 
 QUARANTINE: Final = "quarantine"
 """Identifier of the status warning that a node is quarantined: kept out of the ring because its links are bad."""
-_WHY_WITHHELD: Final = "after a restart or a change of rings, until earlier lease grants expire"
+_WHY_WITHHELD: Final = "after a restart or a change of rings, so that no vote counts in two rings at once"
 
 
 def failure_timeout(core: Core) -> dict[str, object]:
@@ -83,7 +83,7 @@ def missing_grants(core: Core, now: float) -> str | None:
         withhold = "withholds its vote" if len(others) == 1 else "withhold their votes"
         parts.append(f"{listed(others)} {withhold} {_WHY_WITHHELD}")
     if lapsed := tuple(sorted(set(held.members) - counted - held.withheld)):
-        parts.append(f"the quorum lease has lapsed: no recent grant from {listed(lapsed)}")
+        parts.append(f"the quorum lease has lapsed: no recent vote confirmation from {listed(lapsed)}")
     return "; ".join(parts) or None
 
 

@@ -127,7 +127,7 @@ class Reporter:
         self._repetitions.record_occurrence((what, tuple(nodes)), note)
 
     def _with_ring(self, details: Mapping[str, object]) -> Mapping[str, object]:
-        """Add the ring's sequence number, by which readers can order events whatever the clocks say."""
+        """Return a history event's `details` plus the ring sequence number, which orders events despite clock skew."""
         installed = self._context.membership
         return {**details, "ring_seq": self._ring.ring.seq if installed is None else installed.ring.seq}
 

@@ -306,7 +306,7 @@ def summary(node: StatusSources) -> str:
     present = len(membership.members)
     if node.synchronizing:
         waits_for = f", waiting for node {', '.join(map(str, node.sync.missing))}" if node.sync.missing else ""
-        return f"agreeing with the other members of ring {membership.ring}{waits_for}"
+        return f"synchronizing with the other members of ring {membership.ring}{waits_for}"
     who = f"{present} of {len(node.configuration.nodes)} nodes in ring {membership.ring}"
     own = node.votequorum.get_info() if node.votequorum is not None else None
     if own is None:

@@ -111,10 +111,10 @@ def refuses(core: Core, nodeid: NodeId) -> bool:
 
 
 def _is_left_behind(core: Core, member: NodeId) -> bool:
-    """Return whether this node will join another ring without `member`, so that its objections do not count.
+    """Return whether this node is going to merge with another ring and leave its fellow member `member` behind.
 
-    That is so if the nodelist excludes the member. It is also so if this ring is a minority, and this node can form a
-    majority with nodes that refuse the member.
+    If so, that member cannot veto the merge. This happens if the nodelist excludes the member. It also happens if this
+    ring is a minority, and this node can form a majority with outside nodes that refuse to admit the member.
     """
     if member in core.membership.barred:
         return True

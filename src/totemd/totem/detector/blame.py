@@ -36,7 +36,10 @@ class Measurement:
 
 
 def blocking_cut(nodes: Collection[NodeId], cuts: Collection[Cut]) -> Cut | None:
-    """Return one of the broken paths in `cuts` that a ring of `nodes` would need, or None if it needs none of them."""
+    """Return a broken network path that prevents `nodes` from forming a ring, or None if there is none.
+
+    `cuts` lists the broken paths as (sender, receiver) pairs.
+    """
     # The token must get from each node to the next, and joins must reach the representative. Messages lost on other
     # paths are retransmitted by other nodes.
     ring = sorted(nodes)

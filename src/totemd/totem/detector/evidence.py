@@ -1,4 +1,4 @@
-"""The combined link measurements of this node and its peers (protocol/, chapter "Failure detection")."""
+"""Combines this node's network measurements with those that peers report (protocol/, chapter "Failure detection")."""
 
 from collections import Counter
 from collections.abc import Collection, Mapping

@@ -126,11 +126,12 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 
 
 def is_covered(core: Core, bound_s: float) -> bool:
-    """Return whether this node can promise its vote to peers for about `bound_s` seconds and honour that after a crash.
+    """Return whether this node may safely let peers count its vote for about `bound_s` seconds (a quorum lease).
 
-    `bound_s` is the failure timeout plus any planned pause (`totemctl pause`). A restarted daemon knows only its
-    configured failure timeout and a limit saved on disk, so one of them must be at least `bound_s`. If neither is,
-    start writing `bound_s` to disk.
+    A daemon that crashes must wait out its leases after the restart. It then knows only its configured failure timeout
+    and a duration saved on disk, so one of them must be at least `bound_s`. If neither is, start saving `bound_s`.
+
+    `bound_s` is the failure timeout plus any planned pause (`totemctl pause`).
     """
     # A restarted daemon relies on this limit to know how long its earlier leases may remain valid.
     if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
@@ -165,7 +166,7 @@ def bound_stored(core: Core, seconds: float) -> None:
 
 
 def expect_pause(core: Core, nodeid: NodeId, seconds: float) -> None:
-    """Tolerate silence from a member that has announced a pause of up to `seconds`."""
+    """Do not declare member `nodeid` failed during its announced pause (`totemctl pause`) of up to `seconds`."""
     detector = core.detector
     if core.now + seconds < detector.pauses.get(nodeid, -inf):
         detector.shorten_until = core.now + SHORTEN_HEARTBEATS * detector.timing.interval_s

@@ -52,10 +52,9 @@ class Hosts:
         self.survey_deadline = now + SURVEY_AFTER_S if survey else inf
 
     def survey(self, others: Collection[NodeId], now: float) -> tuple[NodeId, ...]:
-        """Return the nodes to ping now for the survey, and schedule the next attempt.
+        """Return the nodes whose hosts are due for a routine ping, and schedule the next attempt.
 
-        The survey periodically finds out which hosts answer pings when healthy. Only for those is a missing reply
-        meaningful.
+        Routine pings show which hosts answer when healthy. Only for those hosts does a missing reply suggest a failure.
         """
         if now >= self._next_survey_at:
             self._next_survey_at = now + SURVEY_EVERY_S

@@ -76,7 +76,7 @@ class Lease:
         """The start time of the token's most recent complete rotation. Every member has handled it since then."""
 
     def check(self) -> None:
-        """Assert that only members' votes are counted or withheld, and that the token timestamps are in order."""
+        """Assert that the record of whose votes count names only members, and that its token times are in order."""
         assert self.withheld.issubset(self.members), "a node outside the ring withholds its vote"
         assert self._held.keys() <= self._together_since.keys() <= set(self.members), "an outsider's grant is held"
         assert self.lap_begun_at <= self._passed_at, "the token proves more than this node has sent"
@@ -104,8 +104,9 @@ class Lease:
         self._rested_s = rested_s
 
     def token_released(self, now: float) -> None:
-        """Time the next rotation from `now`, because this node held the token of an idle ring and only now forwards
-        it.
+        """Record that this node forwards the token at `now`, after holding it while the ring was idle.
+
+        When the token returns, the time for which the members' votes count is measured from this moment.
         """
         self._passed_at = now
 

@@ -220,7 +220,7 @@ class Detector:
         self.watchdog_nodes = frozenset(nodes)
 
     def wake(self, now: float) -> None:
-        """Schedule an immediate run of the failure detector. Do nothing if it is already running to send heartbeats."""
+        """Make the failure detector's timer fire now, unless it is already firing regularly to send heartbeats."""
         if not self.active:
             self.deadline = now
 

@@ -256,7 +256,10 @@ def postpones(core: Core) -> bool:
 
 
 def blames_another(core: Core) -> bool:
-    """Return whether another node may be the reason why this one misses messages. "FAILED TO RECEIVE" then waits."""
+    """Return whether this node's missing messages may be another node's fault.
+
+    If so, this node postpones leaving the ring with "FAILED TO RECEIVE", so the failure detector can find the cause.
+    """
     # With a long failure timeout, `fail_recv_const` would otherwise expire before the failure detector finds the cause.
     detector = core.detector
     measuring = detector.guards and core.now < detector.progress_at + POSTPONE_LEASES * detector.timing.lease_s

@@ -56,9 +56,9 @@ def packets_max(core: Core) -> int:
 
 
 def want_token(core: Core) -> None:
-    """Note that this node needs the token, for `use_token` to act on.
+    """Record that this node needs the token of an idle ring. The next call of `use_token` then uses or requests it.
 
-    If the token cannot be obtained out of turn, send a hold cancel as corosync does.
+    If the token cannot be passed directly to this node, send a token hold cancel instead, as corosync does.
     """
     lending = core.lending
     if core.parameters.direct_token and (lending.parked or lending.holding or lending.called):
@@ -87,7 +87,7 @@ def handle_hold_cancel(core: Core, packet: HoldCancel) -> None:
 
 
 def use_token(core: Core) -> None:
-    """Send the queued packets if the token is held here. If it is elsewhere and there is work for it, ask for it."""
+    """Multicast the queued packets if this node holds the idle ring's token. Otherwise request the token if needed."""
     ordering, lending = core.ordering, core.lending
     lending.wanted = False
     if core.membership.state is not State.OPERATIONAL or ordering.token_deadline <= core.now:

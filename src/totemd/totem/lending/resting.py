@@ -82,7 +82,7 @@ def in_force(core: Core) -> bool:
 
 
 def loans_per_rotation(core: Core) -> int:
-    """Return how many times the token can be handed directly to a sender for the cost of one rotation."""
+    """Return how many direct handovers of the token to a sender ("loans") cost as much as one full token rotation."""
     return max(2, len(core.membership.memb) // VISITS_PER_LOAN)
 
 

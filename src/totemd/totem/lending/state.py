@@ -139,7 +139,10 @@ class Lending:
             self.last_waiting = 0
 
     def note_loss(self, now: float) -> None:
-        """Record that a member is missing a message. For a while, the token then confirms each message sooner."""
+        """Record that a member is missing a message.
+
+        For a while, an idle ring's token then starts rotating sooner after each message, to detect further loss early.
+        """
         self.loss_seen_at = now
 
     @property

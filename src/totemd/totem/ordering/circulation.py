@@ -122,7 +122,7 @@ def _warn_of_late_token(core: Core) -> None:
     percent = core.parameters.token_warning_percent
     if percent and not ordering.token_warned and away_s >= timeout_s * percent / 100:
         ordering.token_warned = True
-        text = f"the token has not been seen for {away_s * 1000:.0f} ms; it is lost after {timeout_s * 1000:.0f} ms"
+        text = f"the token has not been seen for {away_s * 1000:.0f} ms; token timeout: {timeout_s * 1000:.0f} ms"
         core.log("warning", text)
 
 

@@ -32,7 +32,7 @@ def deliver(core: Core) -> None:
 def note_received_by_all(core: Core, token_aru: int) -> None:
     """Mark messages as safe once two successive token visits show that all members have them.
 
-    Move the window past the safe messages that have been delivered.
+    Safe messages that have been delivered locally are released from the retransmission buffer.
     """
     ordering = core.ordering
     stable = min(ordering.last_aru, token_aru)

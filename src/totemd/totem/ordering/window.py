@@ -48,7 +48,7 @@ class Window:
         return True
 
     def contiguous_from(self, seq: int) -> int:
-        """Return the new aru, given the aru `seq`: the highest number up to which no message after `seq` is missing."""
+        """Return the sequence number just before the first missing message after `seq`. Used to advance the aru."""
         items = self.items
         seq += 1
         while seq in items:
@@ -78,13 +78,16 @@ class Window:
         return moved
 
     def advance(self, up_to: int) -> int:
-        """Move the window past message `up_to`, and return how far it moved. `free` discards the messages."""
+        """Mark the buffered messages up to sequence number `up_to` as no longer needed; `free` deletes them later.
+
+        Return by how many sequence numbers the start of the buffer has moved.
+        """
         moved = max(0, up_to - self.released)
         self.released += moved
         return moved
 
     def free(self) -> None:
-        """Discard the messages that the window has moved past."""
+        """Delete the buffered messages that `advance` has marked as no longer needed."""
         items = self.items
         if self.released - self._freed > len(items):
             for seq in [seq for seq in items if seq <= self.released]:
