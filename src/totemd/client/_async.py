@@ -311,7 +311,7 @@ class BaseClient:
                 subscription.fail(failure)
 
     def _report_disconnect(self, connection: Connection) -> None:
-        """Tell the subscriptions that were active on the lost `connection` that their state no longer holds."""
+        """Queue a "quorum lost" event in each quorum subscription (`track`) active on the lost `connection`."""
         for subscription in self._subscriptions:
             if connection.sinks.get(subscription.id) is subscription:
                 for event in events_at_disconnect(subscription.begin):

@@ -15,7 +15,10 @@ Job: TypeAlias = Callable[[], Awaitable[object]]
 
 @asynccontextmanager
 async def in_background(job: Job, *, until: Job = anyio.sleep_forever) -> AsyncIterator[None]:
-    """Run `job` during the block. Cancel the block if `until` returns, or if `job` raises an exception."""
+    """Run the async function `job` as a background task for the duration of an `async with` block.
+
+    The block is cancelled if `job` raises an exception, or if the async function `until` returns.
+    """
     is_asyncio = anyio.get_cancelled_exc_class().__module__.startswith("asyncio")
     failure: Exception | None = None
     async with (_in_asyncio_task if is_asyncio else _in_task_group)(job, until):

@@ -11,9 +11,10 @@ KEEPALIVE: Final = "keepalive"
 
 
 class Liveness:
-    """The quorum state of each `track` subscription on one connection, which is suspended while the daemon is silent.
+    """Reports loss of quorum to a client's quorum subscriptions (`track`) while the daemon's keepalives are missing.
 
-    The connection stays open meanwhile, so a stall costs the client neither its groups nor any message.
+    Each subscription's last real quorum state is kept, and is reported again when the daemon resumes. The connection
+    stays open meanwhile, so the client stays in its process groups and loses no messages.
     """
 
     def __init__(self) -> None:
@@ -23,14 +24,21 @@ class Liveness:
 
     @property
     def timeout_s(self) -> float | None:
-        """The length of silence after which to call `suspend`; None if that would change nothing."""
+        """The seconds without data after which the daemon counts as frozen, and `suspend` must be called.
+
+        None if no keepalive has arrived yet, or if no subscription currently reports quorum.
+        """
         return self._timeout_s if self._latest and self._quorate() else None
 
     def _quorate(self) -> list[int]:
         return [ident for ident, last in self._latest.items() if last and last.quorate and ident not in self._suspended]
 
     def keepalive(self, ident: int, data: object) -> QuorumStatus | None:
-        """Handle a keepalive for subscription `ident`. Return its quorum state if that ends a suspension."""
+        """Handle a keepalive that the daemon has sent to the quorum subscription `ident`.
+
+        If the subscriber was told that quorum is lost because the daemon seemed frozen, return the real quorum state to
+        report again. Otherwise return None.
+        """
         timeout_s = expect_map(data, KEEPALIVE).get("timeout_s")
         if not isinstance(timeout_s, int | float) or not timeout_s > 0:
             raise ProtocolError("invalid message from the server: a keepalive needs a positive timeout_s")
@@ -41,28 +49,28 @@ class Liveness:
         return self._latest[ident]
 
     def add(self, ident: int) -> None:
-        """Start following the subscription that request `ident` creates."""
+        """Register a new quorum subscription, to be notified if the daemon freezes. `ident` is its request id."""
         self._latest[ident] = None
 
     def remove(self, ident: int) -> None:
-        """Forget the subscription `ident`, if it is known."""
+        """Unregister the quorum subscription with the id `ident`. An unknown id is ignored."""
         self._latest.pop(ident, None)
         self._suspended.discard(ident)
 
     def replied(self, ident: int, value: object) -> None:
-        """Record the initial quorum state, if `value` is the reply to a `track` request."""
+        """If request `ident` subscribed to quorum changes, save the initial quorum state from its reply, `value`."""
         if ident in self._latest:
             for event in decode_current(value):
                 self.pushed(ident, event)
 
     def pushed(self, ident: int, event: object) -> None:
-        """Record an event of subscription `ident`, if it is a quorum state."""
+        """If `event` reports quorum, save it as the latest state of subscription `ident`. Ignore other event types."""
         if ident in self._latest and isinstance(event, QuorumStatus):
             self._latest[ident] = event
             self._suspended.discard(ident)
 
     def suspend(self) -> list[int]:
-        """Record that the daemon is silent. Return the subscriptions that must be told that quorum is lost."""
+        """Mark the daemon as frozen. Return the ids of the subscriptions that must now be told that quorum is lost."""
         quorate = self._quorate()
         self._suspended.update(quorate)
         return quorate

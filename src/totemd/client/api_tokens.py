@@ -55,8 +55,8 @@ def token_revoke(name: str) -> Request[None]:
 
 
 def authenticate(secret: str) -> Request[ApiToken]:
-    """Replace the rights of one connection to the daemon or the file store with those of an API token.
+    """Log a connection to totemd or totemd-files in with an API token, whose role then decides its permissions.
 
-    Do not use this on a client that reconnects: its next connection would have the rights of its user again.
+    Do not use this on a client that reconnects: its next connection would have its Unix user's permissions again.
     """
     return Request("authenticate", {"secret": secret}, lambda value: decode(ApiToken, value))

@@ -306,7 +306,7 @@ def status() -> Request[dict[str, Any]]:
 
 
 def survey() -> Request[dict[str, Any]]:
-    """Ask all stores for the state of their replicas and disks, and return the answers that have arrived so far."""
+    """Ask all nodes for the health of their file replicas and disks, and return the reports received so far."""
     return Request("files_survey", {}, records.as_map)
 
 
@@ -459,9 +459,10 @@ def old_versions(path: str) -> Request[tuple[OldVersion, ...]]:
 
 
 def old_at(path: str, time_ns: int, after: str = "") -> Request[OldPart]:
-    """List what has changed or been removed at or below `path` since `time_ns`, as it was at that wall-clock time.
+    """List the old versions that files at or below `path` had at the wall-clock time `time_ns`.
 
-    Returns one page. To get the next page, pass this page's `after`.
+    Only files that have since been changed or removed are listed. Returns one page. To get the next page, pass this
+    page's `after`.
     """
 
     def decode(value: object) -> OldPart:

@@ -275,8 +275,8 @@ FAMILIES: Final = (
     Family(
         "totemd_warnings",
         ("kind",),
-        "warnings of `status` by kind; also refused (number of nodes that refuse this node) and kept out (this node "
-        "is excluded from the ring)",
+        "number of warnings in `totemctl status`, by kind; the kind `refused` counts the nodes that reject this node, "
+        "and `kept out` means that this node is excluded from the ring",
         _warnings,
     ),
     Family(

@@ -115,7 +115,11 @@ class ClientProtocol:
     def __init__(
         self, client_name: str, end: ServerInfo = TOTEMD, first_id: int = 1, *, keepalive: bool = False
     ) -> None:
-        """With `keepalive`, ask the daemon for keepalives on each `track` subscription, if it supports them."""
+        """Create the protocol state for a new connection to the server `end`.
+
+        With `keepalive`, quorum subscriptions (`track`) ask the daemon for periodic keepalives, if it supports them, so
+        that the client can detect a frozen daemon.
+        """
         self._liveness = Liveness() if keepalive else None
         self.end = end
         self._name = client_name
@@ -163,7 +167,10 @@ class ClientProtocol:
         return None if self._liveness is None else self._liveness.timeout_s
 
     def events_at_silence(self) -> list[Pushed]:
-        """Return the events that report a frozen daemon. Its next keepalive restores the quorum state."""
+        """Return "quorum lost" events for the quorum subscriptions, because the daemon has stopped responding.
+
+        The real quorum state is reported again when the daemon's next keepalive arrives.
+        """
         assert self._liveness is not None
         return [Pushed(ident, _NO_QUORUM, EVENT_COST_BYTES) for ident in self._liveness.suspend()]
 
@@ -282,7 +289,10 @@ def _error(value: object) -> Refused:
 
 
 def events_at_disconnect(begin: Request[Any]) -> tuple[QuorumStatus, ...]:
-    """Return the events with which a reconnecting client reports a lost connection to the subscription `begin`."""
+    """Return the events to queue for a subscription when a reconnecting client loses its connection.
+
+    `begin` is the request that subscribed. A quorum subscription (`track`) gets a "quorum lost" event; others get none.
+    """
     return (_NO_QUORUM,) if begin.do == "track" else ()
 
 

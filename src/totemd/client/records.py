@@ -328,7 +328,7 @@ class ClientBacklog:
 
 @record
 class MemberDevice:
-    """The state of the quorum device on another member, in the words of `Vitals.quorum_device`."""
+    """The state of the quorum device on another member, such as "voting". `Vitals.quorum_device` lists the values."""
 
     nodeid: NodeId
     state: str
@@ -336,7 +336,7 @@ class MemberDevice:
 
 @record
 class Vitals:
-    """The daemon's measurements for the health checks."""
+    """The daemon's data for health checks: delivery progress, token delay, quorum device state and client queues."""
 
     delivered_seq: int
     """The sequence number of the last packet delivered in this ring."""
@@ -367,7 +367,10 @@ class LinkMeasurement:
 
 @record
 class PathEvidence:
-    """The results of the daemon's automatic probes of another node. None means unmeasured or inconclusive."""
+    """The results of the daemon's automatic network tests to another node, such as unicast, multicast and MTU.
+
+    A field is None if it was not measured or the test was inconclusive.
+    """
 
     nodeid: NodeId
     departure: str | None = None

@@ -52,8 +52,7 @@ class Attacker:
         self._heard.append(Heard(source, target, life, data))
 
     def life_is_over(self, life: int) -> None:
-        """Keep the captured datagrams of daemon incarnation `life`, which has ended, so that they
-        can be replayed later."""
+        """Save the datagrams captured from a daemon process that has exited, for replay attacks. `life` is its id."""
         self._old.extend(heard for heard in self._heard if heard.life == life)
 
     def forge(self, kind: str, target: NodeId, nodes: int) -> tuple[bytes, NodeId] | None:

@@ -201,7 +201,10 @@ class Cluster(Simulation):
         return () if delay_s is None else tuple(arrival + delay_s for arrival in arrivals)
 
     def drops_leave(self, host: Host, target: NodeId) -> bool:
-        """Return whether to drop the leave message that `host` is sending to `target`. Each such fault fires once."""
+        """Return whether to simulate the loss of the leave message that a stopping daemon on `host` sends to `target`.
+
+        Each scheduled loss drops only one packet.
+        """
         if self._lost_leaves and (host.nodeid, target) in self._lost_leaves and self.lives[host.nodeid].node.ended:
             self._lost_leaves.remove((host.nodeid, target))
             return True

@@ -74,7 +74,7 @@ class HealthLog:
     # Events
 
     def started(self, nodeid: NodeId) -> None:
-        """Record that a daemon has started, and count it as unhealthy for an initial period."""
+        """Record that a simulated daemon has started. The checkers treat it as unhealthy until its vote can count."""
         # A restarted node's vote may not count until one quorum lease period has passed.
         self._suspend(nodeid, self._timeouts.lease_s)
 
@@ -100,7 +100,7 @@ class HealthLog:
         self.sample()
 
     def stalled(self, nodeid: NodeId, *, clock_stops_s: float = 0.0) -> None:
-        """Record that a daemon has stalled, possibly together with its clock."""
+        """Record that a simulated daemon is stalled. Its clock also stops for `clock_stops_s`, as in a paused VM."""
         now = self._sim.now
         self._stalled_since.setdefault(nodeid, now)
         if clock_stops_s:
@@ -141,7 +141,7 @@ class HealthLog:
             self._exemptions.append(Exemption(nodeid, self._stopping_since.pop(nodeid), self._sim.now))
 
     def calm(self) -> None:
-        """Record that the faults have ended, so that no node's clock drifts any longer."""
+        """Record the end of all simulated clock drift. Call this when the simulation stops injecting faults."""
         for nodeid in list(self._drifting):
             self._end_drift(nodeid)
 

@@ -69,7 +69,7 @@ class Configured:
 
 @record
 class Synchronized:
-    """The services of all members of `ring` have finished synchronizing."""
+    """An event: a daemon reported that all members of the new `ring` have finished service synchronization."""
 
     time: float
     node: NodeId

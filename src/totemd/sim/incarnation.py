@@ -146,7 +146,7 @@ class Incarnation(Daemon):
         self.store = SimulatedStore(self, env.witness) if env.witness is not None else None
 
     def start(self) -> None:
-        """Start the node, its client in the process group and, if there is one, its shared file store."""
+        """Start the simulated daemon, its CPG test client and, if it has one, its totemd-files process."""
         if self.replicated is not None:
             self.replicated.notice()
         self.call(lambda: self.node.start(self.host.clock(self.sim.now)))

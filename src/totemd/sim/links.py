@@ -219,9 +219,9 @@ class Links:
             self._sim.violated("only what was sent", "KNET-4", text)
 
     def _are_connected(self, one: NodeId, other: NodeId) -> bool:
-        """Return whether the simulator may assume that knet on two nodes sees each as reachable from the other.
+        """Return whether two simulated nodes have had a working link for so long that knet must see them as connected.
 
-        It may once both daemons and a link between them have been up for more than USED_S seconds. It never may if the
+        Both daemons and the link must have been up for more than USED_S seconds. The result is always False if the
         simulation injects anything besides link faults and crashes.
         """
         # Only then must knet filter out duplicate packets. After an outage or a stall, knet may assume that the peer

@@ -91,7 +91,7 @@ class Replicated:
             return
         result: Configuration | str
         if sim.now < life.host.rejects_config_until:
-            result = "this host does not like it now"
+            result = "simulated fault: this host rejects every new configuration"
         else:
             try:
                 result = self._files.load(effect.text, life.nodeid)

@@ -75,8 +75,9 @@ class Simulation(ABC):
         """Run the simulator's periodic checks, such as of queue sizes. Return whether the simulation may continue."""
 
     def is_too_late(self, sent: float) -> bool:
-        """Return whether to drop a delayed datagram: it was sent during fault injection, which ended over CLEAR_S
-        ago.
+        """Return whether a delayed datagram, sent at the time `sent`, is too old for the simulator to deliver.
+
+        Datagrams sent during fault injection are dropped from CLEAR_S seconds after fault injection ends.
         """
         # Such a packet from an old ring would trigger a membership change while the cluster is expected to be stable.
         return self.is_calm and sent < self.schedule.calm_s and self.now > self.schedule.calm_s + CLEAR_S

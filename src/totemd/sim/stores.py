@@ -135,7 +135,7 @@ class FileChecker:
         self.answers = 0
 
     def current_stores(self) -> list["SimulatedStore"]:
-        """Return one file store for each running daemon, sorted by node id. A killed store counts until it restarts."""
+        """Return the latest simulated totemd-files process (even if killed) of each running daemon, by node id."""
         return [store for _, store in sorted(self.stores.items()) if store.life.alive]
 
     def disk(self, host: Host) -> Disk:
@@ -143,10 +143,10 @@ class FileChecker:
         return self.disks.setdefault(host.nodeid, Disk(host.nodeid.to_bytes(16, "big")))
 
     def applied(self, version: int, life: bytes, number: int) -> None:
-        """Record that a replica applied a file operation as number `version`, and check that the other replicas agree.
+        """Check that all simulated replicas apply the same operation to reach the file system version `version`.
 
-        The operation is identified by `life`, the id of the process that submitted it, and by that process's request
-        `number`.
+        Call this whenever a replica applies one. `life` is the id of the process that submitted the operation, and
+        `number` is that process's sequence number for it.
         """
         if self._applied.setdefault(version, (life, number)) != (life, number):
             self._sim.violated(
@@ -197,7 +197,7 @@ class FileChecker:
             self._held[name] = token, 0.0
 
     def put_aside(self, effect: SaveConflictCopies) -> None:
-        """Count the diverged files that a replica has just saved as conflict copies."""
+        """Count the diverged files that a simulated replica backs up before the majority's data replaces them."""
         self.aside += len(effect.files)
 
     def check(self) -> None:
@@ -242,7 +242,7 @@ class FileChecker:
 
 
 class _LocksEndpoint:
-    """A simulated store's listener for the CPG group `totemd.locks`. It forwards all events to the store."""
+    """Forwards the events of the CPG group `totemd.locks` to a simulated totemd-files process."""
 
     def __init__(self, store: "SimulatedStore") -> None:
         self.push = store.push
@@ -359,7 +359,7 @@ class SimulatedStore:
         self._is_killed = True
 
     def freeze(self, seconds: float) -> None:
-        """Stall the store for `seconds`."""
+        """Stall this simulated totemd-files process for `seconds`."""
         self._stalled_until = max(self._stalled_until, self._sim.now + seconds)
 
     def when_running(self, time: float, action: Callable[[], None]) -> None:
@@ -377,7 +377,7 @@ class SimulatedStore:
         self._sim.at(time, run)
 
     def confirm(self, timeout_s: float, answered: Callable[[tuple[int, tuple[int, ...]]], None]) -> None:
-        """Send the daemon this store's periodic sign of life, and pass the daemon's reply to `answered`."""
+        """Send a heartbeat from this simulated totemd-files process to its daemon, and pass the reply to `answered`."""
         life, sim = self.life, self._sim
 
         def handle() -> None:
@@ -552,9 +552,9 @@ class SimulatedStore:
         self._set_timer()
 
     def ended(self, *, survives: bool) -> None:
-        """Simulate what happens to an unfinished disk write when this file store process dies.
+        """Complete the disk write in progress if `survives` is true, when this simulated totemd-files process dies.
 
-        The write reaches the disk if `survives` is true. It does not if the process had already been killed earlier.
+        The write is always lost if the process had already been killed earlier.
         """
         if survives and not self._is_killed:
             self._disk.write(self._writing)

@@ -81,7 +81,7 @@ def event_text(event: Event) -> str:
         return f"links stay cut: {' '.join(f'{one}>{other}' for one, other in event.cuts) or '-'}"
     if isinstance(event, LinksChanged):
         cuts = " ".join(f"{one}>{other}/{number}" for one, other, number in event.cuts)
-        return f"of {event.links} links of each node these do not work: {cuts or '-'}"
+        return f"blocked paths (sender>receiver/link, {event.links} links per node): {cuts or '-'}"
     return f"life {event.life}: {_life_event_text(event)}"
 
 

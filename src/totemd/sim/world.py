@@ -146,7 +146,7 @@ class World(Cluster):
                 self.violated("only who is there", "CPG-10", text)
 
     def _check_histories(self) -> None:
-        """Check that all nodes finally have the same event history."""
+        """Check that all nodes have identical copies of the cluster's event history at the end of the simulation."""
         if not self.run_until(self.now + HISTORY_S, lambda: len(set(self._histories().values())) < 2):
             known = {nodeid: {node: last for node, last, _ in logs} for nodeid, logs in self._histories().items()}
             text = f"the nodes' event histories differ; last event numbers by node and origin: {known}"
@@ -374,4 +374,4 @@ class World(Cluster):
 
 
 def _host_failed(reason: str) -> bool:
-    return "cannot be stored" in reason or "this host does not like it" in reason
+    return "cannot be stored" in reason or "this host rejects every new configuration" in reason

@@ -59,9 +59,7 @@ class OperationRecord:
 
 @record
 class Announce:
-    """Advance notice of operations that are about to be applied, so that writing them to the journal can start
-    early.
-    """
+    """A request to start writing file operations to the on-disk journal before they are applied, to cut latency."""
 
     # After each operation is applied, a `Store` effect with its result follows.
 

@@ -98,10 +98,11 @@ class Extensions:
                     self._shortest_s = min(self._shortest_s, lease_ms / 1000)
 
     def confirmed(self, term: int, nodes: Collection[int]) -> None:
-        """Record the daemon's reply to a poll, which decides whether locks may be extended locally.
+        """Record totemd's answer to whether a majority still counts this node as a member.
 
-        `term` identifies the current period in which the daemon has held a majority's quorum lease without a break. It
-        is 0 if the daemon cannot confirm this process's presence now. `nodes` are the nodes that grant that lease.
+        Only then may this node renew its clients' locks without asking the others. `nodes` are the nodes that count it
+        (each has granted it a quorum lease). `term` is a number that stays the same as long as that majority never
+        lapses. It is 0 if totemd cannot confirm that this process is part of a majority now.
         """
         self.term, self._is_confirmed = term or self.term, term != 0
         replicas = self._state.copies.values()
@@ -110,10 +111,11 @@ class Extensions:
             self.term, self._held_locks = 0, {}
 
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
-        """Record that the cluster has granted or renewed a client's lock, so that this node may now renew it alone.
+        """Record that the cluster has granted or renewed a client's lock. Further renewals then need no multicast.
 
-        That right ends at any break in this node's support by a majority, which shows as a change of `self.term`. Pass
-        as `term` its value from before the request was submitted. `token` is the lock's fencing token.
+        That holds only as long as this node stays in a majority without interruption. The counter `self.term` changes
+        at each interruption; `term` is its value from before the lock request was submitted. `token` is the lock's
+        fencing token.
         """
         lock = self._state.locks.get(name)
         if lock is not None and lock.token == token and term:

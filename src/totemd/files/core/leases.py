@@ -138,9 +138,9 @@ class Leases:
         self._member_by_incarnation = {incarnation: member for member, incarnation in self._incarnations.items()}
 
     def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
-        """Let locks expire again, now that file replication has resumed after a membership or quorum change.
+        """Resume expiring cluster locks, which was suspended during a change of membership or quorum.
 
-        Call this only when the local replica is up to date.
+        Call this only when file replication has resumed and the local replica is up to date.
         """
         # `round_` identifies the period until the next such change. For locks held on other nodes, this node waits
         # `later_s` extra seconds, so that not all nodes request the same expiry at once.

@@ -87,7 +87,10 @@ class Hello:
 
 @record
 class Promised:
-    """A replica's promise, as in Paxos, to reject epoch numbers below the new one. It has saved that number to disk."""
+    """The message in which a replica agrees to resume replication under a new epoch number (a Paxos ballot).
+
+    The sender has saved that number to disk, and rejects all lower ones from now on.
+    """
 
     # From now on, the sender accepts a new epoch only if its number is higher.
 
@@ -182,9 +185,7 @@ class CaughtUp:
 
 @record
 class RoundRequest:
-    """A request for a new `Begin` message, so that the replicas compare their states again, e.g. after a quorum
-    change.
-    """
+    """A request for the file replicas to determine again which has the newest data, e.g. after a quorum change."""
 
 
 SEVERITIES: Final = "error", "warning", "notice", "info"

@@ -276,9 +276,9 @@ class Replica:
         return next((member[0] for member, peer in self._peers.items() if peer.hello.life == life), 0)
 
     def counts(self, message: Send) -> bool:
-        """Return whether a multicast that this replica produced earlier, and that is still unsent, is worth sending.
+        """Return whether a queued file replication message should still be multicast, or has become obsolete.
 
-        Most messages are valid only within one round of replication, which ends when membership or quorum changes.
+        Most messages become obsolete when the membership or quorum changes.
         """
         return message.round in (b"", self._round)
 
@@ -511,10 +511,11 @@ class Replica:
         self._arm_round_timer()
 
     def _arm_round_timer(self) -> None:
-        """Start the timeout for the exchange of state reports that the replicas need before file writes can resume.
+        """Start the timer that keeps an unresponsive replica from blocking file writes after a membership change.
 
-        On expiry, this node restarts the exchange without the replicas that have not answered. Nodes with higher ids
-        wait longer, so that they do not all restart it at once.
+        Writes resume only when all replicas have reported their state. If the timer expires first, this node asks for
+        the reports again, excluding the replicas that have not answered. Nodes with higher ids wait longer, so that
+        they do not all ask at once.
         """
         rank = sum(member <= self._me and member not in self._excluded for member in self._members)
         self._round_deadline = self.now + ROUND_TIMEOUT_S * max(1, rank)
@@ -646,7 +647,7 @@ class Replica:
             if hello.copy in self.damaged - known and hello.copy != self.identity.copy:
                 self._emit(LogMessage("warning", f"the replica of node {nodeid} has lost writes, and has to catch up"))
         if self.is_damaged and not was_damaged:
-            self.report_damage("another node has seen it at a newer version: was its disk rolled back?")
+            self.report_damage("another node saw newer data on this replica earlier: was its disk rolled back?")
 
     def report_damage(self, evidence: str) -> None:
         """Report in the local log and the cluster log that this replica has lost writes."""
@@ -773,11 +774,11 @@ class Replica:
         self._acknowledge()
 
     def _is_in_write_majority_of(self, sender: Member) -> bool:
-        """Return whether this replica is one of those that must tell `sender` at once when its write is on disk.
+        """Return whether this replica must acknowledge the writes of `sender` as soon as they are on disk.
 
-        A write commits when a majority of the replicas has saved it, so the rest may confirm later. The majority chosen
-        consists of the sender and the replicas that follow it in node id order, wrapping around. Replicas with a
-        lagging disk are skipped.
+        A write commits when a majority of the replicas has saved it, so only that many acknowledge at once: the sender
+        and the next replicas in node id order, wrapping around and skipping those with a lagging disk. The rest may
+        delay their acknowledgements.
         """
         replicas, those = self.state.copies, (sender, self._me)
         eligible = [
@@ -839,7 +840,8 @@ class Replica:
         peer.synced, self._replica_set_checked = True, -1
         if peer.hello.copy in self.damaged:
             self.damaged -= {peer.hello.copy}
-            self._emit(LogMessage("notice", f"the damaged replica of node {sender[0]} has caught up, and counts again"))
+            text = f"the damaged replica of node {sender[0]} has caught up, and counts towards the write majority again"
+            self._emit(LogMessage("notice", text))
         if sender == self._me:
             self._transfer_deadline = inf
             peer.applied, peer.stored = self.state.version, self._stored

@@ -149,9 +149,9 @@ def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replic
 
 
 def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, VotingReplica]:
-    """Build the table of replicas that vote on file writes, from the first REPLICAS_MAX processes in `members`.
+    """Return {replica id: its node's id and name} for the totemd-files processes `members`, at most REPLICAS_MAX.
 
-    `hellos` holds the state report of each process. The result maps each replica id to its node's id and name.
+    These replicas will count towards the write majority. `hellos` holds the state that each process has reported.
     """
     return {hellos[one].copy: VotingReplica(one[0], hellos[one].name) for one in islice(members, REPLICAS_MAX)}
 

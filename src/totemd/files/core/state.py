@@ -321,10 +321,10 @@ class State:
         return self._collect_changes(b"", 0, None, common=True)
 
     def common_with(self, version: int) -> int:
-        """Return the newest file system version that both this replica and another have passed through; 0 if unknown.
+        """Return the last file system version before this replica's history diverged from another's; 0 if unknown.
 
-        A version is a value of the change counter `State.version`. The argument is the other replica's current version,
-        which may include changes that this replica never had.
+        `version` is the other replica's current version (change counter). It may include changes that this replica
+        never had.
         """
         epoch = version >> EPOCH_BITS
         ends = (end for past, end in self._epochs.items() if past <= epoch)

@@ -1,6 +1,7 @@
-"""The survey, in which each store reports the state of its replica and disk to all others; see [FIL-20].
+"""Collects a health report (replica version, disk state) from totemd-files on every node; see [FIL-20].
 
-A survey runs only when a health check asks for one, so an idle cluster sends nothing. It never affects replication.
+One such collection is called a survey. It runs only when a health check asks for one, so an idle cluster sends nothing.
+It never affects replication.
 """
 
 from collections.abc import Callable, Collection
@@ -22,7 +23,7 @@ ERROR_CHARS_MAX: Final = 200
 
 @record
 class Report:
-    """The state of one replica and its disk."""
+    """A node's health report on its replica of the shared files: saved version, disk errors, latency and free space."""
 
     stored: int
     """The version of the files that is on disk."""
@@ -33,27 +34,33 @@ class Report:
 
 
 def encode_report(report: Report, *, asks: bool) -> bytes:
-    """Encode a report. With `asks`, it starts a survey."""
+    """Encode a replica's health report. With `asks`, the message also asks all other nodes to send theirs."""
     error = report.disk_error[-ERROR_CHARS_MAX:]
     fields = [asks, report.stored, report.behind, error, report.disk_write_us, report.disk_free_bytes]
     return bytes(msgpack.packb(fields, unicode_errors="replace"))
 
 
 def decode_report(data: bytes) -> tuple[Report, bool]:
-    """Return a report, and whether it starts a survey. Raise BadPacket if `data` is malformed."""
+    """Decode a replica's health report. Return (report, whether the sender asks all other nodes for theirs).
+
+    Raise BadPacket if `data` is malformed.
+    """
     match unpack(data):
         case [bool(asks), int(stored), bool(behind), str(error), int(write_us), int(free), *_] if (
             min(stored, write_us, free) >= 0 and len(error) <= ERROR_CHARS_MAX
         ):
             return Report(int(stored), behind, error, int(write_us), int(free)), asks
-    raise BadPacket("files report", text="a store sent a malformed report of its state")
+    raise BadPacket("files report", text="a replica of the shared files sent a malformed health report")
 
 
 class Survey:
-    """Collects the stores' reports, and times how long each store has owed one."""
+    """Collects health reports from totemd-files on all nodes, and tracks how long each missing report is overdue."""
 
     def __init__(self, me: Member, measure: Callable[[], Report], send: Callable[[bytes, bool], None]) -> None:
-        """`measure` returns this store's report. `send(data, safe)` multicasts a message to the survey's group."""
+        """Set up the collection of replica health reports for `me`, the local totemd-files process.
+
+        `measure()` returns the local report. `send(data, safe)` multicasts to the cpg group `totemd.survey`.
+        """
         self._me = me
         self._measure = measure
         self._send = send
@@ -64,18 +71,24 @@ class Survey:
         """When this store sent the report that is still undelivered. At most one is in flight."""
 
     def set_members(self, members: Collection[Member]) -> None:
-        """Handle a membership change of the group. Forget the last survey, which some members may have missed."""
+        """Handle a membership change of the cpg group `totemd.survey`, in which replicas exchange health reports.
+
+        The collected reports are discarded, because some members may have missed the request for them.
+        """
         self._reports = dict.fromkeys(sorted(members))
         self._owed_since.clear()
         self._started_at, self._sent_at = -inf, None
 
     def start(self, now: float) -> None:
-        """Ask all stores for their reports, unless some store has just done so."""
+        """Ask totemd-files on all nodes for a health report, unless some node has asked in the last REUSE_S seconds."""
         if now >= self._started_at + REUSE_S:
             self._report(now, asks=True)
 
     def received(self, sender: Member, data: bytes, now: float) -> None:
-        """Handle a member's report. Raise BadPacket if it is malformed."""
+        """Record a replica's health report, and send this node's report if the sender asks for it.
+
+        Raise BadPacket if `data` is malformed.
+        """
         report, asks = decode_report(data)
         if sender not in self._reports:
             return
@@ -97,7 +110,7 @@ class Survey:
             self._send(encode_report(self._measure(), asks=asks), asks)
 
     def results(self, now: float) -> dict[str, object]:
-        """Return the reply to the request `files_survey`."""
+        """Return each replica's latest health report and how long its answer is overdue, for `files_survey`."""
         return {
             "undelivered_s": None if self._sent_at is None else now - self._sent_at,
             "stores": [self._result(member, report, now) for member, report in self._reports.items()],

@@ -220,10 +220,10 @@ class SharedFile:
         return data[: snapshot.entry.size]
 
     def refresh(self, handle: Handle, *, only_appended: bool = False) -> Snapshot:
-        """Switch an open handle to the file's newest committed version, and return the version that it now reads.
+        """Make an open file handle read the newest content that the cluster has. Return the content that it now reads.
 
-        If `only_appended` is true, switch only if the file has merely been appended to. A handle used for mmap, exec or
-        sendfile never switches.
+        With `only_appended`, the handle keeps its old content unless the new content merely extends it. A handle used
+        for mmap, exec or sendfile always keeps its old content.
         """
         commits, before = self.commits, handle.snapshot
         if before is not None and handle.is_mapped:

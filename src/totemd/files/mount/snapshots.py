@@ -62,7 +62,7 @@ class Snapshot:
         self._mark: Fingerprint | None = None
 
     def retain(self) -> None:
-        """Increment the reference count. If the content does not fit in the memory limit, keep only its digest."""
+        """Add a reference to this cached file content. If it exceeds the mount's memory limit, keep only its hash."""
         self._users += 1
         data = self.data
         if data is not None and not self._is_counted:
@@ -78,12 +78,12 @@ class Snapshot:
             self._budget.take(-len(self.data or b""), writes=False)
 
     def begins(self, data: bytes) -> bool:
-        """Return whether `data` begins with this content."""
+        """Return whether `data` starts with the file content in this snapshot, as it does after an append."""
         own = self.data
         if own is not None:
             return data.startswith(own)
         return self._mark is not None and self._mark.begins(data)
 
     def equals(self, data: bytes) -> bool:
-        """Return whether `data` equals this content."""
+        """Return whether `data` equals the file content in this snapshot."""
         return len(data) == self.entry.size and self.begins(data)

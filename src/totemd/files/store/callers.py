@@ -88,9 +88,10 @@ async def follow_token(
     close: Callable[[], None],
     task_status: trio.TaskStatus[ApiToken],
 ) -> None:
-    """Ask the daemon to verify an API token, and report it to `task_status`. Raise FileError if that fails.
+    """Verify a client's API token with totemd, then wait until the token becomes invalid and call `close`.
 
-    The daemon ends the connection when the token becomes invalid. `close` is then called.
+    The verified token is passed to `task_status.started`. Raise FileError if verification fails. Each token gets its
+    own connection to totemd, which totemd closes when the token becomes invalid.
     """
     # The store's main connection blocks while the ring is stalled.
     try:

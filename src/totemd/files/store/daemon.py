@@ -63,7 +63,7 @@ class Countdowns:
 
 @record
 class SurveyMessage:
-    """A store's report of its replica's state, received in the cpg group `totemd.survey`."""
+    """A node's health report on its replica of the shared files, received in the cpg group `totemd.survey`."""
 
     member: tuple[int, int]
     data: bytes
@@ -255,7 +255,7 @@ class Daemon:
             self._post_to(LOCKS, data, safe=False)
 
     def report(self, data: bytes, safe: bool) -> None:
-        """Multicast a message of the survey. If the socket is full, the message is queued."""
+        """Multicast this replica's health report to the cpg group `totemd.survey`. Queue it if the socket is full."""
         if self.failure is None:
             self._post_to(SURVEY, data, safe=safe)
 

@@ -385,8 +385,7 @@ class Database:
         return [OldVersion(*row) for row in rows]
 
     def old_at(self, path: str, time_ns: int, after: str, paths: int) -> tuple[list[OldVersion], str]:
-        """List the files at or below `path` as they were at `time_ns`. Only versions since replaced or removed are
-        listed.
+        """Return the files at or below `path` that were replaced or removed since `time_ns`, as they were at that time.
 
         Each call examines up to `paths` paths and returns (versions, cursor). Pass the cursor as `after` to continue.
         It is empty at the end.

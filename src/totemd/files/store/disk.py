@@ -136,14 +136,20 @@ class Disk:
 
     @property
     def write_s(self) -> float:
-        """The duration of the last disk write if it is recent, or of the one in progress if that is longer."""
+        """The disk's current write latency in seconds, for health checks.
+
+        This is the duration of the last write (0 unless it was recent), or of the write in progress if that is longer.
+        """
         now = time.monotonic()
         finished_s = self._last_write_s if now - self._write_ended_at < WRITE_REPORTED_S else 0.0
         running_s = 0.0 if self._in_flight is None else now - self._write_began_at
         return max(finished_s, running_s)
 
     def report(self, *, behind: bool) -> Report:
-        """Return this disk's state for the survey. `behind` says whether the replica is catching up."""
+        """Return this replica's health report: its saved version, and its disk's error, write latency and free space.
+
+        `behind` says whether the replica is still catching up with the others.
+        """
         error, free_bytes = self.error, 0
         try:
             found = os.statvfs(self.path.parent)

@@ -40,7 +40,7 @@ class HistoryRequests(Handler):
         return {"versions": _old_maps(await self._store.disk.ask(Database.old_versions, path, OLD_MAX))}
 
     async def old_at(self, given: Arguments, ident: int) -> Answer:
-        """List what has changed at or below a path since the requested time, as it was at that time.
+        """List the old versions that files at or below a path had at the requested time. Unchanged files are omitted.
 
         The reply is one page. If `more` is true, the client passes `after` to get the next page.
         """
@@ -139,7 +139,7 @@ HISTORY_REQUESTS: Final = (
     ),
     Request(
         "files_history_get",
-        (Argument("records", Kind("a list of pairs of number and version", _records)),),
+        (Argument("records", Kind("a list of [history record number, file version] pairs", _records)),),
         HistoryRequests.history_get,
         waits=True,
         for_root=True,

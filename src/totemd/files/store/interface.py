@@ -111,7 +111,7 @@ class Interface(LockRequests, HistoryRequests):
         return request.handle(self, arguments, ident)
 
     async def authenticate(self, given: Arguments, ident: int) -> Answer:
-        """Replace the rights of the client's user with those of an API token."""
+        """Log this connection in with an API token. Permissions then follow the token's role, not the Unix user."""
         store, tasks, self.tasks = self._store, self.tasks, None
         if tasks is None or self._watched:
             raise BadRequest("a connection can authenticate only once, and before it watches anything")
@@ -162,7 +162,7 @@ class Interface(LockRequests, HistoryRequests):
         }
 
     def survey(self, given: Arguments, ident: int) -> Answer:
-        """Return the state of every store's replica and disk, as far as they have reported it."""
+        """Ask all nodes for the health of their file replicas and disks, and return the reports received so far."""
         return self._store.survey()
 
     def _requested_entry(self, given: Arguments) -> Entry:
@@ -345,11 +345,11 @@ class Interface(LockRequests, HistoryRequests):
         return Change(steps, caller)
 
     def _private_step(self, step: Step) -> Step:
-        """Check a client's file operation on the root-only directory /private, and return the operation to replicate.
+        """Validate a client's file operation on the root-only directory /private, and return the one to replicate.
 
-        A change of permissions is marked as allowed if all nodes support that. Creating /private itself is made to
-        succeed even if it exists. Raise FileError if the ring is not encrypted, because /private exists only in
-        encrypted rings.
+        Raise FileError if the ring is not encrypted, because /private exists only in encrypted rings. A chmod or chown
+        gets the flag `in_private`, without which replicas reject it, if all nodes support that flag. A mkdir of
+        /private itself gets `may_exist`.
         """
         # The operation may be adjusted for compatibility with older releases.
         if not self._store.sealed:

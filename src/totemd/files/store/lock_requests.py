@@ -63,7 +63,8 @@ class LockRequests(Handler):
             return
         # API tokens may use any name, so their locks cannot be counted by prefix.
         if self._token is not None and len(locks) >= LOCKS_MAX // 2:
-            raise FileError("full", f"the cluster has {len(locks)} locks: further ones are reserved for local users")
+            text = f"the cluster has {len(locks)} locks: non-admin API tokens cannot add locks beyond {LOCKS_MAX // 2}"
+            raise FileError("full", text)
         if sum(other.startswith(own) for other in locks.all()) >= USER_LOCKS_MAX:
             raise FileError("full", f"{self._caller.user} has too many locks: the limit is {USER_LOCKS_MAX}")
 
@@ -156,10 +157,7 @@ class LockRequests(Handler):
         return token
 
     async def _confirm_grant(self, name: str, token: int) -> bool:
-        """Return whether the cluster agrees that this client holds the lock `name`, with the fencing token `token`.
-
-        This node sees a lock as granted before a majority has saved the grant. A trial renewal settles the question.
-        """
+        """Renew the lock `name` once, to test whether this client really holds it with the fencing token `token`."""
         # This node sees a grant before a majority has committed it, so the grant could still be lost. A successful
         # renewal proves that it was committed.
         try:

@@ -16,9 +16,10 @@ from totemd.files.store.readiness import Readiness
 
 
 class Presence:
-    """Polls the local daemon to confirm that this process has stayed connected and the node has kept its quorum lease.
+    """Polls the local totemd to learn whether totemd-files may renew its clients' locks without a multicast.
 
-    While both hold without interruption, clients' locks can be renewed without a multicast. Quorum alone is not enough.
+    It may as long as two things hold without interruption: this process is connected to totemd, and a majority keeps
+    confirming this node's membership (the quorum lease). Being quorate is not enough.
     """
 
     # Concurrent renewals share one poll. Each connection to the daemon gets a new instance.

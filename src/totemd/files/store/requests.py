@@ -61,7 +61,10 @@ _VERBS: Final = {Put: "write", Remove: "delete", Rename: "rename", SetRights: "s
 
 
 def _describe(operation: Operation) -> str:
-    """Describe a change for the history. Return "" for a lease renewal or a barrier, which are not recorded."""
+    """Describe a file or lock operation in one line, for the audit record in the cluster's event history.
+
+    Return "" for operations that are not recorded, such as lock renewals and empty transactions.
+    """
     if isinstance(operation, Acquire | Release):
         return f"{'request' if isinstance(operation, Acquire) else 'release'} lock {operation.name}"
     steps = operation.steps if isinstance(operation, Change) else ()
@@ -71,7 +74,7 @@ def _describe(operation: Operation) -> str:
 
 
 def _public_path(target: str | int) -> str:
-    """Return a path as readers of the history may see it."""
+    """Format a path or file id for the cluster's event history, hiding names in the root-only directory /private."""
     if isinstance(target, int):
         return f"entry {target}"
     return f"an entry in /{PRIVATE}" if split(target)[:1] == (PRIVATE,) else target
@@ -115,7 +118,7 @@ class Handler:
                     self._spawn(partial(self._record, f"{verb} a change by token {self._token.name}: {what}"))
 
     async def _record(self, text: str) -> None:
-        """Record a change by an API token in the log and in the cluster's history."""
+        """Add an audit record of a write made with an API token to the log and the cluster's event history."""
         text = printable(text)
         self._store.log("info", text)
         with suppress(FileError):

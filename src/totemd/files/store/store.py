@@ -117,7 +117,10 @@ class FileStore:
     # Clients
 
     def survey(self) -> dict[str, object]:
-        """Start a survey of all stores unless one is recent, and return the reports that have arrived so far."""
+        """Ask all nodes for the health of their file replicas and disks, and return the reports received so far.
+
+        No new request is sent if some node has just sent one.
+        """
         if self._survey is None:
             return {"undelivered_s": None, "stores": []}
         self._survey.start(self._clock())
@@ -378,7 +381,7 @@ class FileStore:
         if self.disk.lost_up_to:
             replica.report_damage(f"a record of the journal beside {self.disk.path} is corrupt: check the disk")
         elif replica.is_damaged:
-            replica.report_damage("its version is older than in an earlier run: was its disk rolled back?")
+            replica.report_damage("this replica has older data than before the restart: was its disk rolled back?")
         return replica
 
     def _marks(self) -> MarkItems:

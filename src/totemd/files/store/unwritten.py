@@ -121,7 +121,7 @@ class Unwritten:
                 self.causes_bytes += len(cause.operation)
 
     def follow(self, later: "Unwritten") -> None:
-        """Merge a later batch into this one."""
+        """Merge `later`, a newer batch of file changes that await writing to disk, into this batch."""
         self.promise = later.promise or self.promise
         if later.version is not None:
             self.version = later.version

@@ -74,10 +74,10 @@ class Piece:
     """
 
     def heard_from(self, other: "Piece") -> int | None:
-        """Return how many messages this test client had received when it saw another client join the CPG group.
+        """Return the index in this test client's received messages at which it saw another client join the CPG group.
 
-        `self` and `other` each record one client's stay in the group. Messages are counted from the start of this stay,
-        up to the join that began `other`. Return None if the recording does not show that join.
+        `other` is the other client's record, which starts with that join. Return None if the recording does not show
+        the join.
         """
         # Joins are identified by counting them. If this client may have missed an earlier join of the other client, its
         # count cannot be trusted.
@@ -122,9 +122,9 @@ class Span:
 
     @property
     def last_piece(self) -> Piece | None:
-        """The record of the last period that the daemon's test client spent in the CPG group during this ring.
+        """The record of what the daemon's test client received in this ring since it last joined the CPG group.
 
-        None unless the client was still in the group when the ring ended.
+        None if the client was not in the group when the ring ended.
         """
         return self.pieces[-1] if self.pieces and self.pieces[-1].to_end else None
 

@@ -44,7 +44,7 @@ Such a cause is a loss of all links between two nodes, or the start or exit of a
 
 
 def rest_under_a_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that the membership comes to rest while some pairs of nodes stay disconnected.
+    """Check that the ring membership stabilizes while some pairs of nodes stay disconnected.
 
     The largest possible ring must form, change rarely, and be usable nearly all the time.
     """
@@ -140,7 +140,7 @@ def links_carry(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
 
 
 def all_links_cut(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that losing all links between two nodes does not split the nodes that still reach everyone."""
+    """Check that nodes with a working link to every node stay in one ring when two other nodes lose contact."""
     for event, before, connectivity in _rings(chronicle):
         whole = {
             nodeid

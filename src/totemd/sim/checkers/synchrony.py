@@ -66,10 +66,10 @@ def safe_delivery(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def _never_installed(chronicle: IndexedHistory, ring: RingId, spans: list[Span], sure: Delivered) -> Iterator[Finding]:
-    """Yield a violation of safe delivery for each member of `ring` that went on to a later ring without installing it.
+    """Yield a violation for each member of `ring` that missed a SAFE message because it never installed that ring.
 
-    `sure` is some node's delivery of a SAFE message in `ring`. Every member that keeps running must deliver that
-    message too, which it cannot do if it skips the ring.
+    `sure` is the event in which another node delivered the message. Only members that kept running and installed a
+    later ring are reported.
     """
     configured = spans[0].configured
     assert configured is not None

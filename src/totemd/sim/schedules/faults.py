@@ -279,7 +279,7 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     if union.disturbed and union != PRESETS["disturbed"]:
         return "'disturbed' checks that healthy nodes are never evicted, so it must run alone"
     if union.locks and union != PRESETS["locks"]:
-        return "'locks' checks that holders survive and fail over in time, so it must run alone"
+        return "the fault set 'locks' checks the timing of lock renewal and failover, so it must run alone"
     if len(transports) > 1:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:

@@ -478,7 +478,7 @@ class Generator:
             self._add(begin_s, "hold", nodeid, random.choice((0.5, 1.0, 2.0)), max(0.0, calm_s - begin_s), 0)
 
     def _lies(self, begin_s: float, calm_s: float) -> None:
-        """Schedule false accusations: a random node declares others failed, whether or not they are."""
+        """Schedule failure detector errors: random nodes declare other nodes failed, even if those are healthy."""
         random = Random(f"lies {self.seed}")
         nodes = range(1, self.count + 1)
         at_s, pace_s = begin_s, random.choice((0.1, 0.2, 0.5)) * self._unit_s
@@ -706,9 +706,10 @@ class Generator:
             left = left[count:]
 
     def _token_loans(self, calm_s: float) -> None:
-        """Choose the nodes that use `totem.direct_token`, which lends an idle ring's token straight to a sender.
+        """Choose at random which simulated nodes enable the option `totem.direct_token`.
 
-        They are all nodes, none, a fixed subset, or a subset that changes during the run.
+        The result is all nodes, none, a fixed subset, or a subset that changes during the run. With the option, an idle
+        ring passes the token directly to a node that wants to send.
         """
         random = self.random
         kind = random.choice(("all", "all", "all", "none", "some", "changing", "changing"))

@@ -259,7 +259,10 @@ class LongRunGenerator(Generator):
             self._add(at_s, "split", 0, parts_text(one, other))
 
     def _restart_on_other_side(self, at_s: float) -> float:
-        """Schedule a network split in which nodes restart, usually into the other partition. Return when it heals."""
+        """Schedule a network partition during which some nodes restart, usually coming back on the other side of it.
+
+        Return the time at which the partition heals.
+        """
         # In one variant, a few nodes restart and come back on the minority's side, which thereby becomes the majority.
         # In the other, all nodes of the majority restart right after the split.
         random = self.random
@@ -285,7 +288,9 @@ class LongRunGenerator(Generator):
         return until_s
 
     def _announced_pause(self, at_s: float) -> float:
-        """Make one or two nodes warn the ring that they are about to stall. Return when this scenario ends."""
+        """Schedule one or two nodes to announce a planned pause, as before a VM snapshot. Return the scenario's end
+        time.
+        """
         # The nodes stall for part of the announced time or not at all, and often move to the other side of a partition
         # meanwhile.
         random = self.random
