@@ -395,11 +395,11 @@ WARNINGS = [
         "has no effect since corosync 3",
         {"totem": "transport: udpu\ncrypto_type: aes256"},
     ),
-    ("broadcast: on", "totem.interface.0.broadcast", "counts as no", {"interface": "broadcast: on"}),
+    ("broadcast: on", "totem.interface.0.broadcast", "read as no", {"interface": "broadcast: on"}),
     (
         "clear_node_high_bit: new",
         "totem.clear_node_high_bit",
-        "counts as no",
+        "read as no",
         {"totem": "transport: udpu\nclear_node_high_bit: new"},
     ),
     ("logging {", "logging.logfile", "set logfile to a path", {"rest": "logging {\nto_logfile: yes\n}"}),

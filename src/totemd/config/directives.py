@@ -140,7 +140,7 @@ _TOTEM = (
     _text(
         "totem",
         "crypto_cipher",
-        "aes256 with secauth: on or cluster_id, else none",
+        "aes256 if secauth is on or cluster_id is set; otherwise none",
         _TOGETHER,
         ("none", "aes128", "aes192", "aes256", "chacha20"),
     ),
@@ -207,7 +207,7 @@ _TOTEM = (
     _integer(
         "totem",
         "silence",
-        "token; in a managed cluster without token 1000 ms, in a virtual machine 5000 ms",
+        "the token timeout; in a managed cluster that does not set token, 1000 ms (5000 ms on a virtual machine)",
         _EFFECTIVE,
         span=(0, 60000),
     ),
@@ -238,7 +238,12 @@ _INTERFACE = (
 
 _NODELIST = (
     _text("nodelist.node", "ring#_addr", "none; ring0_addr is required except with knet", _EFFECTIVE),
-    _integer("nodelist.node", "nodeid", "0: the IPv4 address as a number; with knet required, 1 to 65535", _EFFECTIVE),
+    _integer(
+        "nodelist.node",
+        "nodeid",
+        "0, which derives the id from the IPv4 address; knet requires an id from 1 to 65535",
+        _EFFECTIVE,
+    ),
     _text("nodelist.node", "name", "none; required with several links", _EFFECTIVE),
     _integer("nodelist.node", "quorum_votes", "1", _EFFECTIVE),
     _text("nodelist.node", "uuid", "none", _EFFECTIVE, by_commands=True),
@@ -255,7 +260,7 @@ _REMOVED = (
 )
 
 _QUORUM = (
-    _text("quorum", "provider", "none: no quorum at all", _RESTART, ("corosync_votequorum",)),
+    _text("quorum", "provider", "none, which disables vote counting", _RESTART, ("corosync_votequorum",)),
     _integer("quorum", "expected_votes", "0: the sum of the nodelist's votes", _EFFECTIVE),
     _ignored("quorum", "votes", "1", "the nodelist decides the votes; set quorum_votes in nodelist.node", CmapType.U32),
     _flag("two_node", _EFFECTIVE),
@@ -277,7 +282,7 @@ _QUORUM = (
 
 _ON_OFF = ("on", "off")
 _YES_ON = ("yes", "no", "on", "off")
-_FORMAT_NOTE = "totemd's log lines have no such field"
+_FORMAT_NOTE = "totemd does not log source file or function names"
 _LOG_OUTPUT = tuple(
     _text(section, key, default, _EFFECTIVE, choices, aliases=_PRIORITY_ALIASES if choices == _PRIORITIES else ())
     for section in ("logging", "logging.logger_subsys")
@@ -344,9 +349,9 @@ SCHEMA = Schema(
 
 IGNORED_SECTIONS = {
     "resources": "totemd does not support resource monitoring or a watchdog",
-    "pload": "totemd has no load generator of this kind",
-    "amf": "it belongs to corosync 1; remove it",
-    "aisexec": "corosync 1 took its user from it; remove it",
+    "pload": "totemd does not include corosync's pload load generator",
+    "amf": "only corosync 1 used this section; remove it",
+    "aisexec": "only corosync 1 used this section, to set the daemon's user; remove it",
     "service": "corosync 1 used it to start programs; start pacemaker with its own unit and remove this",
     "logging.logging_daemon": "totemd does not read it; use logging.logger_subsys",
 }

@@ -121,7 +121,10 @@ def _protection(document: Document, totem: Table) -> tuple[str, str]:
         )
         document.warn(totem.warning("secauth", text))
     if cipher == "none" and hash_name != "none":
-        text = "without a cipher corosync 3.1.7 (libknet 1.25) sometimes goes silent; write crypto_cipher: aes256"
+        text = (
+            "with a hash but without a cipher, nodes that run corosync 3.1.7 (libknet 1.25) sometimes stop "
+            "communicating; write crypto_cipher: aes256"
+        )
         document.warn(totem.warning("crypto_hash", text))
     return cipher, hash_name
 

@@ -113,7 +113,8 @@ def _count_nodes(document: Document) -> int:
     count = sum("ring0_addr" in table.values for table in document.nodes) + len(bare)
     if bare and count > 2:
         text = (
-            "missing: corosync counts such nodes twice for token_coefficient, and so does this node; give it a nodeid"
+            "missing: as in corosync, this node is counted twice for token_coefficient, which lengthens the token "
+            "timeout; give it a nodeid"
         )
         document.warn(bare[0].warning("nodeid", text))
     return count

@@ -129,7 +129,7 @@ def _warn_unlisted(document: Document, chosen: tuple[NodeId, ...], known: set[No
     if not unlisted:
         return
     effect = "the other listed nodes break a tie" if known.intersection(chosen) else "no node breaks a tie now"
-    text = f"the nodelist ({_ids(known)}) lacks {_ids(unlisted)}, so {effect}; name nodes of the nodelist"
+    text = f"the nodelist ({_ids(known)}) lacks {_ids(unlisted)}, so {effect}; use only ids from the nodelist"
     document.warn(document.table("quorum").warning("auto_tie_breaker_node", text))
 
 
@@ -145,7 +145,7 @@ def _two_node(document: Document, nodes: Sequence[NodeEntry], tie_breaker: TieBr
     if tie_breaker is not TieBreaker.NONE:
         text = "ignored: auto_tie_breaker is set, which excludes two_node; remove one"
     elif (count := sum(not node.votes_later for node in nodes)) > 2:
-        text = f"ignored: the nodelist has {count} nodes, and with more than two each half could be quorate"
+        text = f"ignored: the nodelist has {count} nodes, and two_node with more than two could cause split brain"
         if quorum.number("wait_for_all") is None and not _is_managed(nodes):
             text += "; it still makes all nodes wait for each other after a start (wait_for_all). Remove it"
     else:
@@ -182,7 +182,7 @@ def _odd_votes(
         return tie_breaker
     quorum = document.table("quorum")
     if quorum.flag("last_man_standing"):
-        text = "with last_man_standing and an odd number of votes it needs wait_for_all; set wait_for_all: 1"
+        text = "needs wait_for_all when combined with last_man_standing and an odd number of votes; set wait_for_all: 1"
         document.refuse_start(quorum.error("auto_tie_breaker", text))
         return TieBreaker.NONE
     text = "ignored: the number of votes is odd and wait_for_all is not set; set wait_for_all: 1"

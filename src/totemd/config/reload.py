@@ -230,7 +230,7 @@ def _address_errors(new: Configuration, earlier: NodeEntry, node: NodeEntry) -> 
     """Yield an error for each link on which an existing node's address would change."""
     addresses = dict(earlier.links)
     what = "remove the node" if new.transport.knet is None or len(node.links) < 2 else "remove the link"
-    remedy = f"{what}, reload, add it again, reload, or restart all nodes"
+    remedy = f"{what} and reload, then add it with the new address and reload again; or restart all nodes"
     for number, address in node.links:
         if number and new.cluster_id is not None:
             remedy = f"totemctl cluster link remove {number}, then totemctl cluster link add with the new addresses"

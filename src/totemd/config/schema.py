@@ -16,17 +16,17 @@ class Status(Enum):
     """Whether totemd obeys, ignores or refuses a corosync.conf directive."""
 
     OBEYED = "obeyed"
-    BY_KNET = "obeyed with transport knet, else as IGNORED"
-    IGNORED = "accepted with a warning unless the value asks for nothing (`harmless`)"
-    REFUSED = "an error unless the value asks for nothing: silence would make the cluster unsafe"
+    BY_KNET = "obeyed with transport knet; ignored with other transports"
+    IGNORED = "ignored, with a warning unless the value would have no effect anyway"
+    REFUSED = "an error, because ignoring the setting would be unsafe; values that have no effect are accepted"
 
 
 class Reload(Enum):
     """The effect of changing a directive's value on reload."""
 
     EFFECTIVE = "takes effect"
-    RESTART = "kept until the daemon is restarted"
-    TOGETHER = "kept until the daemon is restarted, and to be changed by all nodes at once"
+    RESTART = "a new value takes effect when the daemon is restarted"
+    TOGETHER = "a new value requires restarting the daemons of all nodes together"
 
 
 @record

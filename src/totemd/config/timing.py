@@ -93,10 +93,13 @@ def problems(values: Mapping[str, int], raw: Mapping[str, int]) -> Iterator[tupl
         yield "consensus", f"{values['consensus']} ms is less than join ({values['join']} ms); raise consensus"
     for key in ("token", "consensus"):
         if values[key] > TIMEOUT_MAX_MS:
-            yield key, f"{values[key]} ms with its coefficient; at most {TIMEOUT_MAX_MS} ms are allowed"
+            yield key, f"{values[key]} ms including token_coefficient; at most {TIMEOUT_MAX_MS} ms are allowed"
     if values["window_size"] + values["max_messages"] > SEQUENCE_WINDOW // 2:
         found = f"window_size {values['window_size']} and max_messages {values['max_messages']}"
-        yield "window_size", f"{found} together exceed {SEQUENCE_WINDOW // 2}, half of the sequence numbers in use"
+        yield (
+            "window_size",
+            f"{found} together exceed {SEQUENCE_WINDOW // 2}, half of the ring's sequence number window; lower one",
+        )
 
 
 def _too_small(key: str, value: int, minimum: int, raw: Mapping[str, int]) -> str:
@@ -109,7 +112,7 @@ def warnings(values: Mapping[str, int], netmtu: int, node_count: int) -> Iterato
     """Yield (key, warning) for each of the ring's effective timeouts and constants that is allowed but unwise."""
     if node_count > 2 and values["consensus"] < values["token"]:
         text = (
-            f"{values['consensus']} ms is less than token ({values['token']} ms with its coefficient), "
+            f"{values['consensus']} ms is less than token ({values['token']} ms including token_coefficient), "
             "which with three or more nodes leads to needless membership changes; leave it out or raise it"
         )
         yield "consensus", text

@@ -171,7 +171,8 @@ def _multicast_address(document: Document, interface: Table, broadcast: bool, ip
         name = totem.octets("cluster_name")
         if not name:
             text = (
-                "missing, and there is no mcastaddr in totem.interface: it is derived from the name; set cluster_name"
+                "missing: without mcastaddr in totem.interface, the multicast address is derived from the cluster's "
+                "name; set cluster_name"
             )
             raise totem.error("cluster_name", text)
         return multicast_address(name, ipv6=ipv6)

@@ -78,7 +78,7 @@ class Completion:
             return f"{label} {verb} with {self.votes} vote{'' if self.votes == 1 else 's'}{more}"
         if self.kind == "leave":
             return f"{label} has left"
-        return f"{label} was not seen within {JOIN_TIMEOUT_S} s of joining"
+        return f"{label} did not enter the ring within {JOIN_TIMEOUT_S} s of being added to the nodelist"
 
     def edit(self, text: str, version: int) -> str:
         """Apply this edit to the corosync.conf `text`, and return the text for config_version `version`.

@@ -131,7 +131,9 @@ class ApiTokens:
         if digest in self._tokens or any(each.name == name and self.state(each) == "valid" for each in self.all()):
             raise ServiceError(Code.EXIST, f"a token named {name} exists: choose another name, or revoke it first")
         if len(self._tokens) >= API_TOKENS_MAX:
-            raise ServiceError(Code.NO_RESOURCES, f"too many tokens: the limit is {API_TOKENS_MAX}, with revoked ones")
+            raise ServiceError(
+                Code.NO_RESOURCES, f"too many tokens: the limit is {API_TOKENS_MAX}, including revoked API tokens"
+            )
         self._change([token], done)
 
     def revoke(self, name: str, done: Done) -> None:

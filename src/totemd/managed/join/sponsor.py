@@ -68,12 +68,12 @@ class ClusterView(Protocol):
 
 
 class _SponsorState(Enum):
-    HELLO = "waits for the hello"
-    PROOF = "waits for the proof that the joiner is who it says"
-    REPORT = "waits for the report"
-    RESERVING = "waits for the change"
-    STORED = "waits for the joiner's disk"
-    DONE = "has nothing more to do"
+    HELLO = "waiting for the join request"
+    PROOF = "waiting for the joining node to prove its identity"
+    REPORT = "waiting for the result of the joining node's connectivity test"
+    RESERVING = "waiting for the cluster to commit the new nodelist"
+    STORED = "waiting for the joining node to save the configuration and keys"
+    DONE = "finished"
 
 
 class Sponsor:

@@ -160,7 +160,8 @@ class Confirmation:
             text=with_version(before.text, version),
             who="totemd",
             when=self._environment.unix_time(),
-            what=f"no quorum within {failed.rollback_after_s} s of version {failed.version}: back to {before.version}",
+            what=f"no quorum within {failed.rollback_after_s} s of activating version {failed.version}: "
+            f"rolled back to version {before.version}",
             proposer=self._host.nodeid,
         )
 

@@ -200,7 +200,7 @@ class WriteOrder:
     def objection(self, name: str) -> str:
         """Return why the state file `name` must not be written now, or "" if it may be."""
         return (
-            "the current version has not been written yet"
+            "an earlier attempt to save the active configuration failed, and its retry must succeed first"
             if self._committed_write_failed and name == STATE_FILE
             else ""
         )

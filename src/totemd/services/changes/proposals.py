@@ -56,7 +56,7 @@ class Proposals:
         if len(self._queue) >= PROPOSALS_MAX:
             done(Outcome(False, why="too many configuration changes are waiting; try again"))
         elif any(known.change.ident == change.ident for known in self._queue):
-            done(Outcome(False, why="this change is already being decided"))
+            done(Outcome(False, why="this configuration change was already submitted and is still pending"))
         else:
             self._queue.append(Proposal(change, done, now + WAIT_S))
 

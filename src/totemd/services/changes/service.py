@@ -175,7 +175,11 @@ class ReplicatedConfiguration:
         version = record.current.version
         same = record.current.ident == own.current.ident
         if version < own.current.version or (version == own.current.version and not (record.confirmed or same)):
-            done(Outcome(False, why=f"version {version} is not newer than {own.current.version}"))
+            done(
+                Outcome(
+                    False, why=f"configuration version {version} is not newer than this node's {own.current.version}"
+                )
+            )
         elif same and not self._is_worth_adopting(record, key_ring):
             done(Outcome(True, version))
         else:
@@ -208,7 +212,7 @@ class ReplicatedConfiguration:
 
         def on_parsed(parsed: ParseResult) -> None:
             if version < self._store.ledger.current.version:
-                done(Outcome(False, why="this node already has a newer version"))
+                done(Outcome(False, why="this node already has a newer version of the configuration"))
             elif not isinstance(parsed, Configuration):
                 done(Outcome(False, why=parsed or GONE))
             else:
@@ -486,7 +490,7 @@ class ReplicatedConfiguration:
         if in_doubt is not None or not ledger.confirmed or obstacle:
             if now < proposal.deadline:
                 return False
-            why = obstacle or "the previous version is not confirmed yet"
+            why = obstacle or "the previous configuration change may still be rolled back; try again later"
             undecided = proposal.uncertain
             self._proposals.finish(proposal, Outcome(False, why=why, quorate=not obstacle, undecided=undecided))
             return True
