@@ -278,6 +278,10 @@ _QUORUM = (
     _integer("quorum.device", "sync_timeout", "30000 ms", _EFFECTIVE, span=(1, 2**32 - 1)),
     # Only the quorum device reads this key, as it does the sections net and heuristics.
     _integer("quorum.device", "master_wins", "0", _EFFECTIVE, CmapType.U8),
+    _text("quorum.witness", "id", "none: no witness", _EFFECTIVE),
+    _text("quorum.witness", "address", "none", _EFFECTIVE),
+    _integer("quorum.witness", "port", "5407", _EFFECTIVE, span=(1, 65535)),
+    _text("quorum.witness", "fingerprint", "none", _EFFECTIVE),
 )
 
 _ON_OFF = ("on", "off")

@@ -18,6 +18,7 @@ from totemd.config.quorum import read_quorum
 from totemd.config.sealing import read_seal
 from totemd.config.transport import check_version, read_transport, transport_kind
 from totemd.config.uidgid import read_access
+from totemd.config.witness import check_witness_ring
 from totemd.limits import NET_MTU_DEFAULT, NET_MTU_DEFAULT_IPV6, NET_MTU_DEFAULT_KNET
 
 NETMTU_MIN = 256
@@ -76,6 +77,8 @@ def load(
         text = "an unencrypted ring uses only its first network; write secauth: on"
         document.warn(document.table("totem").warning("crypto_cipher", text))
     quorum = read_quorum(document, nodes, local)
+    if quorum.witness is not None:
+        check_witness_ring(document, totem)
     access = read_access(document, uidgid_files, resolve_user or _no_lookup, resolve_group or _no_lookup)
     section = document.table("totem")
     return Configuration(

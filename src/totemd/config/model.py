@@ -13,6 +13,9 @@ from totemd.limits import NET_MTU_DEFAULT
 from totemd.record import record
 
 JOIN_PORT_DEFAULT = 5406
+WITNESS_PORT_DEFAULT: Final = 5407
+WITNESS_EXPECTED_VOTES: Final = 3
+"""The expected votes of a cluster with a witness, even while one of its two nodes is being replaced."""
 
 CmapValue: TypeAlias = int | float | str | bytes
 
@@ -247,6 +250,18 @@ class TieBreaker(Enum):
 
 
 @record
+class WitnessSettings:
+    """The section `quorum.witness`: a server outside the ring that casts the third vote of a two-node cluster."""
+
+    ident: bytes
+    """The random 16-byte id under which the witness keeps this cluster's record."""
+    address: str
+    port: int
+    fingerprint: bytes
+    """The SHA-256 hash of the witness's TLS certificate."""
+
+
+@record
 class QuorumSettings:
     """The effective quorum settings: the section `quorum` after applying the consistency rules of votequorum(5)."""
 
@@ -276,6 +291,7 @@ class QuorumSettings:
     """
     device_timeout_s: float = 10.0
     device_sync_timeout_s: float = 30.0
+    witness: WitnessSettings | None = None
 
 
 @record
@@ -419,3 +435,8 @@ class Configuration:
     def votes(self) -> dict[NodeId, int]:
         """The votes of every node of the nodelist."""
         return {node.nodeid: node.quorum_votes for node in self.nodes}
+
+    @property
+    def voter_keys(self) -> dict[NodeId, bytes]:
+        """The public key of every node that has a vote. The key is empty if the nodelist gives none."""
+        return {node.nodeid: node.public_key or b"" for node in self.nodes if node.quorum_votes}

@@ -5,7 +5,8 @@
 from collections.abc import Sequence
 
 from totemd.config.document import Document, Table
-from totemd.config.model import NodeEntry, QuorumSettings, TieBreaker
+from totemd.config.model import WITNESS_EXPECTED_VOTES, NodeEntry, QuorumSettings, TieBreaker
+from totemd.config.witness import read_witness
 from totemd.errors import ConfigError
 from totemd.ids import NodeId
 
@@ -25,6 +26,7 @@ def read_quorum(
     # kept; otherwise two_node applies.
     quorum = document.table("quorum")
     provider = quorum.text("provider")
+    witness = read_witness(document, nodes)
     if provider is None:
         text = "missing: this node will never report quorum; write provider: corosync_votequorum in section quorum"
         document.warn(quorum.warning("provider", text))
@@ -50,7 +52,7 @@ def read_quorum(
     device = document.table("quorum.device")
     return QuorumSettings(
         provider=provider,
-        expected_votes=expected_votes,
+        expected_votes=expected_votes if witness is None else WITNESS_EXPECTED_VOTES,
         votes=local.quorum_votes,
         two_node=two_node,
         wait_for_all=wait_for_all,
@@ -66,6 +68,7 @@ def read_quorum(
         uncast_votes=uncast_votes,
         device_timeout_s=(device.number("timeout") or 10_000) / 1000,
         device_sync_timeout_s=(device.number("sync_timeout") or 30_000) / 1000,
+        witness=witness,
     )
 
 

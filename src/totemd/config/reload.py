@@ -271,7 +271,7 @@ def evaluate_quorum(
     lines = dict(configuration.lines)
     for key, entry in entries.items():
         section, _, name = key.rpartition(".")
-        if section in ("quorum", "quorum.device"):
+        if section in ("quorum", "quorum.device", "quorum.witness"):
             table = document.tables.setdefault(section, Table(configuration.file, section))
             table.values[name] = Value(entry, lines.get(key, 0))
     has_device = before.device_model is not None

@@ -5,10 +5,11 @@ The daemon or the simulator performs all requests, including the ring protocol's
 
 from typing import TypeAlias
 
-from totemd.config.model import Configuration, LoggingSettings
+from totemd.config.model import Configuration, LoggingSettings, WitnessSettings
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.totem.effects import RingEffect
+from totemd.wire.witness import Request
 
 
 @record
@@ -109,6 +110,17 @@ class SendToSidePort:
 
 
 @record
+class AskWitness:
+    """Send `request` to the witness. Pass the reply to `Node.witness_answered`, or an error to `Node.witness_failed`.
+
+    The request may be lost or delayed; the node repeats it when necessary.
+    """
+
+    settings: WitnessSettings
+    request: Request
+
+
+@record
 class Exit:
     """Request to end the process with `status`, after all earlier IO requests have been performed."""
 
@@ -129,5 +141,6 @@ NodeEffect: TypeAlias = (
     | CheckConfiguration
     | StoreChange
     | WriteConfiguration
+    | AskWitness
     | Exit
 )

@@ -1,0 +1,59 @@
+"""The rules by which a witness answers requests (protocol/, chapter "Witness"), shared by server and simulator."""
+
+from typing import Final
+
+from totemd.record import replace
+from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
+
+POLL_INTERVAL_S: Final = 1.0
+"""The time between a reply from the witness and the node's next poll."""
+ANSWER_TIMEOUT_S: Final = 3.0
+"""How long a node waits for a reply before it considers the witness unreachable."""
+HOLDER_ACTIVE_S: Final = 5.0
+"""How long after the holder's last request the witness refuses a takeover, because the holder is evidently running."""
+
+
+def decide(record: WitnessRecord | None, sender: bytes, request: Request, *, holder_is_active: bool = False) -> Reply:
+    """Answer a request from the node with the authenticated public key `sender`.
+
+    If the reply has a record that differs from `record`, the caller must make it durable before sending the reply.
+    """
+    if record is None or sender not in record.nodes:
+        return Reply(request.serial, Result.UNKNOWN, None)
+    result = _check(record, sender, request, holder_is_active)
+    return Reply(request.serial, result, _apply(record, sender, request) if result is Result.OK else record)
+
+
+def _check(record: WitnessRecord, sender: bytes, request: Request, holder_is_active: bool) -> Result:
+    overrides = request.action is Action.TAKEOVER and not holder_is_active
+    if record.holder not in (b"", sender) and not overrides:
+        return Result.HELD
+    if request.number != record.number:
+        return Result.CONFLICT
+    if request.action is Action.CLAIM and not record.config_version:
+        return Result.ENROLLING
+    if request.action is Action.CLAIM and request.config_version < record.config_version:
+        return Result.OUTDATED
+    return Result.OK
+
+
+def _apply(record: WitnessRecord, sender: bytes, request: Request) -> WitnessRecord:
+    if request.action is Action.POLL:
+        return _raise_versions(record, sender, request)
+    record = replace(record, number=record.number + 1)
+    if request.action is Action.RELEASE:
+        return replace(_raise_versions(record, sender, request), holder=b"", files_alone=False, forced=False)
+    if request.action is Action.TAKEOVER:
+        record = replace(record, config_version=request.config_version, floor=0, forced=True)
+    return replace(record, holder=sender, files_alone=record.files_alone or request.files_alone)
+
+
+def _raise_versions(record: WitnessRecord, sender: bytes, request: Request) -> WitnessRecord:
+    """Record newer versions of the configuration and the shared files. Only the holder can replace the other node."""
+    if request.config_version > record.config_version:
+        replaces_nodes = record.holder == sender and sender in request.nodes
+        nodes = request.nodes if replaces_nodes else record.nodes
+        record = replace(record, config_version=request.config_version, nodes=nodes)
+    if request.store and (request.store != record.store or request.floor > record.floor):
+        record = replace(record, store=request.store, floor=request.floor)
+    return record
