@@ -87,7 +87,7 @@ MANAGED = f"cluster_id: {'a1' * 16}\ncrypto_cipher: none"
         ("token: 30000\nsilence: 1000", False, "silence", "1 s (set by totem.silence)"),
         ("silence: 0", False, "silence", "off (set by totem.silence)\nfailover: about 8.0 s"),
         (MANAGED, False, "managed", "1 s (the default in a managed cluster)"),
-        (MANAGED, True, "managed_guest", "5 s (the default for a guest in a managed cluster)"),
+        (MANAGED, True, "managed_guest", "5 s (the default for a virtual machine in a managed cluster)"),
         (f"{MANAGED}\ntoken: 2000", True, "token", "2.65 s (the effective token timeout)"),
     ],
 )

@@ -178,8 +178,8 @@ class AlertPolicy:
     ) -> tuple[Alert, ...]:
         """Update the tracked problems from the cluster's current state, and return the alerts that this node must send.
 
-        `events` are the latest history events, in order. `results` are those of the health checks; by default, of the
-        checks that need no probe.
+        `events` are the latest history events, in order. `results` are the health check results. If omitted, they are
+        computed from the other arguments, without testing message delivery or the shared files.
         """
         results = without_probes(status, nodes, events, now) if results is None else results
         self._past = {key: past for key, past in self._past.items() if past.over_at > now - REMEMBERED_S}
@@ -262,11 +262,14 @@ class AlertPolicy:
         return {key for trouble in self._open.values() for key in trouble.keys}
 
     def _alerted_keys(self, now: float) -> set[Key]:
-        """Return the problems that have an open alert and have not cleared since it fired."""
+        """Return the problems that need no new alert: one is open already, and the problem has not gone away since."""
         return self._open_keys() - {key for key, at in self._clears_at.items() if at <= now}
 
     def _track_clearing(self, present: Collection[Key], now: float) -> None:
-        """Time the absence of each alerted problem. A problem that has cleared stays cleared until it fires again."""
+        """Update the timers after which a reported problem that is no longer `present` counts as over.
+
+        If the problem returns after its timer has expired, it fires a new alert, even if the old alert is still open.
+        """
         alerted = self._alerted_keys(now)
         open_alerts = Counter(key for trouble in self._open.values() for key in trouble.keys)
         self._clears_at = {
@@ -276,7 +279,10 @@ class AlertPolicy:
         }
 
     def _clearing_s(self, key: Key) -> float:
-        """Return how long a problem must be gone for its return to fire a new alert. Outages have no backoff."""
+        """Return how many seconds a problem must stay away before a recurrence fires a new alert.
+
+        The time grows for a problem that keeps recurring, except for lost quorum and absent nodes.
+        """
         if key == QUORUM:
             return 0.0
         return self._past[key].steady_s if key in self._past and key[0] != ABSENT else HOLD_DOWN_S
@@ -312,7 +318,7 @@ class AlertPolicy:
         ]
 
     def _allocate_ident(self, base: str, keys: Iterable[Key], ring_seq: int) -> str:
-        """Return an unused alert id that starts with `base`, because handlers discard an id that they have seen."""
+        """Return a new alert id that starts with `base`. It must be unique, or handlers drop it as a duplicate."""
         ident, used = base, {*self._used_idents, *self._open}
         if base in used or any(key in self._clears_at or key in self._past for key in keys):
             # Numbering restarts in each ring, so that monitors that started at different times agree again.
@@ -463,7 +469,10 @@ def _delay_s(problem: Problem, key: Key) -> float:
 
 
 def _announces_return(alert: Alert, nodes: Collection[NodeId]) -> bool:
-    """Return whether `alert` only says that some of `nodes` are back. It is outdated once they are gone again."""
+    """Return whether `alert` reports nothing except that some of `nodes` have rejoined the ring.
+
+    Such an alert is outdated if those nodes have left again.
+    """
     return alert.state == "passed" and all(each.cause == "back" and each.nodes[0] in nodes for each in alert.found)
 
 

@@ -1,4 +1,4 @@
-"""Turns the results of the health checks into the problems that alerts report, without their mere consequences."""
+"""Selects the failed health checks to alert on, leaving out failures that are only symptoms of another failure."""
 
 from collections.abc import Collection, Sequence
 from typing import Final, TypeAlias
@@ -41,7 +41,7 @@ _CLUSTER_CHECKS: Final = ("ring_progress", "files_writable")
 
 @record
 class Problem:
-    """A diagnosis, with one key for each affected node."""
+    """A diagnosed problem to alert on. `keys` has a (kind, node id) pair per affected node, for deduplication."""
 
     what: Explanation
     keys: frozenset[Key]
@@ -50,7 +50,7 @@ class Problem:
 
 
 def is_local(keys: Collection[Key]) -> bool:
-    """Return whether this node has to send the alert about these problems itself."""
+    """Return whether any of these problems may be visible only on this node, which must then send the alert itself."""
     return any(kind.startswith(LOCAL) for kind, _ in keys)
 
 
@@ -60,7 +60,10 @@ def absent_nodes(status: Status, nodes: Sequence[Node]) -> set[NodeId]:
 
 
 def inhibited(results: Sequence[Result], *, is_paused: bool) -> set[str]:
-    """Return the checks whose failure would only follow from another failure, or from an announced pause."""
+    """Return the ids of the health checks that must not raise an alert now, because they would only report a symptom.
+
+    For example, the shared files are expected to be unwritable without quorum or during `totemctl pause`.
+    """
     failed = {each.id for each in results if each.observation.outcome is Outcome.FAILED}
     found = set()
     if failed & {"members", "quorum_device"}:
@@ -75,7 +78,7 @@ def inhibited(results: Sequence[Result], *, is_paused: bool) -> set[str]:
 def problems(
     status: Status, nodes: Sequence[Node], results: Sequence[Result], paused: Collection[NodeId]
 ) -> list[Problem]:
-    """Return a problem for each failed result, except for the nodes that have announced a pause."""
+    """Convert failed health checks to problems to alert on, ignoring nodes that are paused with `totemctl pause`."""
     me, absent, found = status.nodeid, absent_nodes(status, nodes), list[Problem]()
     for result in (each for each in concerns(results) if each.observation.outcome is Outcome.FAILED):
         what = explanation_of(result)

@@ -47,6 +47,6 @@ def revoke(arguments: Namespace) -> int:
     text = f"Revoked token {arguments.name}."
     if absent:
         nodeids = ", ".join(str(node.nodeid) for node in absent)
-        text += f" These nodes are absent, and accept it until they return or you revoke it there too: {nodeids}."
+        text += f" These nodes are absent, and accept the token until they return or you revoke it there: {nodeids}."
     print_result(arguments, text, name=arguments.name, absent=[node.nodeid for node in absent])
     return EXIT_OK

@@ -17,7 +17,7 @@ _SOURCES: Final = {
     "silence": "set by totem.silence",
     "token": "the effective token timeout",
     "managed": "the default in a managed cluster",
-    "managed_guest": "the default for a guest in a managed cluster",
+    "managed_guest": "the default for a virtual machine in a managed cluster",
 }
 
 
@@ -53,7 +53,7 @@ def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
     yield text
     yield f"failover: about {timeout.failover_seconds:.1f} s after a host fails, at once after a daemon crashes"
     if timeout.ring_seconds is None:
-        yield f"no quorum lease or quarantine, and failover takes token plus consensus: {_why_no_lease(timeout)}"
+        yield f"no quorum lease or quarantine, and failover takes token + consensus timeouts: {_why_no_lease(timeout)}"
 
 
 def _why_no_lease(timeout: FailureTimeout) -> str:

@@ -70,7 +70,8 @@ ABSENT: Final = {
     "key": AbsenceTexts(
         "uses a different key: its packets cannot be decrypted here",
         "use a different key: their packets cannot be decrypted here",
-        "copy the key file from a member to that node, and restart its daemon; a managed node may join again instead",
+        "copy the key file from a member to that node, and restart its daemon; "
+        "in a managed cluster, the node can instead join again with a new ticket",
     ),
     "file": AbsenceTexts(
         "has a different configuration",
@@ -143,7 +144,11 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
     event = None if departure is None else departure[0]
     case = next((each for each in status.quarantined if each.nodeid == nodeid), None)
     waits = case is not None and case.state == "waiting"
-    repair = f"{_CABLE}; after the repair, totemctl cluster readmit {nodeid} ends the wait" if waits else _CABLE
+    repair = (
+        f"{_CABLE}; after the repair, totemctl cluster readmit {nodeid} lets the node rejoin sooner"
+        if waits
+        else _CABLE
+    )
     for warning in status.warnings:
         # If this node is the one excluded by a cut link, that explains the absence of all others.
         if nodeid not in warning.nodes and (
@@ -168,7 +173,7 @@ def absence_of(node: Node, status: Status, events: Sequence[HistoryEvent]) -> Ab
 
 
 def _since_last_presence(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Sequence[HistoryEvent]:
-    """Return the events after the node last joined a ring. Earlier departures belong to other incidents."""
+    """Return the history events since the node last joined the ring. Older ones do not explain its current absence."""
     for position in reversed(range(len(events))):
         joined = events[position].details.get("joined")
         if events[position].node != nodeid and isinstance(joined, list) and nodeid in joined:
@@ -217,7 +222,11 @@ def return_of(
 def _recorded_while_away(
     nodeid: NodeId, left: HistoryEvent, joined: HistoryEvent, events: Sequence[HistoryEvent]
 ) -> list[HistoryEvent]:
-    """Return the node's own events from its last ring before it `left` until it `joined` again."""
+    """Return the history events that a node recorded itself shortly before and during its absence from the ring.
+
+    `left` and `joined` are the membership changes in which it left and returned. The result starts with the last ring
+    that the node was in before leaving.
+    """
     shared = [
         each
         for each in events[: events.index(left)]

@@ -1,4 +1,8 @@
-"""The rules that derive the cause of a node's problem from the daemon's probes. The first matching rule applies."""
+"""Rules that identify why a node is unreachable or unreliable, such as a firewall, packet loss or a wrong MTU.
+
+Their input is the results of the test packets (probes) that the daemon sends to that node. The first matching rule
+applies.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -17,7 +21,10 @@ PARTIAL_SHARE: Final = 0.25
 
 @record
 class Rule:
-    """A cause and the evidence that establishes it. Texts may use `{who}`, and `{path}` for the evidence."""
+    """A diagnosis rule: a condition on the network test results for one node, and the cause to report if it holds.
+
+    In the message, `{who}` stands for the node, and `{path}` for the test results.
+    """
 
     id: str
     applies: Callable[[PathEvidence], object]
@@ -37,7 +44,7 @@ def _is_running(path: PathEvidence) -> bool:
 
 
 def _only_sends(path: PathEvidence) -> bool:
-    """Return whether the node's probes keep arriving, although it has long stopped answering ours."""
+    """Return whether a link works one way only: the peer's test packets keep arriving, but it does not answer ours."""
     return path.unicast is False and path.sends_steadily and not path.side_port
 
 
@@ -110,7 +117,7 @@ RULES: Final = (
         "delay",
         _is_slow,
         "the network path to {who} is slow: a round trip takes {path.round_trip_ms:.0f} ms or more",
-        "look for congestion on the path; if it is slow by nature, raise totem.silence",
+        "look for congestion on the path; if this latency is normal, raise totem.silence (the failure timeout)",
         members=True,
         mutual=True,
     ),
@@ -171,17 +178,20 @@ RULES: Final = (
 
 
 def path_to(nodeid: NodeId, status: Status) -> PathEvidence:
-    """Return the evidence about a node. It is empty if the node was not probed, or the daemon is too old."""
+    """Return the results of the daemon's network tests of the path to node `nodeid`.
+
+    They are empty if that node was not tested, or if the local daemon's version has no such tests.
+    """
     return next((path for path in status.paths if path.nodeid == nodeid), PathEvidence(nodeid))
 
 
 def rule_for(path: PathEvidence) -> Rule | None:
-    """Return the rule that the evidence satisfies, if any."""
+    """Return the first diagnosis rule (firewall, packet loss ...) that matches a node's network tests, or None."""
     return next((rule for rule in RULES if (rule.members or path.absent_s is not None) and rule.applies(path)), None)
 
 
 def ruled_out(path: PathEvidence) -> tuple[str, ...]:
-    """Return the faults that the probes have disproved."""
+    """Return the faults, such as "a blocked port", that the daemon's network tests have ruled out for one node."""
     disproved = {
         "a host that is down": path.host or _is_running(path),
         "a stopped daemon": _is_running(path),
@@ -196,7 +206,11 @@ def ruled_out(path: PathEvidence) -> tuple[str, ...]:
 
 
 def current_state(path: PathEvidence, at_departure: str) -> str:
-    """Update the cause that was recorded when a node left the ring, such as "hang", with the latest probes."""
+    """Return why a node is absent from the ring now, as a code such as "crash" or "hang".
+
+    The code is derived from the latest network test results (`path`). If they are inconclusive, return `at_departure`,
+    the cause recorded when the node left.
+    """
     if path.unicast is None and not _is_running(path):
         return at_departure
     if _is_running(path):

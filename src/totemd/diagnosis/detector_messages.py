@@ -45,7 +45,7 @@ def lease_text(status: Status) -> str:
 
 
 def forming_text(status: Status) -> str:
-    """Return the step at which an unfinished membership change stands, or "" if there is none."""
+    """Describe a membership change in progress (ring forming, or members synchronizing), or return "" if none is."""
     if status.ring_state != "operational":
         return f"a new ring is forming (state {status.ring_state})"
     if not status.syncing:
@@ -55,7 +55,7 @@ def forming_text(status: Status) -> str:
 
 
 def quorum_blocker(status: Status) -> str:
-    """Return the measured reason why this node has no quorum despite enough votes, or "" if there is none."""
+    """Explain why this node is inquorate although enough votes are present, or return "" if no reason is known."""
     if lease := lease_text(status):
         return lease
     if status.quorate or not status.votes.total >= status.votes.quorum > 0:
@@ -72,4 +72,4 @@ def warning_texts(status: Status) -> Iterator[str]:
     yield from (warning.text for warning in status.warnings if warning.kind != QUARANTINE)
     yield from map(quarantine_text, status.quarantined)
     if status.excluded_by:
-        yield f"{exclusion_text(status)}; totemctl why there shows the evidence and the next attempt"
+        yield f"{exclusion_text(status)}; totemctl why there shows the reason and when this node may rejoin"

@@ -7,15 +7,16 @@ from totemd.ids import NodeId
 
 
 def ring_seq_of(event: HistoryEvent) -> int | None:
-    """Return the sequence number of the recording node's ring; None for an event of an older daemon."""
+    """Return the sequence number of the ring in which a history event occurred; None if an older totemd recorded it."""
     seq = event.details.get("ring_seq")
     return seq if isinstance(seq, int) else None
 
 
 def in_ring_order(events: Sequence[HistoryEvent]) -> list[HistoryEvent]:
-    """Sort events by ring, keeping each node's own order. Time only orders different nodes' events within a ring.
+    """Sort history events by ring sequence number, because timestamps from different nodes are unreliable.
 
-    `events` are in order of time. An event without a ring counts towards that of the event before it.
+    Each node's events keep their order. Timestamps only order the events of different nodes within one ring. `events`
+    must be sorted by time. An event without a ring sequence number takes the number of the preceding event.
     """
     keys: list[tuple[int, bool, int]] = []
     seq = 0

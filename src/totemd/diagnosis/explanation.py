@@ -148,7 +148,10 @@ def problems_by_area(
 
 
 def is_measured(found: Explanation) -> bool:
-    """Return whether a problem is a measured fault that can stall the ring, as opposed to a symptom."""
+    """Return whether a diagnosis names a fault that was detected directly, such as a broken link or a firewall.
+
+    Such a fault can stall the ring, so it is reported ahead of symptoms.
+    """
     return (found.root_cause or found.cause) in {"cut", *(rule.id for rule in RULES if not rule.refines)}
 
 
@@ -161,7 +164,10 @@ def _is_same(one: Explanation, other: Explanation) -> bool:
 
 
 def _findings(status: Status, paths: Sequence[PathEvidence], node_count: int) -> Iterator[Explanation]:
-    """Yield the causes that the rules find in `paths`. Nodes with the same finding share an explanation."""
+    """Diagnose faults such as packet loss or a firewall from `paths`, the network test results for each peer node.
+
+    Nodes that have the same fault are reported in one explanation.
+    """
     matched = [(rule_for(path), path) for path in paths]
     for rule in RULES:
         same = [path for found, path in matched if found is rule]
@@ -180,7 +186,10 @@ def _finding(rule: Rule, path: PathEvidence, who: tuple[NodeId, ...]) -> Explana
 
 
 def _with_consequence(found: Explanation, status: Status, absences: Sequence[Absence]) -> Explanation:
-    """Add to a finding that it keeps nodes out of the ring, with the events of their departure."""
+    """Extend the diagnosis of a network fault with its effect: a node is excluded from the ring, or isolated.
+
+    The history events in which the affected nodes left the ring are attached as evidence.
+    """
     finer = found.root_cause or found.cause
     if found.nodes == (status.nodeid,):
         sentence = f"{found.sentence}; {exclusion_text(status) or 'this node is alone'}"
@@ -191,7 +200,9 @@ def _with_consequence(found: Explanation, status: Status, absences: Sequence[Abs
     if case is None or found.root_cause:
         return found
     sentence = f"node {case.nodeid} is quarantined: {found.sentence}; {next_attempt_text(case)}"
-    readmit = f"; after the repair, totemctl cluster readmit {case.nodeid} ends the wait" * (case.state == "waiting")
+    readmit = f"; after the repair, totemctl cluster readmit {case.nodeid} lets the node rejoin sooner" * (
+        case.state == "waiting"
+    )
     sentence = quarantine_text(case) if case.reason == finer else sentence
     return replace(found, cause="quarantined", root_cause=finer, sentence=sentence, remedy=found.remedy + readmit)
 
@@ -229,7 +240,10 @@ def _absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEve
 
 
 def _refined(found: Explanation, status: Status) -> Explanation:
-    """Name the fault behind a quarantine. If the cause is unknown, add what the probes have ruled out."""
+    """Add the underlying fault (loss, delay, MTU or a broken link) to the diagnosis of a node excluded for bad links.
+
+    For any diagnosis whose cause is unknown, add the faults that the daemon's network tests have ruled out.
+    """
     if found.cause in ("quarantined", "excluded"):
         reasons = [each.reason for each in status.quarantined if each.nodeid in found.nodes]
         # The detector cannot tell a flapping link from a stalling daemon, or say why a node is unreachable.
@@ -245,13 +259,17 @@ def _refined(found: Explanation, status: Status) -> Explanation:
 
 
 def ruled_out_for(status: Status, nodes: Collection[NodeId] = ()) -> tuple[str, ...]:
-    """Return the faults that probes have disproved for all of `nodes`, by default for all probed nodes."""
+    """Return the faults that the daemon's network tests have ruled out for all `nodes` (default: all tested nodes)."""
     lists = [ruled_out(path) for path in status.paths if not nodes or path.nodeid in nodes]
     return tuple(fault for first in lists[:1] for fault in first if all(fault in each for each in lists))
 
 
 def _unprobed_absences(status: Status, absences: Sequence[Absence], node_count: int) -> Iterator[Explanation]:
-    """Explain the absences that no rule accounts for, from the failure detector's verdicts and their pattern."""
+    """Explain why nodes are missing from the ring when the daemon's network tests have found no specific fault.
+
+    This uses the reason recorded when each node left, and which nodes left together. For example, several nodes that
+    became unreachable at once suggest a network partition.
+    """
     if status.excluded_by and not any(rule_for(path_to(nodeid, status)) for nodeid in status.excluded_by):
         # The others only seem absent. A broken link is the more precise reason, so it comes first.
         yield from _grouped([each for each in absences if each.cause == "cut"])
@@ -292,8 +310,8 @@ def _excluded(status: Status) -> Explanation:
     # Those nodes have the evidence, so the remedy refers the user to one of them.
     there = f"node {status.excluded_by[0]}"
     remedy = (
-        f"totemctl why on {there} shows the evidence and the next attempt; after the repair, "
-        f"totemctl cluster readmit {status.nodeid} there ends the wait"
+        f"totemctl why on {there} shows the reason and when this node may rejoin; after the repair, "
+        f"totemctl cluster readmit {status.nodeid} there lets this node rejoin sooner"
     )
     return Explanation("excluded", exclusion_text(status), remedy, "", (status.nodeid,))
 
@@ -339,10 +357,10 @@ def _isolated(me: NodeId, absences: Collection[Absence]) -> Explanation:
 
 
 def _force_hint(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> str:
-    """Return the advice to lower the expected votes, but only if every absent daemon has announced its end.
+    """Return advice to lower the expected votes, or "" if following it could cause a split brain.
 
-    Any other node may be running in another partition, and both sides would then have quorum. So may a node whose host
-    has become unreachable since.
+    The advice is given only if every absent daemon reported its own shutdown or crash, and its host still answers.
+    Otherwise the daemon may be running in another partition, and both sides would have quorum.
     """
     members, events = {member.nodeid for member in status.members}, in_ring_order(events)
     absent = [node for node in nodes if node.nodeid not in members]
@@ -366,7 +384,7 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
         sentence = f"there is no quorum ({quorum_blocker(status) or 'although enough votes are present'})"
         return [replace(found[0], sentence=f"{sentence}: {found[0].sentence}"), *found[1:]]
     if lease := lease_text(status):
-        remedy = "wait: quorum returns by itself when the votes are granted, or a new ring forms"
+        remedy = "wait: quorum returns by itself when enough members confirm their votes again, or a new ring forms"
         lost = Explanation("lease", f"there is no quorum although enough votes are present: {lease}", remedy)
         # A withheld vote is a cause. A lapsed lease is only a symptom.
         return [lost if status.lease and status.lease.withheld_by else _unexplained(lost, status), *found]
@@ -393,7 +411,7 @@ def _without_quorum(status: Status, found: list[Explanation], hint: str) -> list
 
 
 def _despite_votes(status: Status, found: list[Explanation]) -> list[Explanation]:
-    """Explain a lack of quorum that the vote count does not account for, ahead of the other problems in `found`."""
+    """Explain why there is no quorum although enough votes are present, and list that before the problems `found`."""
     text = "there is no quorum although enough votes are present"
     reason = quorum_blocker(status)
     if reason and not forming_text(status) and found and status.votes.total < status.votes.expected:
@@ -405,7 +423,7 @@ def _despite_votes(status: Status, found: list[Explanation]) -> list[Explanation
 
 
 def _unexplained(symptom: Explanation, status: Status) -> Explanation:
-    """Add to a symptom that its cause is unknown, and which causes the probes have ruled out."""
+    """Append "the cause is unknown" to a problem's description, and list the faults that network tests ruled out."""
     sentence = f"{symptom.sentence}; the cause is unknown"
     return replace(symptom, sentence=sentence, root_cause="unknown", ruled_out=ruled_out_for(status))
 

@@ -18,7 +18,10 @@ _SAFE_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 
 @record
 class Offer:
-    """The definition of a management action. NODE stands for the affected node."""
+    """The template for a management action in the web UI: its description, risk, totemctl command and API request.
+
+    The placeholder NODE in the command and the request is replaced with the affected node.
+    """
 
     title: str
     summary: str
@@ -121,7 +124,7 @@ _KILL: Final = Offer(
 )
 _READMIT: Final = Offer(
     "Readmit",
-    "End the wait of a quarantined node after you have repaired its network.",
+    "Let a node that was quarantined for unreliable links try to rejoin now. Repair its network first.",
     "If its network is still faulty, it is quarantined again.",
     "totemctl cluster readmit NODE",
     "POST /nodes/NODE/readmit",
@@ -147,7 +150,7 @@ _LOCAL_ACTIONS: Final = (
     ),
     Offer(
         "Announce a pause",
-        "Make the other nodes wait for this one, for example during a snapshot.",
+        "Keep this node in the ring while its host is frozen, for example during a snapshot.",
         "No messages flow anywhere in the cluster during the pause.",
         "totemctl pause 15",
         "POST /pause",

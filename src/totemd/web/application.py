@@ -109,7 +109,7 @@ class Application:
         return PlainTextResponse("ready\n" if ready else "not ready\n", 200 if ready else 503)
 
     async def _verdict(self, *severities: Severity) -> Verdict:
-        """Return the verdict of the health checks with these severities."""
+        """Return the overall health, counting only the health checks whose severity is one of `severities`."""
         try:
             return verdict([each for each in (await self._source.seen()).results if each.severity in severities])
         except TotemdClientError:

@@ -34,7 +34,10 @@ class Caller:
     """The secret of the sender's API token. Empty for a read-only browser session."""
 
     def has_role(self, role: str) -> bool:
-        """Return whether the sender has `role` or a higher one. This only selects what to display."""
+        """Return whether the sender's API token has `role` or a higher one.
+
+        The web UI uses this only to decide what to display, not for access control.
+        """
         return bool(self.token) and API_ROLES.index(self.role) >= API_ROLES.index(role)
 
     def secret(self) -> str:

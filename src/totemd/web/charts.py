@@ -87,7 +87,7 @@ def _round_up(value: float) -> float:
 
 
 def _line(points: Sequence[tuple[float, float]], top: float) -> str:
-    """Return an SVG path through points of age and value. The line has a gap where samples are missing."""
+    """Return the SVG path of a chart line through (age in seconds, value) points, with gaps for missing samples."""
     path, previous_age_s = [], 2 * SPAN_S
     for age_s, value in points:
         point = f"{WIDTH * (1 - age_s / SPAN_S):.1f},{HEIGHT * (1 - value / top):.1f}"

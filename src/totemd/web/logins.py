@@ -87,7 +87,10 @@ class Logins:
         return None if issued is None else self._sessions.give(issued.user, now, issued.agent, issued.token)
 
     def with_token(self, name: str, token: str, now: float) -> str:
-        """Issue the secret of a browser session that uses an API token, so that the browser need not store that."""
+        """Start a browser session with the rights of an API token, and return the session's secret.
+
+        The server keeps the API token, so that the browser need not store it.
+        """
         return self._sessions.give(f"token {name}", now, None, token)
 
     def find(self, session: str, now: float) -> IssuedSecret | None:

@@ -313,7 +313,7 @@ class AdoptionLeader(_Participant):
         print_result(self.arguments, text, code=code, nodes=others)
 
     def _confirm(self) -> None:
-        """Print what the switch to a managed cluster will change, and raise CommandError unless the user confirms."""
+        """Print what `totemctl cluster adopt` will change, and raise CommandError unless the user confirms."""
         configuration, transport = self.machine.configuration, self._transport
         lines = [f"All {counted(len(self.machine.names), 'node')} are ready."]
         if transport is not configuration.transport.kind:

@@ -52,7 +52,7 @@ def _revoke(arguments: Namespace) -> int:
     for ticket in found["tickets"]:
         lines.append(f"Revoked ticket {ticket['id']}.")
         lines += [
-            f"{use['who']} {use['what']} with it: totemctl cluster remove {use['nodeid']} removes it."
+            f"{use['who']} {use['what']} with this ticket. To remove that node: totemctl cluster remove {use['nodeid']}"
             for use in ticket["uses"]
             if use["nodeid"] is not None
         ]

@@ -173,7 +173,7 @@ Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""
     readmit = commands.add(
         "readmit",
         "cli.cluster.readmit:readmit",
-        "end the quarantine wait of a node",
+        "let a node excluded for bad links try to rejoin now",
         "End the wait of a quarantined node on all members, and forget its earlier evictions. The node still has to\n"
         "pass a probation of about a second. Run it on a member of the quorate ring, managed or configured by hand.",
         """\

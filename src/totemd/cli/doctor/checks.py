@@ -146,7 +146,7 @@ def _check_interface(configuration: Configuration, interface: Interface) -> Iter
         if interface.flags & IFF_MULTICAST:
             yield ok("interface", f"{name} supports multicast")
         else:
-            remedy = f"ip link set {name} multicast on, or transport: udpu"
+            remedy = f"run ip link set {name} multicast on, or set transport: udpu in corosync.conf"
             yield problem("interface", f"interface {name} does not support multicast", remedy)
         yield from _check_bridge(name, ipv6=transport.ipv6)
     yield _check_mtu(configuration, interface)
@@ -160,7 +160,7 @@ def _check_mtu(configuration: Configuration, interface: Interface) -> Finding:
     text = f"{interface.name} has MTU {mtu}; a full packet needs {needed} bytes"
     if mtu >= needed:
         return ok("mtu", text)
-    remedy = f"totem.netmtu: {mtu - (needed - netmtu)} on all nodes, or an MTU of {needed} on all of them"
+    remedy = f"set totem.netmtu: {mtu - (needed - netmtu)} on all nodes, or raise their interfaces' MTU to {needed}"
     text += ": packets are fragmented, which is slower, and full packets from nodes with a larger MTU are lost"
     # A raised netmtu implies a jumbo-frame network, so an interface with a smaller MTU is misconfigured.
     return problem("mtu", text, remedy) if mtu < netmtu > NET_MTU_DEFAULT else advice("mtu", text, remedy)
@@ -175,7 +175,7 @@ def _check_bridge(interface: str, *, ipv6: bool = False) -> Iterator[Finding]:
         yield unknown("igmp", f"cannot determine whether bridge {bridge} uses snooping")
     elif found == (True, False):
         where = f"/sys/class/net/{bridge}/bridge"
-        remedy = f"echo 1 > {where}/multicast_querier (one querier in the network is enough), or transport: udpu"
+        remedy = f"echo 1 > {where}/multicast_querier (one querier in the network is enough), or use transport: udpu"
         yield advice(
             "igmp", f"the bridge {bridge} uses snooping but is not a querier: {snooping_warning(ipv6=ipv6)}", remedy
         )
@@ -201,9 +201,9 @@ def check_timeouts(configuration: Configuration, status: Status | None = None) -
     if status is not None and running is None:
         yield advice("time-outs", f"{text}; the running daemon is an older totemd with other timeouts", "restart it")
     elif timeout.ring_seconds is None:
-        yield advice("time-outs", text, "run this version of totemd on all nodes, without silence: 0")
+        yield advice("time-outs", text, "run this version of totemd on all nodes, and do not set totem.silence to 0")
     elif timeout.failover_seconds > FAILOVER_LONG_S:
-        remedy = "if that is too slow, set totem.silence (ms) on all nodes; keep watchdog timeouts consistent with it"
+        remedy = "if that is too slow, set totem.silence (failure timeout, ms) on all nodes; adjust watchdogs to match"
         yield advice("time-outs", text, remedy)
     else:
         yield ok("time-outs", text)
@@ -218,7 +218,7 @@ def check_quorum(configuration: Configuration) -> Iterator[Finding]:
     votes = [node.quorum_votes for node in configuration.nodes]
     any_of_them = may_fail(votes, sum(votes) - quorum.expected_votes // 2 - 1)
     if len(votes) == 2 and not quorum.two_node and quorum.device_model is None:
-        remedy = "a third node, a quorum device, or two_node with fencing (votequorum(5))"
+        remedy = "add a third node or a quorum device, or use two_node with fencing (votequorum(5))"
         yield advice("quorum", "two nodes: if one fails, the other loses quorum", remedy)
         return
     text = f"{counted(quorum.expected_votes, 'vote')} expected; any {counted(any_of_them, 'node')} may fail"
@@ -298,7 +298,11 @@ def check_key(configuration: Configuration) -> Iterator[Finding]:
     settings = configuration.seal or configuration.transport.knet
     if settings is None or protection_mode == "open":
         text = "packets are unencrypted: anyone on the network can read them, and join or stop the cluster"
-        yield advice("key", text, "totem { crypto_cipher: aes256 } and one key file for all (totemctl cluster keygen)")
+        yield advice(
+            "key",
+            text,
+            "set totem { crypto_cipher: aes256 } and copy one key file to all nodes (totemctl cluster keygen)",
+        )
         return
     if settings.keyfile is None:
         yield ok(

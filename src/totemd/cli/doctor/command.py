@@ -195,7 +195,7 @@ def check_network(
         yield unknown(
             "network",
             f"cannot send probes: {error}",
-            "if another doctor is running here, use the same --port P on all nodes",
+            "if another totemctl cluster doctor uses the test port here, pick a free one with --port P on all nodes",
         )
         return
     for packets_and_error in refused:
@@ -224,7 +224,8 @@ def check_network(
             )
     for source, count in exchange.strangers.items():
         text = (
-            f"{count} probes from {source}, which is not listed under that id: another cluster, or a different nodelist"
+            f"{count} probes from {source}, whose node id and address do not match the nodelist: "
+            "it is in another cluster, or has a different nodelist"
         )
         yield advice("network", text, "compare the configurations; give the clusters other names or ports")
     if multicast and not configuration.transport.broadcast and not is_loopback(configuration.local.address):

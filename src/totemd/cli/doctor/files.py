@@ -19,7 +19,10 @@ FULL: Final = file_checks.FULL
 
 
 def check_files() -> Iterator[Finding]:
-    """Check the shared files without the daemon, if totemd-files has a socket on this host."""
+    """Check this node's replicated file system by querying totemd-files directly; totemd need not be running.
+
+    Yield nothing if totemd-files has no socket on this host.
+    """
     if not Path(socket_path(None, TOTEMD_FILES)).exists():
         return
     try:
@@ -53,7 +56,10 @@ def examine(status: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def finding(failed: Result, store: StoreStatus | None) -> Finding:
-    """Present a failed health check. An outage or a disk error is a problem, and anything else is advice."""
+    """Convert a failed health check to a finding of `totemctl cluster doctor`.
+
+    Critical failures and disk errors of a file replica are rated "problem". Anything else is rated "advice".
+    """
     disk_error = failed.id == "files_disk" and store is not None and any(each.disk_error for each in store.reports)
     rate = problem if failed.severity is Severity.CRITICAL or disk_error else advice
     name = "files" if failed.id.startswith("files_") else failed.id

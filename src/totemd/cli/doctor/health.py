@@ -1,4 +1,4 @@
-"""The results of the health checks as findings of the doctor."""
+"""Includes the results of the health checks (`totemctl health`) in the report of `totemctl cluster doctor`."""
 
 from collections.abc import Iterator
 

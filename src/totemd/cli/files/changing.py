@@ -191,7 +191,9 @@ def _forget_lost(arguments: Namespace) -> int:
         sentences.append(f"These replicas would be forgotten, and writes that only they have would be lost: {names}.")
     if damaged:
         verb = "are" if arguments.yes else "would be"
-        sentences.append(f"The writes that these replicas have lost {verb} given up: {printable(', '.join(damaged))}.")
+        sentences.append(
+            f"Writes missing from these damaged replicas {verb} given up as lost: {printable(', '.join(damaged))}."
+        )
     if not arguments.yes:
         sentences.append("Add --yes to proceed.")
     print_result(arguments, " ".join(sentences), lost=lost, damaged=damaged, done=arguments.yes)

@@ -48,7 +48,7 @@ _IN_THE_WAY: Final = Problem("in_the_way", "not restored, as a newer directory h
 
 _GAPS: Final = {
     "away": "may differ, as this node missed the changes {period}; try another node",
-    "unrecorded": "may differ, as an earlier release ran {period} and kept only replaced contents",
+    "unrecorded": "may differ, as an earlier release of totemd ran {period} and did not record every change",
     "pruned": "may differ, as this node has dropped its history {period}; try another node",
     "clock": "may differ, as this node's clock was set back around that time; try another node",
 }

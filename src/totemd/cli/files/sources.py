@@ -120,7 +120,7 @@ def _unsupported(mode: int, mtime_s: float, *owners: tuple[int, str]) -> str:
         return "the setuid, setgid and sticky bits are not supported"
     # Callers substitute "root" for an id without a name, so a nonzero id called "root" is such an id.
     if any(number and name == "root" for number, name in owners):
-        return "users and groups without a name are not kept"
+        return "owners are stored by name, so users and groups without a name are not kept"
     if not 0 <= mtime_s <= NUMBER_MAX / 10**9:
         return "modification times before 1970 or after 2262 are not supported"
     return ""

@@ -185,7 +185,7 @@ class _TreeUpload:
             renames.append(Group(steps))
         changes = list(batches([*renames, self._last_steps(staging_paths.values())]))
         if len(changes) > 1:
-            self._warn_not_atomic(f"{len(self._top_level)} top-level entries are too many for one change")
+            self._warn_not_atomic(f"{len(self._top_level)} top-level entries are too many for one transaction")
         is_partly_there = bool(self._conflicts) and not self._replaces
         try:
             self._begin(staging_paths.values())

@@ -1,4 +1,4 @@
-"""Finds this host's file store, and measures the state for the commands that show health checks."""
+"""Collects the input for the health checks from the local totemd and totemd-files (the replicated file service)."""
 
 import os
 from argparse import Namespace
@@ -22,7 +22,7 @@ QUICK_S: Final = 0.25
 
 
 def store_socket(daemon_socket: str | None) -> str | None:
-    """Return the socket of the store that should run beside the daemon, or None if no store is set up."""
+    """Return the socket path of the totemd-files service that belongs to this daemon, or None if none is set up."""
     if named := os.environ.get(TOTEMD_FILES.variable):
         return named
     if os.path.realpath(socket_path(daemon_socket)) != os.path.realpath(TOTEMD.socket):
@@ -35,17 +35,17 @@ def store_socket(daemon_socket: str | None) -> str | None:
 
 
 def measured(client: BlockingClient, arguments: Namespace, events_max: int, timeout_s: float = TIMEOUT_S) -> Measured:
-    """Query the daemon, and probe the ring and the store."""
+    """Collect the input for the health checks, sending a test message and a test write if the user is allowed to."""
     return _measure(client, client.status(), arguments.socket, events_max, timeout_s, probe=True)
 
 
 def observed(client: BlockingClient, status: Status, socket: str | None, timeout_s: float = TIMEOUT_S) -> Measured:
-    """Measure the state without a test message or write, as any user with read access can."""
+    """Collect the input for the health checks without sending a test message or write. Read-only access suffices."""
     return _measure(client, status, socket, EVENTS, timeout_s, probe=False)
 
 
 def quick_results(client: BlockingClient, status: Status, socket: str | None) -> tuple[Result, ...]:
-    """Evaluate the checks with short timeouts. An error makes them unknown, and does not fail the command."""
+    """Run the health checks with short timeouts. If querying the daemon fails, report every result as unknown."""
     try:
         return evaluate(observed(client, status, socket, QUICK_S))
     except TotemdClientError as error:

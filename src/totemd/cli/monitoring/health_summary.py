@@ -12,7 +12,7 @@ _ADVICE: Final = "see totemctl health"
 
 
 def verdict_text(results: Sequence[Result]) -> str:
-    """Return the verdict, and the ids of the checks that it is due to."""
+    """Return one line with the overall health (such as WARNING) and the checks that failed or could not be run."""
     overall = verdict(results)
     if overall is Verdict.OK:
         return "OK: all applicable checks passed"
@@ -21,7 +21,7 @@ def verdict_text(results: Sequence[Result]) -> str:
 
 
 def verdict_facts(results: Sequence[Result]) -> dict[str, object]:
-    """Return the verdict, and the results that it is due to, for `--json`."""
+    """Return the overall health for `--json`, with details of the checks that failed or could not be run."""
     checks = [
         {"id": each.id, "subject": each.subject, "evidence": each.observation.evidence} for each in concerns(results)
     ]
@@ -29,7 +29,7 @@ def verdict_facts(results: Sequence[Result]) -> dict[str, object]:
 
 
 def further_failures(status: Status, results: Sequence[Result]) -> list[Result]:
-    """Return the failed results, except those that repeat the quorum state or a warning in the daemon's status."""
+    """Return the failed health checks, omitting lost quorum and anything that the daemon's status already warns of."""
     shown = [*warning_texts(status), *(each.text for each in status.refused_by)]
     shown += [status.kept_out.text] if status.kept_out else []
     return [
@@ -42,5 +42,8 @@ def further_failures(status: Status, results: Sequence[Result]) -> list[Result]:
 
 
 def problem_texts(status: Status, results: Sequence[Result]) -> list[str]:
-    """Return the daemon's warnings, which scripts may search for, and the evidence of the other failed checks."""
+    """Return one message per problem: the daemon's warnings, then the health check failures that they do not cover.
+
+    The warnings are included because scripts may search for their text.
+    """
     return [*warning_texts(status), *(each.observation.evidence for each in further_failures(status, results))]

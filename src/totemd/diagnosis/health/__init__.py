@@ -1,1 +1,1 @@
-"""The health checks: `measure` collects the state, and `registry` evaluates every check on it."""
+"""The checks of `totemctl health`. The module `measure` collects their input, and `registry` lists and runs them."""

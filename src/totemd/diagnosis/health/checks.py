@@ -1,4 +1,4 @@
-"""The conditions of the health checks, as pure functions of measured state."""
+"""The health checks of the ring, quorum, clocks, versions and clients. They evaluate collected data and do no I/O."""
 
 from typing import Final
 
@@ -41,7 +41,9 @@ def quorum_margin(state: Measured) -> Observation:
     if not essential:
         return Observation(Outcome.PASSED, f"any one node may fail: {count}")
     if votes.total >= votes.expected:
-        return Observation(Outcome.NOT_APPLICABLE, f"the configured votes leave no margin: {count}")
+        return Observation(
+            Outcome.NOT_APPLICABLE, f"even with all votes present, one node failure can cost quorum: {count}"
+        )
     text = f"one more node failure can cause loss of quorum: {count}"
     return Observation(Outcome.FAILED, text, "restore the missing votes before you stop any node")
 
@@ -72,7 +74,10 @@ def quorum_device(state: Measured) -> Observation | list[Observation]:
 
 
 def clock_skew(state: Measured) -> Observation:
-    """Check that no member's wall clock differs from at least half of the measured clocks."""
+    """Check that the members' wall clocks agree.
+
+    A member fails if its clock is more than CLOCK_SKEW_S seconds away from at least half of all measured clocks.
+    """
     offsets, errors = {state.status.nodeid: 0.0}, {state.status.nodeid: 0.0}
     for member in state.status.members:
         hearing = member.hearing
@@ -101,7 +106,7 @@ def clock_skew(state: Measured) -> Observation:
 
 
 def versions(state: Measured) -> Observation:
-    """Check that the members that announce a version run the same one."""
+    """Check that all members run the same totemd version, ignoring those that do not report a version."""
     members = state.status.members
     found = sorted({member.version for member in members if member.version})
     if not found:

@@ -1,4 +1,4 @@
-"""The conditions of the health checks of the shared files, as pure functions of measured state."""
+"""The health checks of the replicated file system (totemd-files). They evaluate collected data and do no I/O."""
 
 from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
@@ -16,7 +16,10 @@ FULL: Final = 0.8
 
 
 def of_store(check: Callable[[StoreStatus], T]) -> Callable[[Measured], T | Observation]:
-    """Turn a check of the store's status into a condition that also handles a missing status."""
+    """Wrap a health check that needs the status of totemd-files, so that it is skipped if there is no status.
+
+    The result is then "unknown", or "not applicable" if totemd-files is not set up on this node.
+    """
     return lambda state: _without_status(state) if state.store is None else check(state.store)
 
 
@@ -35,7 +38,7 @@ def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Observation:
     if survey is not None and (waiting := _ids(each for each in survey.stores if each.silent_s is not None)):
         return Observation(Outcome.UNKNOWN, f"totemd-files on {listed(waiting)} has not reported yet")
     if survey is not None and survey.undelivered_s is not None:
-        return Observation(Outcome.UNKNOWN, "the request for the replicas' reports has not been delivered yet")
+        return Observation(Outcome.UNKNOWN, "the status request to the file replicas has not been delivered yet")
     reporting = {each.nodeid for each in store.reports if each.disk_write_s is not None}
     if any(copy.here and copy.nodeid not in reporting for copy in store.copies):
         text = "totemd-files on some nodes is too old to report the state of its replica"
@@ -44,7 +47,7 @@ def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Observation:
 
 
 def accepts_writes(store: StoreStatus) -> Observation:
-    """Check that the store accepts writes, and that a majority of the replicas can store them."""
+    """Check that the replicated file system is writable, and that a majority of its replicas can write to disk."""
     if store.reason or not store.writable:
         absent = store.offline if store.reason == "no_majority" else ()
         advice = f"start totemd-files on {listed(absent)}" if absent else "see totemctl files status"
@@ -70,7 +73,7 @@ def writable(state: Measured) -> Observation:
     if (accepted := accepts_writes(store)).outcome is Outcome.FAILED:
         return accepted
     if commit is None:
-        return Observation(Outcome.UNKNOWN, "the shared files have only just become writable")
+        return Observation(Outcome.UNKNOWN, "writes were not tested: the shared files have only just become writable")
     if commit.outcome is not Outcome.FAILED:
         return commit
     text = f"writes to the shared files are stalled: {commit.evidence}"
@@ -117,7 +120,7 @@ def _disk_fault(report: StoreReport) -> Observation | None:
 
 
 def space(store: StoreStatus) -> Observation:
-    """Check that the shared files are well below their limits."""
+    """Check that the replicated file system is well below its limits on total size and number of entries."""
     limits = store.limits
     usage = f"{store.entries} entries of {limits.entries}, {store.bytes} bytes of {limits.total_bytes}"
     if store.entries <= FULL * limits.entries and store.bytes <= FULL * limits.total_bytes:

@@ -1,4 +1,4 @@
-"""Collects the inputs of the health checks from the daemon and the file store. Every wait has a timeout."""
+"""Collects the inputs of the health checks from totemd and totemd-files. Every wait has a timeout."""
 
 import os
 import time
@@ -37,10 +37,13 @@ def measure(
     probe: bool,
     timeout_s: float = TIMEOUT_S,
 ) -> Measured:
-    """Add measurements of the ring's progress and of the store to the daemon's replies.
+    """Collect the input for the health checks: test that the ring delivers messages and totemd-files commits writes.
 
-    `store_socket` is None on a node without shared files. With `probe`, send a test message and a write barrier if
-    the user is permitted to. Otherwise watch the token and the pending work. Any user can survey the stores.
+    `status`, `nodes` and `events` come from the daemon and are included in the result. `store_socket` is the socket of
+    totemd-files, or None if it is not set up.
+
+    With `probe`, send a test message and an empty test write if the user is permitted to. Otherwise only observe the
+    token and the pending messages and writes. The state of all replicas is queried either way; any user may do that.
     """
     now = time.time()
     try:
@@ -73,7 +76,10 @@ def _timed_out(what: str, timeout_s: float) -> Observation:
 
 
 def _probe_ring(socket: str | None, timeout_s: float) -> Observation | None:
-    """Join a private process group, which takes one ordered message. Return None if access is denied."""
+    """Test message delivery by joining a temporary process group, which sends one message through the ring.
+
+    Return None if this user may not join groups.
+    """
     with blocking.connect(socket, name=CLIENT_NAME, timeout_s=timeout_s) as client:
         try:
             with suppress(TryAgain):
@@ -114,7 +120,7 @@ def _measure_store(
     socket: str | None, probe: bool, timeout_s: float
 ) -> tuple[Observation, StoreStatus | None, Observation | None]:
     if socket is None:
-        return Observation(Outcome.NOT_APPLICABLE, "no store of shared files is set up for this daemon"), None, None
+        return Observation(Outcome.NOT_APPLICABLE, "totemd-files is not set up for this daemon"), None, None
     began = time.monotonic()
     try:
         with open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
@@ -140,7 +146,7 @@ def _measure_store(
 
 
 def _survey(files: Files, timeout_s: float) -> SurveyResults | None:
-    """Collect the reports of all stores. Return None if the local store is too old for that."""
+    """Ask totemd-files on every node for the state of its replica. Return None if the local version cannot do that."""
     try:
         for _ in _polls(timeout_s):
             results = decode(SurveyResults, files.survey())
@@ -154,7 +160,10 @@ def _survey(files: Files, timeout_s: float) -> SurveyResults | None:
 
 
 def _settled_status(files: Files, timeout_s: float) -> StoreStatus:
-    """Return the store's status. Wait out the brief read-only states that follow a start or a membership change."""
+    """Return the status of totemd-files, after waiting up to `timeout_s` for a temporary read-only state to end.
+
+    The files are briefly read-only after a start or a membership change, which is not a fault.
+    """
     for _ in _polls(timeout_s):
         status = decode(StoreStatus, files.status())
         catching_up = status.behind and not status.reason
@@ -164,7 +173,7 @@ def _settled_status(files: Files, timeout_s: float) -> StoreStatus:
 
 
 def _probe_store(files: Files, timeout_s: float) -> Observation | None:
-    """Commit a barrier, which changes no file. Return None if the user is not permitted to."""
+    """Test that the replicated file system commits an empty write. Return None if this user may not make one."""
     try:
         files.barrier(timeout_s=timeout_s)
     except Refused as refusal:

@@ -71,12 +71,17 @@ GAUGES: Final = (
     Gauge(
         "totemd_health",
         (),
-        "the verdict: 0 OK, 1 warning, 2 critical, 3 unknown",
+        "overall health: 0 OK, 1 warning, 2 critical, 3 unknown",
         lambda _, results: [((), verdict(results).value)],
     ),
     _of_checks("totemd_check_failed", "1 if the health check failed", Outcome.FAILED),
     _of_checks("totemd_check_unknown", "1 if the health check could not be evaluated", Outcome.UNKNOWN),
-    Gauge("totemd_problem", ("check", "severity", "subject"), "1 for each subject of a failed check", _problems),
+    Gauge(
+        "totemd_problem",
+        ("check", "severity", "subject"),
+        "1 for each health check failure; the subject label names the affected nodes, or the cluster",
+        _problems,
+    ),
     _of_vitals(
         "totemd_progress_pending_packets",
         "packets that wait to be sent or delivered",
@@ -84,7 +89,7 @@ GAUGES: Final = (
     ),
     _of_vitals(
         "totemd_progress_token_overdue_seconds",
-        "how much longer the token has been away than an idle ring may hold it",
+        "seconds by which the token is overdue, allowing for the token hold time of an idle ring",
         lambda vitals: vitals.token_overdue_s,
     ),
     _of_vitals(
@@ -92,16 +97,22 @@ GAUGES: Final = (
         "1 if the quorum device votes for this node; absent without a device",
         lambda vitals: None if vitals.quorum_device == "none" else vitals.quorum_device == "voting",
     ),
-    _of_store("totemd_files_writable", "1 if the local store accepts writes", lambda store: store.writable),
-    _of_store("totemd_files_version", "number of the last change that was applied", lambda store: store.version),
-    _of_store("totemd_files_committed_version", "number of the last committed change", lambda store: store.committed),
+    _of_store("totemd_files_writable", "1 if the shared files are writable here", lambda store: store.writable),
+    _of_store("totemd_files_version", "version of the last applied file change", lambda store: store.version),
+    _of_store(
+        "totemd_files_committed_version", "version of the last committed file change", lambda store: store.committed
+    ),
     _of_store("totemd_files_entries", "number of files, directories and links", lambda store: store.entries),
     _of_store("totemd_files_limit_entries", "limit on the number of entries", lambda store: store.limits.entries),
     _of_store("totemd_files_bytes", "total size of the shared files", lambda store: store.bytes),
     _of_store("totemd_files_limit_bytes", "limit on the total size", lambda store: store.limits.total_bytes),
     _of_store("totemd_files_replicas", "number of replicas", lambda store: len(store.copies)),
     _of_store("totemd_files_replicas_offline", "number of offline replicas", lambda store: len(store.offline)),
-    _of_replicas("totemd_files_replica_lag", "changes by which the replica's disk trails the most current one", _lag),
+    _of_replicas(
+        "totemd_files_replica_lag",
+        "number of file changes by which this replica's disk is behind the most current replica",
+        _lag,
+    ),
     _of_replicas(
         "totemd_files_disk_write_seconds",
         "duration of the replica's latest disk write; 0 after a minute without one",

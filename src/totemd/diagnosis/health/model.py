@@ -30,7 +30,7 @@ class Severity(StrEnum):
 
 @record
 class Observation:
-    """The outcome of a probe or check, with the measurement that supports it."""
+    """The outcome of a health check or one of its tests, with a description of what was measured and any advice."""
 
     outcome: Outcome
     evidence: str
@@ -42,7 +42,7 @@ class Observation:
 
 @record
 class ReplicaStatus:
-    """One replica of the shared files, as the local store sees it."""
+    """The state of one node's replica of the shared files, as reported by the local totemd-files."""
 
     nodeid: NodeId
     here: bool
@@ -52,7 +52,7 @@ class ReplicaStatus:
 
 @record
 class StoreReport:
-    """One store's latest report of its replica and disk. A measurement is None if the store has not reported it."""
+    """The state of one node's file replica and disk, as its totemd-files reported it. Unreported values are None."""
 
     nodeid: NodeId
     silent_s: float | None = None
@@ -65,13 +65,13 @@ class StoreReport:
 
     @property
     def is_unresponsive(self) -> bool:
-        """Whether the store's answer is overdue."""
+        """Whether totemd-files on that node has left a status request unanswered for UNRESPONSIVE_S seconds."""
         return (self.silent_s or 0.0) >= UNRESPONSIVE_S
 
 
 @record
 class SurveyResults:
-    """The reply to `files_survey`."""
+    """The answers to a status request (`files_survey`) that was multicast to totemd-files on all nodes."""
 
     stores: tuple[StoreReport, ...]
     undelivered_s: float | None = None
@@ -79,12 +79,12 @@ class SurveyResults:
 
     @property
     def is_stalled(self) -> bool:
-        """Whether the ring has failed to deliver the survey."""
+        """Whether the status request to all file replicas is still undelivered after UNRESPONSIVE_S seconds."""
         return (self.undelivered_s or 0.0) >= UNRESPONSIVE_S
 
     @property
     def is_final(self) -> bool:
-        """Whether every answer has arrived or is overdue."""
+        """Whether totemd-files on every node has either answered the status request or timed out."""
         if self.undelivered_s is not None:
             return self.is_stalled
         return all(each.silent_s is None or each.is_unresponsive for each in self.stores)
@@ -92,7 +92,7 @@ class SurveyResults:
 
 @record
 class StoreLimits:
-    """The limits of the shared files."""
+    """The replicated file system's limits on total size and number of entries."""
 
     total_bytes: int
     entries: int
@@ -103,7 +103,7 @@ _NO_LIMITS: Final = StoreLimits(0, 0)
 
 @record
 class StoreStatus:
-    """The fields of the reply to `files_status` that the checks read, and the results of the survey."""
+    """The state of the replicated file system for health checks: the local status, and each node's replica report."""
 
     writable: bool
     reason: str
@@ -124,12 +124,12 @@ class StoreStatus:
 
     @property
     def offline(self) -> tuple[NodeId, ...]:
-        """The nodes whose replicas take no part in replication."""
+        """The ids of the nodes whose replica of the shared files is offline."""
         return tuple(copy.nodeid for copy in self.copies if not copy.here)
 
     @property
     def reports(self) -> tuple[StoreReport, ...]:
-        """The reports of all stores or, without a survey, the state of the local one."""
+        """The state of each node's file replica and disk; only this node's if the others could not be queried."""
         if self.survey is not None and self.survey.stores and not self.survey.is_stalled:
             return self.survey.stores
         return (StoreReport(self.nodeid, None, None, self.behind, self.disk_error, self.disk_write_s),)
@@ -154,7 +154,7 @@ class Measured:
 
 @record
 class Result:
-    """One result of a check. A check that fails for several subjects has a result for each."""
+    """One result of a health check. A check that finds several separate problems has one result for each."""
 
     id: str
     severity: Severity

@@ -1,4 +1,4 @@
-"""The registry of health checks, and the verdict and diagnosis that follow from their results."""
+"""The list of all health checks, with functions that run them and derive the overall health and a diagnosis."""
 
 from collections.abc import Callable, Sequence
 from enum import IntEnum
@@ -38,7 +38,7 @@ class Check:
     condition: Callable[[Measured], Observation | list[Observation]]
 
     def result(self, observation: Observation) -> Result:
-        """Label an observation as a result of this check."""
+        """Return a `Result` that combines the outcome `observation` with this health check's id and severity."""
         return Result(self.id, self.severity, f"health.md#{self.id}", observation)
 
 
@@ -64,7 +64,10 @@ def _ring_progress(state: Measured) -> Observation:
 
 
 def _diagnosed(area: str, passed: str) -> Check:
-    """Build a check that fails once for each problem that `problems_by_area` finds in `area`."""
+    """Build a health check that reports the problems that `totemctl why` finds in one `area`, such as "links".
+
+    Each problem is a separate failure. `passed` is the text to show if there are none.
+    """
 
     def condition(state: Measured) -> list[Observation]:
         problems = problems_by_area(state.status, state.nodes, state.events, state.time)[area]
@@ -100,7 +103,7 @@ CHECKS: Final = (
 
 
 def evaluate(state: Measured) -> tuple[Result, ...]:
-    """Return at least one result for each check."""
+    """Run all health checks on the collected `state`. Each check contributes at least one result."""
     results: list[Result] = []
     for check in CHECKS:
         found = check.condition(state)
@@ -111,19 +114,25 @@ def evaluate(state: Measured) -> tuple[Result, ...]:
 def without_probes(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> tuple[Result, ...]:
-    """Return the results that follow from the daemon's replies alone. The others are unknown."""
+    """Run the health checks on the daemon's status, node list and history alone.
+
+    Checks that need a test of message delivery or data from totemd-files are reported as unknown.
+    """
     unknown = Observation(Outcome.UNKNOWN, "not measured")
     return evaluate(Measured(now, status, tuple(nodes), tuple(events), unknown, unknown))
 
 
 def without_daemon(reason: Observation) -> tuple[Result, ...]:
-    """Return the results for a daemon that cannot be queried."""
+    """Return the health check results for an unreachable daemon: `reason` for the check "daemon", else unknown."""
     unknown = Observation(Outcome.UNKNOWN, "the daemon's status is unavailable")
     return tuple(check.result(reason if check is DAEMON else unknown) for check in CHECKS)
 
 
 def concerns(results: Sequence[Result]) -> list[Result]:
-    """Return the failed results, causes before symptoms, or, if there are none, the unknown ones."""
+    """Return the results of the failed health checks, with likely causes before their symptoms.
+
+    If none failed, return the results of the checks that could not be evaluated.
+    """
     failed = [each for each in results if each.observation.outcome is Outcome.FAILED]
     failed.sort(key=_rank)
     if failed and failed[0].id == "files_writable" and not failed[0].observation.nodes:
@@ -151,7 +160,10 @@ def verdict(results: Sequence[Result]) -> Verdict:
 
 
 def diagnose(state: Measured, results: Sequence[Result]) -> tuple[Explanation, ...]:
-    """Explain the results, the most important first. If no check failed, start with the latest change."""
+    """Convert health check results to the explanations that `totemctl why` prints, the most important first.
+
+    If no check failed, the first explanation describes the most recent change in the cluster.
+    """
     ordered = concerns(results)
     found = [explanation_of(each) for each in ordered]
     if verdict(results) in (Verdict.OK, Verdict.UNKNOWN):
@@ -163,7 +175,7 @@ def diagnose(state: Measured, results: Sequence[Result]) -> tuple[Explanation, .
 
 
 def explanation_of(result: Result) -> Explanation:
-    """Describe a failed or unknown result as a diagnosis."""
+    """Return the explanation that `totemctl why` prints for a health check that failed or could not be evaluated."""
     seen = result.observation
     if seen.outcome is Outcome.UNKNOWN:
         return Explanation("unknown", f"check {result.id} could not be evaluated: {seen.evidence}", seen.advice)

@@ -61,7 +61,7 @@ class Channel(Protocol):
         """Write as many of the events as fit into the client's buffer, in order, and return their number."""
 
     def set_flow(self, word: int) -> None:
-        """Set the flow control word, which tells the client what it may send."""
+        """Set the flow control value that the libqb client reads to decide whether it may send requests."""
 
 
 class Counters:

@@ -104,7 +104,10 @@ class QbSessions:
         return self.set_flow_control(self._node.synchronizing, self._node.queue_critical)
 
     def set_flow_control(self, synchronizing: bool, queue_critical: bool) -> bool:
-        """Like `update_flow_control`, for a caller that can read the node's state faster."""
+        """Tell all libqb clients to stop or resume sending, and return whether the flow control state has changed.
+
+        Unlike `update_flow_control`, this takes the node's state as arguments, which saves the time to look it up.
+        """
         state = (synchronizing, queue_critical)
         if state == self._flow_state:
             return False

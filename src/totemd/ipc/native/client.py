@@ -31,7 +31,7 @@ class Subscription(Protocol):
 
 
 class ShutdownCaller:
-    """Stands in for a client when it asks the cfg service to shut down the daemon. Only its identity matters."""
+    """A placeholder by which the cfg service identifies the client that asked to shut down the daemon."""
 
     def push(self, event: object) -> None:
         """Discard the event. This object only identifies who requested a shutdown."""
@@ -44,7 +44,10 @@ class Client:
     def __init__(
         self, credentials: Credentials, backlog: Backlog, with_output: dict["Client", None], reads_only: bool
     ) -> None:
-        """`with_output` is shared by all clients. A client adds itself to it when it has output to be written."""
+        """Create the state of a newly connected client.
+
+        `with_output` is the daemon's set of clients with unsent output. This client adds itself when it has some.
+        """
         self.credentials = credentials
         self.reads_only = reads_only
         self.token_digest = b""

@@ -66,7 +66,8 @@ def _note(services: Services, client: Client, ident: int, given: Arguments) -> o
 def _noted_kind(value: object) -> str:
     """Check the type name of an event that a client wants to add to the cluster's event history, and return it.
 
-    Raise ValueError unless it is one of the file store's: a failed write saved locally, or a write by an API token.
+    Raise ValueError unless it is one of the two types that totemd-files records: file_rescued (the data of a failed
+    write was saved locally) and token_write (a write was made with an API token).
     """
     # Clients must not be able to forge the events that the diagnostic commands rely on.
     if value not in (EventKind.FILE_RESCUED, EventKind.TOKEN_WRITE):

@@ -35,7 +35,10 @@ _LOGIN: Final = -1
 
 
 def authorize(services: Services, client: Client, request: Request, given: Arguments) -> None:
-    """Raise ServiceError unless the client's API token permits the request. Record a change in the history."""
+    """Raise ServiceError unless the role of the client's API token permits the request.
+
+    If the request changes the cluster, record it with the token's name in the cluster's event history.
+    """
     tokens = _tokens(services)
     token = tokens.verify(client.token_digest)
     # Readers may join the alert service's group, depending on their uid.
@@ -45,7 +48,7 @@ def authorize(services: Services, client: Client, request: Request, given: Argum
     if role is None:
         raise ServiceError(Code.ACCESS, f"no API token may send the request {request.name}")
     if API_ROLES.index(token.role) < API_ROLES.index(role):
-        raise ServiceError(Code.ACCESS, f"this needs the role {role}, but token {token.name} has {token.role}")
+        raise ServiceError(Code.ACCESS, f"this request needs the role {role}, but token {token.name} has {token.role}")
     if change:
         tokens.check_quorum(token)
         _note(services, token.name, f"token {token.name} requested {change.format_map(given)}")

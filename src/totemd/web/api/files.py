@@ -34,7 +34,7 @@ class LockRequest(Body):
 
 @record
 class Written:
-    """The version that a change created."""
+    """The response to a successful write: the new version number of the shared files."""
 
     version: int
 
@@ -70,7 +70,10 @@ async def get_file(call: Call, path: _Path, version: _Version = 0) -> Download:
         return Download(await store.old_content(f"/{path}", version))
     entry = await store.get(f"/{path}")
     if entry.kind != "file":
-        raise Refused("not_a_file", f"{entry.path} is a {entry.kind}: list its directory to see it")
+        raise Refused(
+            "not_a_file",
+            f"{entry.path} is a {entry.kind}: only regular files can be downloaded; list its parent to see it",
+        )
     call.set_etag(entry.version)
     return Download(entry.data or b"")
 
@@ -138,7 +141,10 @@ async def restore_file(call: Call, path: _Path, version: _Version, if_match: ETa
 
 
 async def _old_rights(store: AsyncFiles, path: str, kind: str, version: int | None = None) -> dict[str, object] | None:
-    """Return the path, mode, owner and group of an earlier version, by default the latest; None if it is not kept."""
+    """Return the path, mode, owner and group that a shared file or directory had in an earlier `version`.
+
+    The default is the most recent earlier version. Return None if this node no longer keeps it.
+    """
     for old in await store.old_versions(path):
         if (old.path, old.kind) == (path, kind) and version in (None, old.version):
             return {"path": path, "mode": old.mode, "owner": old.owner, "group": old.group}
@@ -195,7 +201,10 @@ def _written(call: Call, version: int) -> Written:
 
 @contextmanager
 def _precondition(etag: str) -> Iterator[int | None]:
-    """Yield the version that a change expects, if any, and report the store's rejection of it as HTTP 412."""
+    """Wrap a conditional write: yield the file version that `etag` requires, and turn a mismatch into HTTP 412.
+
+    Yield None if `etag` is empty.
+    """
     try:
         yield version_in(etag) if etag else None
     except Refused as refusal:

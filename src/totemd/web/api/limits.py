@@ -36,7 +36,7 @@ class RateLimiter:
         """For each client, the time at which it may send a full burst again."""
 
     def knows(self, client: object) -> bool:
-        """Return whether a request of `client` has been counted."""
+        """Return whether `client` is among the recent clients whose request rate is being tracked."""
         return client in self._refilled_at
 
     def allows(self, client: object, now: float) -> bool:

@@ -59,7 +59,7 @@ class Removal:
 
 @record
 class Reloaded:
-    """The reasons of the members that rejected their file, by node id, and the members that did not reply."""
+    """The result of a reload: why nodes rejected their corosync.conf (by node id), and which nodes did not reply."""
 
     refused: dict[str, str]
     silent: tuple[NodeId, ...]
@@ -101,7 +101,7 @@ async def remove_node(call: Call, nodeid: NodeNumber, force: bool = False) -> Re
 
 
 async def readmit_node(call: Call, nodeid: NodeNumber) -> None:
-    """End the wait of a quarantined node."""
+    """Let a node that was quarantined for unreliable links try to rejoin now."""
     await (await call.daemon()).readmit(nodeid)
 
 
@@ -120,7 +120,7 @@ async def shut_down(call: Call) -> None:
 
 
 async def pause(call: Call, body: Pause) -> None:
-    """Announce that this node may pause, so that the others wait for it."""
+    """Announce that this host may freeze, as for a VM snapshot, so that the other nodes do not evict it meanwhile."""
     await (await call.daemon()).pause(body.seconds)
 
 

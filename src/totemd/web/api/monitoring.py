@@ -51,7 +51,7 @@ async def list_nodes(call: Call) -> tuple[Node, ...]:
 
 
 async def get_health(call: Call) -> HealthReport:
-    """Get the verdict and the result of each health check."""
+    """Get the overall health and the result of each health check."""
     return health_report((await call.source.seen()).results)
 
 
@@ -66,7 +66,7 @@ async def list_links(call: Call) -> tuple[LinkMeasurement, ...]:
 
 
 async def list_samples(call: Call) -> tuple[Sample, ...]:
-    """Get this node's measurements of the last hour."""
+    """Get the last hour of the measurements that the web UI charts, such as latency and packet loss."""
     return call.source.samples.latest()
 
 

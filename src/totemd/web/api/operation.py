@@ -44,7 +44,10 @@ class EventStream:
 
 
 class Call:
-    """The context of one API request. Its connections stay open until the response has been sent."""
+    """The context of one API request: the caller, and connections to totemd and totemd-files made on its behalf.
+
+    The connections stay open until the response has been sent.
+    """
 
     def __init__(self, caller: Caller, source: Source, resources: AsyncExitStack) -> None:
         self.caller = caller
@@ -54,11 +57,11 @@ class Call:
         """Additional headers for a successful response."""
 
     async def daemon(self) -> Client:
-        """Connect to the daemon with the caller's role."""
+        """Connect to the daemon with the rights of the HTTP request's API token."""
         return await self.resources.enter_async_context(daemon_as(self.caller, self.source.socket))
 
     async def store(self) -> AsyncFiles:
-        """Connect to the file store with the caller's role."""
+        """Connect to totemd-files with the rights of the HTTP request's API token."""
         return await self.resources.enter_async_context(store_as(self.caller))
 
     def set_etag(self, version: int) -> None:
@@ -78,7 +81,10 @@ class Parameter:
 
 
 class Operation:
-    """One method and path of the API. `role` only documents the lowest role that the daemon or store accepts."""
+    """One endpoint of the HTTP API: its method, path and handler.
+
+    `role` is the lowest role that may use it. It serves only as documentation: totemd and totemd-files enforce roles.
+    """
 
     def __init__(
         self, method: str, path: str, role: str, handle: Callable[..., Awaitable[object]], *, waits: bool = False
