@@ -12,6 +12,7 @@ from totemd.files.core.operations import Change
 from totemd.files.core.replica import Identity, Replica
 from totemd.files.core.steps import Put
 from totemd.sim.stores import Disk
+from totemd.wire.witness import StoreReport
 
 TICK_S = 0.02
 
@@ -57,6 +58,8 @@ class Member:
             self.answers[effect.number] = effect.outcome
         elif isinstance(effect, SaveConflictCopies):
             self.aside += [path for path, _ in effect.files]
+        elif isinstance(effect, StoreReport):
+            self.heard.append(("witness_replied", self.group.answer_report(self.nodeid, effect)))
 
     def put(self, path, data=b"x", timeout_s=10.0):
         """A program wants it; the number of the operation."""
@@ -150,7 +153,10 @@ class Group:
             part = self._part_of(nodeid)
             there = [other.me for other in self.members.values() if other.nodeid in part]
             member.heard.append(("view", member.me, there))
-            member.heard.append(("set_quorate", 2 * len(part) > len(self.listed)))
+            member.heard.append(("set_quorate", self._is_quorate(part)))
+
+    def _is_quorate(self, part):
+        return 2 * len(part) > len(self.listed)
 
     def multicast(self, sender, data):
         """To all that hear the sender."""

@@ -13,6 +13,7 @@ from totemd.cli.files.command import connected, kind_of
 from totemd.cli.files.paths import below, parent
 from totemd.errors import printable
 from totemd.files.core.entry import FILE
+from totemd.files.core.round import OVERRIDABLE
 from totemd.files.core.tree import Limits
 
 
@@ -179,7 +180,7 @@ def _forget_lost(arguments: Namespace) -> int:
         lost = [replica["name"] for replica in status["copies"] if not replica["here"]]
         names = ", ".join(map(printable, lost))
         damaged = [replica["name"] for replica in status["copies"] if replica.get("damaged")]
-        if status["reason"] not in ("no_majority", "damaged"):
+        if status["reason"] not in OVERRIDABLE:
             state = printable(status["text"]) or "the shared files are writable"
             raise CommandError(f"--lost applies only when missing replicas block writes. Current state: {state}")
         if arguments.yes:
@@ -194,6 +195,9 @@ def _forget_lost(arguments: Namespace) -> int:
         sentences.append(
             f"Writes missing from these damaged replicas {verb} given up as lost: {printable(', '.join(damaged))}."
         )
+    if status["reason"] == "stale":
+        verb = "are" if arguments.yes else "would be"
+        sentences.append(f"Writes that are newer than those of the present replicas {verb} given up.")
     if not arguments.yes:
         sentences.append("Add --yes to proceed.")
     print_result(arguments, " ".join(sentences), lost=lost, damaged=damaged, done=arguments.yes)

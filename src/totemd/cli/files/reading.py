@@ -25,6 +25,13 @@ READ_ONLY: Final = 2
 
 _LETTERS: Final = {"file": "-", "directory": "d", "link": "l"}
 
+_WITNESS_STATES: Final = {
+    "ready": "covers the files; both replicas are up to date",
+    "alone": "votes for this replica; new writes may be on this node's disk only",
+    "pending": "waiting until both replicas are up to date and the witness has recorded that",
+    "upgrade": "does not cover the files, because totemd-files on another node is too old: upgrade and restart it",
+}
+
 
 def status(arguments: Namespace) -> int:
     """Run `totemctl files status`."""
@@ -57,6 +64,8 @@ def status_text(found: dict[str, Any]) -> str:
         f"Bytes:    {_format_usage(found['bytes'], limits['total_bytes'])}",
         f"Locks:    {found['locks']}",
     ]
+    if witness := found.get("witness"):
+        lines.append(f"Witness:  {_WITNESS_STATES.get(witness, printable(witness))}")
     if found.get("damaged"):
         lines.append(
             "This node's replica has lost writes. It does not count towards a majority until it has caught up."

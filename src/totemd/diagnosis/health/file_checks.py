@@ -49,7 +49,7 @@ def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Observation:
 def accepts_writes(store: StoreStatus) -> Observation:
     """Check that the replicated file system is writable, and that a majority of its replicas can write to disk."""
     if store.reason or not store.writable:
-        absent = store.offline if store.reason == "no_majority" else ()
+        absent = store.offline if store.reason in ("no_majority", "no_witness_vote", "stale") else ()
         advice = f"start totemd-files on {listed(absent)}" if absent else "see totemctl files status"
         reason = store.text or store.reason or "this node's replica is catching up"
         reason += f" (offline: {listed(absent)})" if absent else ""

@@ -6,6 +6,7 @@ from totemd.files.core.entry import Entry
 from totemd.files.core.messages import Member
 from totemd.files.core.state import Outcome, Stored
 from totemd.record import record
+from totemd.wire.witness import StoreReport
 
 
 @record
@@ -120,6 +121,16 @@ class LogMessage:
     text: str
 
 
+# A `StoreReport` goes to the daemon, whose reply must be passed to `Replica.witness_replied`.
 Effect: TypeAlias = (
-    Send | SendUnicast | ShareCountdowns | Announce | Store | Promise | Answer | SaveConflictCopies | LogMessage
+    Send
+    | SendUnicast
+    | ShareCountdowns
+    | Announce
+    | Store
+    | Promise
+    | Answer
+    | SaveConflictCopies
+    | LogMessage
+    | StoreReport
 )

@@ -22,7 +22,9 @@ FEATURE_MARKS: Final = 1
 """Feature bit: the sender detects replicas that have lost writes, and does not count them towards a majority."""
 FEATURE_PRIVATE_RIGHTS: Final = 2
 """Feature bit: the sender supports changing permissions inside /private, the root-only directory."""
-FEATURES: Final = FEATURE_MARKS | FEATURE_PRIVATE_RIGHTS
+FEATURE_WITNESS: Final = 4
+"""Feature bit: the sender lets one of two replicas commit writes with the vote of a witness."""
+FEATURES: Final = FEATURE_MARKS | FEATURE_PRIVATE_RIGHTS | FEATURE_WITNESS
 
 ROUND_BYTES: Final = 8
 INCARNATION_BYTES: Final = 8
@@ -48,6 +50,23 @@ class Begin:
 
     A `Begin` message asks every replica to report its state in a `Hello`. No node waits for these replicas' reports.
     """
+
+
+@record
+class WitnessView:
+    """A replica's knowledge of the cluster's witness."""
+
+    ident: bytes = b""
+    """The id of the witness; empty if the cluster has none."""
+    covers: bool = False
+    """Whether the witness's record names this replica's file system. Only then does its vote count for writes."""
+    floor: int = 0
+    """A committed file system version that the witness has recorded. A replica with an older version lacks writes."""
+    has_vote: bool = False
+    """Whether this replica has the witness's vote, and so may commit writes without the other replica."""
+
+
+NO_WITNESS: Final = WitnessView()
 
 
 @record
@@ -83,6 +102,7 @@ class Hello:
 
     A replica that now reports less has lost writes.
     """
+    witness: WitnessView = NO_WITNESS
 
 
 @record
@@ -287,7 +307,11 @@ def encode_message(message: Message) -> bytes:
     elif isinstance(message, Hello):
         named = {name: getattr(message, name) for name in Hello.__match_args__}
         # Older stores skip anything in this list that is not a replica id, so new fields can go here.
-        named["copies"] = [*message.copies, {"features": named.pop("features"), "marks": dict(named.pop("marks"))}]
+        extension = {"features": named.pop("features"), "marks": dict(named.pop("marks"))}
+        witness = named.pop("witness")
+        if witness.ident:
+            extension["witness"] = [witness.ident, witness.covers, witness.floor, witness.has_vote]
+        named["copies"] = [*message.copies, extension]
         fields = list(named.values())
     else:
         kind: Any = type(message)
@@ -356,6 +380,7 @@ def decode_message(data: bytes) -> Message:
                 initializes,
                 accepts_loss,
                 *_hello_extension(replica_ids),
+                _hello_witness(replica_ids),
             )
         case [1, bytes(round_), int(protocol), *_] if protocol > PROTOCOL:
             return Hello(_check_round_id(round_), protocol, b"", b"", "", False, b"", (), 0, b"", 0, 0, False, False)
@@ -416,6 +441,18 @@ def _hello_extension(replica_ids: list[object]) -> tuple[int, tuple[tuple[bytes,
             return features, tuple(marks.items())
         case _:
             return 0, ()
+
+
+def _hello_witness(replica_ids: list[object]) -> WitnessView:
+    """Return the optional field `witness` of a replica's `Hello` message."""
+    last = replica_ids[-1] if replica_ids else None
+    match last.get("witness") if isinstance(last, dict) else None:
+        case None:
+            return NO_WITNESS
+        case [bytes(ident), bool(covers), int(floor), bool(has_vote), *_] if ident and _are_numbers(floor):
+            return WitnessView(ident, covers, floor, has_vote)
+        case _:
+            raise BadPacket("files message", text="a replica's state report (Hello) has a malformed field 'witness'")
 
 
 def _check_round_id(value: bytes) -> bytes:

@@ -61,11 +61,13 @@ from totemd.files.core.notes import Notes
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
 from totemd.files.core.operations import AddReplica, Change, Operation, RemoveReplica
 from totemd.files.core.pending import PendingOperations
-from totemd.files.core.round import REASONS, Decision, Peer, decide
+from totemd.files.core.round import OVERRIDABLE, REASONS, WITNESSED_REPLICAS, Decision, Peer, decide
 from totemd.files.core.state import OUTCOMES_MAX, REPLICAS_MAX, Outcome, State, first_version
 from totemd.files.core.state_transfer import Buckets, DeliveredOperation, Receiver, Source
 from totemd.files.core.steps import MakeDirectory, SetRights
+from totemd.files.core.witness import VOTE_WAIT_S, WitnessVote
 from totemd.record import record
+from totemd.wire.witness import StoreView
 
 # The delay usually lets one message confirm both "applied" and "on disk". If the disk takes longer, two are sent.
 UNICAST_ACK_S: Final = 0.02
@@ -151,6 +153,7 @@ class Replica:
         self.damaged: frozenset[bytes] = frozenset()
         """The ids of the connected replicas that have lost writes from their disks and have not caught up yet."""
         self.marks = Marks()
+        self.witness = WitnessVote(identity.life)
         self.features = 0
         """The bit mask of optional protocol features that all participating replicas support."""
         self.wants_private = False
@@ -258,7 +261,10 @@ class Replica:
 
         The job falls to the lowest node id among the replicas that are up to date and responsive.
         """
-        eligible = (member for member, peer in self._peers.items() if peer.synced and not peer.slow)
+        eligible = [member for member, peer in self._peers.items() if peer.synced and not peer.slow]
+        if any(peer.hello.witness.covers for peer in self._peers.values()):
+            # A new disk cannot get the witness's vote, which is needed to remove its predecessor.
+            eligible = [member for member in eligible if self._peers[member].hello.copy in self.state.copies]
         return self._is_up_to_date and self._me == min(eligible, default=None)
 
     def awaits(self, member: Member) -> bool:
@@ -315,6 +321,7 @@ class Replica:
     def apart(self, now: float) -> None:
         """Handle losing the connection to the local totemd: suspend replication and fail the pending operations."""
         self.quorate = False
+        self.witness = WitnessVote(self.identity.life)
         self.view(self._me, (), now)
         self._pending.fail("no_quorum", "there is no connection to the cluster")
 
@@ -339,6 +346,39 @@ class Replica:
         if self.reason == "no_store":
             self._request_round()
         self._update_replica_set()
+
+    def ask_about_witness(self, now: float) -> None:
+        """Ask the daemon whether the cluster has a witness. Call this on connecting and on configuration changes."""
+        self.now = now
+        self.witness.report_soon(now)
+        self._report_to_witness()
+
+    def witness_replied(self, reply: StoreView, now: float) -> None:
+        """Handle the daemon's reply to a `StoreReport`, which says whether this replica has the witness's vote."""
+        self.now = now
+        before = self.witness.view
+        self.witness.replied(reply, self.store, now)
+        view = self.witness.view
+        if view.has_vote and not before.has_vote:
+            self._emit(LogMessage("notice", "continuing with the witness's vote: writes are saved on this node only"))
+        is_stale = self._is_up_to_date and self.state.version < view.floor
+        lost_vote = before.has_vote and not view.has_vote
+        affects_round = not self._is_replicating or view.ident != before.ident or lost_vote or is_stale
+        if view != before and affects_round and self._me in self._members:
+            self._request_round()
+        elif self.reason == "comparing" and self.witness.blocked_since + VOTE_WAIT_S <= now:
+            self.reason = "no_witness_vote"
+            self._pending.fail("no_quorum", REASONS[self.reason])
+        elif view.has_vote:
+            self._commit()
+
+    def _report_to_witness(self) -> None:
+        witness = self.witness
+        if witness.deadline <= self.now:
+            had_vote = witness.view.has_vote
+            self._emit(witness.report(self._me, self._peers, self.store, self.state, self.committed, self.now))
+            if had_vote and not witness.view.has_vote:
+                self._emit(LogMessage("notice", "the other replica has caught up: writes are saved on both nodes"))
 
     def received(self, sender: Member, data: bytes, now: float) -> None:
         """Handle a member's multicast, delivered in total order. Raise BadPacket if it is malformed."""
@@ -382,6 +422,12 @@ class Replica:
         if self._is_replicating and self._lacks_feature(operation):
             raise FileError("not_supported", REASONS["upgrade"])
         if isinstance(operation, RemoveReplica):
+            if self.witness.view.ident and len(self.state.copies) == WITNESSED_REPLICAS:
+                raise FileError(
+                    "invalid",
+                    "cannot forget a replica in a cluster with a witness: writes continue without the absent replica, "
+                    "and a new disk on its node replaces it automatically",
+                )
             if self.committed < self.state.copies_since:
                 raise FileError(
                     "busy", "cannot remove the replica while another replica is being added or removed: try again"
@@ -398,7 +444,7 @@ class Replica:
         writes; otherwise FileError is raised.
         """
         self.now = now
-        if self.reason not in ("no_majority", "damaged"):
+        if self.reason not in OVERRIDABLE:
             current_state = REASONS.get(self.reason, "a majority of the replicas is present")
             raise FileError(
                 "invalid",
@@ -440,6 +486,7 @@ class Replica:
             self._unicast_ack_deadline,
             self._multicast_ack_deadline,
             self._transfer_deadline,
+            self.witness.deadline,
             self.leases.next_deadline(),
         )
 
@@ -462,6 +509,7 @@ class Replica:
         if self._transfer_deadline <= now:
             self._transfer_deadline = now + TRANSFER_TIMEOUT_S
             self._request_round()
+        self._report_to_witness()
         for expired in self.leases.take_expired(now):
             self._submit_internal(expired)
         if self._pending.deadline <= now:
@@ -489,6 +537,7 @@ class Replica:
         self.state.tree.thaw()
         self._round_deadline = self._unicast_ack_deadline = self._multicast_ack_deadline = self._transfer_deadline = inf
         self.leases.round_ended()
+        self.witness.round_ended()
         self._batch_in_flight = False
         self._pending.round_ended()
 
@@ -558,6 +607,7 @@ class Replica:
                 self._accepts_loss,
                 FEATURES,
                 self.marks.items(),
+                self.witness.view,
             )
         )
         # The operator's request applied only to the replicas that are absent now.
@@ -616,6 +666,11 @@ class Replica:
             self._arm_round_timer()
             return
         self._round_deadline = inf
+        if decision == "no_witness_vote" and self.witness.view.covers and self.identity.copy in self.state.copies:
+            # Writes stay queued while the daemon claims the vote.
+            self._end_round("comparing")
+            self.witness.blocked(self.now)
+            return
         if isinstance(decision, str):
             self._end_round(decision)
             self._pending.fail("no_quorum", REASONS[decision])
@@ -899,6 +954,11 @@ class Replica:
             if peer.synced and peer.hello.copy in replicas:
                 stored[peer.hello.copy] = min(peer.stored, stored.get(peer.hello.copy, peer.stored))
         enough = len(replicas) // 2
+        witness = self.witness.view
+        may_use_vote = witness.has_vote and self._stored >= witness.floor and len(replicas) == WITNESSED_REPLICAS
+        if may_use_vote and self.identity.copy in stored:
+            # The witness's vote stands in for the other replica, but never for this one.
+            stored, enough = {self.identity.copy: self._stored}, 0
         if len(stored) > enough:
             upto = sorted(stored.values(), reverse=True)[enough]
             if upto >= first_version(self._decision.epoch):
@@ -922,14 +982,17 @@ class Replica:
             return
         present = {peer.hello.copy: member for member, peer in sorted(self._peers.items()) if peer.synced}
         new = next((replica_id for replica_id in present if replica_id not in replicas), None)
-        if new is not None and len(replicas) < REPLICAS_MAX:
+        # Two of three replicas could commit writes that the third, with the witness's vote, would never learn of.
+        has_witness = any(peer.hello.witness.ident for peer in self._peers.values())
+        if new is not None and len(replicas) < (WITNESSED_REPLICAS if has_witness else REPLICAS_MAX):
             member = present[new]
             self._submit_internal(AddReplica(new, member[0], self._peers[member].hello.name, since))
             return
-        replaced = {replicas[replica_id].nodeid for replica_id in present if replica_id in replicas}
+        replaced = {member[0] for replica_id, member in present.items() if has_witness or replica_id in replicas}
+        kept = self.present if has_witness else frozenset(present)
         for replica_id, one in sorted(replicas.items()):
             is_listed = one.nodeid in self._listed or not self._listed
-            if replica_id not in present and (one.nodeid in replaced or not is_listed):
+            if replica_id not in kept and (one.nodeid in replaced or not is_listed):
                 self._submit_internal(RemoveReplica(replica_id, since))
                 return
         self._replica_set_checked = since

@@ -10,9 +10,10 @@ from itertools import islice
 from typing import Final
 
 from totemd.files.core.marks import damaged_among
-from totemd.files.core.messages import FEATURE_MARKS, PROTOCOL, Hello, Member
-from totemd.files.core.state import REPLICAS_MAX, VotingReplica
+from totemd.files.core.messages import FEATURE_MARKS, FEATURE_WITNESS, PROTOCOL, Hello, Member
+from totemd.files.core.state import EPOCH_BITS, REPLICAS_MAX, VotingReplica
 from totemd.record import record
+from totemd.wire.takeover import is_takeover
 
 REASONS: Final = {
     "apart": "there is no connection to the cluster",
@@ -23,6 +24,11 @@ REASONS: Final = {
     "damaged": "a replica has lost writes (a damaged journal, or a disk that was rolled back), and the intact replicas "
     "that are present may lack them too. Start the missing nodes. "
     "To accept the loss, see: totemctl files forget --help",
+    "no_witness_vote": "the other replica is absent, and this node does not have the witness's vote: the witness is "
+    "unreachable, or the other replica may have newer writes. Start totemd-files on the other node. "
+    "If its disk is lost, see: totemctl files forget --help",
+    "stale": "this replica lacks writes that the witness has recorded: it was offline, or a disk was rolled back. "
+    "Start totemd-files on the other node. To accept the loss, see: totemctl files forget --help",
     "no_store": "the shared files are not initialized yet: start all nodes, or run `totemd-files serve --init` on one",
     "other_store": "this node's replica belongs to another cluster or was initialized separately: "
     "move its database away to get this cluster's files",
@@ -30,6 +36,11 @@ REASONS: Final = {
 }
 """Maps each code for why writes to the shared files are blocked to the explanation shown to users."""
 
+OVERRIDABLE: Final = "no_majority", "damaged", "no_witness_vote", "stale"
+"""The reasons for blocked writes that an operator can override by accepting the loss of writes."""
+
+WITNESSED_REPLICAS: Final = 2
+"""The number of replicas in a cluster with a witness."""
 
 LOST_EPOCHS: Final = 100_000
 """The amount added to the replication epoch (like a Raft term) when an operator declares absent replicas lost.
@@ -75,6 +86,7 @@ class Decision:
     """The replica that sends its files to any replica that is out of date."""
     synced: frozenset[Member]
     copies: frozenset[bytes]
+    """The ids of the replicas of which a majority must accept this plan."""
     founded: Mapping[bytes, VotingReplica] | None = None
     """The initial replicas, by id, if the replicated file system is being created now; otherwise None."""
     left: Mapping[bytes, VotingReplica] | None = None
@@ -124,6 +136,13 @@ def decide(peers: Mapping[Member, Peer], round_: bytes) -> Decision | str:
     replicas = frozenset(hellos[min(synced)].copies)
     survivors = None
     obstacle = _blocking_reason(hellos, {hello.copy for hello in known.values()}, replicas)
+    if not all(hello.features & FEATURE_WITNESS for hello in hellos.values()):
+        if any(hello.witness.covers for hello in known.values()):
+            return "upgrade"
+    elif any(hello.witness.ident for hello in hellos.values()):
+        floor = max(hello.witness.floor for hello in known.values())
+        epoch = max(epoch, (floor >> EPOCH_BITS) + 1)
+        obstacle, replicas = _with_witness(known, replicas, floor, obstacle)
     if obstacle:
         if not any(hello.goes_on for hello in known.values()):
             return obstacle
@@ -146,6 +165,30 @@ def _blocking_reason(hellos: Mapping[Member, Hello], present: set[bytes], replic
     # A write is on a majority of the disks, so it is safe unless the absent and damaged replicas together form a
     # majority.
     return "damaged" if _is_majority(set(replicas - present | damaged_among(hellos)), replicas) else ""
+
+
+def _with_witness(
+    hellos: Mapping[Member, Hello], replicas: frozenset[bytes], floor: int, obstacle: str
+) -> tuple[str, frozenset[bytes]]:
+    """Return (reason why writes are blocked, replicas that must accept the new epoch) in a cluster with a witness.
+
+    `obstacle` is the reason that would apply without a witness. An empty reason means that writes can resume.
+    """
+    newest, is_pair = max(hello.version for hello in hellos.values()), len(replicas) == WITNESSED_REPLICAS
+    if newest < floor and not (is_pair and is_takeover(floor)):
+        return "stale", replicas
+    if not is_pair:
+        return obstacle, replicas
+    present = {hello.copy: hello.witness for hello in hellos.values() if hello.copy in replicas}
+    if any(copy in present and mark > newest for hello in hellos.values() for copy, mark in hello.marks):
+        # The lost writes may have been committed with the witness's vote, and so on no other disk.
+        return "damaged", replicas
+    voters = frozenset(copy for copy, witness in present.items() if witness.has_vote)
+    if len(voters) == 1:
+        return "", voters
+    if obstacle == "no_majority" and any(witness.covers for witness in present.values()):
+        return "no_witness_vote", replicas
+    return obstacle, replicas
 
 
 def _replicas_of(hellos: Mapping[Member, Hello], members: Iterable[Member]) -> dict[bytes, VotingReplica]:

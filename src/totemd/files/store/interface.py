@@ -159,6 +159,7 @@ class Interface(LockRequests, HistoryRequests):
             "disk_write_s": round(store.disk.write_s, 6),
             "sealed": store.sealed,
             "locks": len(state.locks),
+            "witness": "" if replica is None else replica.witness.status,
         }
 
     def survey(self, given: Arguments, ident: int) -> Answer:

@@ -1,0 +1,117 @@
+"""Lets one of two replicas commit writes alone, with the vote of the cluster's witness.
+
+The store never talks to the witness. It sends reports to its daemon, which claims and releases the witness's vote. The
+rules and the safety argument are in protocol/20-files.md, "Two replicas and a witness".
+"""
+
+from collections.abc import Mapping
+from math import inf
+from typing import Final
+
+from totemd.files.core.messages import FEATURE_WITNESS, Member, WitnessView
+from totemd.files.core.round import WITNESSED_REPLICAS, Peer
+from totemd.files.core.state import State
+from totemd.wire.witness import StoreReport, StoreState, StoreView
+
+REPORT_S: Final = 0.5
+"""Seconds between the store's reports to its daemon, if the cluster has a witness."""
+
+URGENT_REPORT_S: Final = 0.025
+"""Seconds between the store's reports to its daemon while writes are queued for the witness's vote."""
+
+VOTE_WAIT_S: Final = 2.0
+"""Seconds for which writes are queued until the witness's vote arrives. After that they are rejected."""
+
+PEER_STUCK_S: Final = 2.0
+"""Seconds that the other replica may take to save a write before this one asks for the witness's vote."""
+
+
+class WitnessVote:
+    """Decides when this replica asks for the witness's vote, may use it, and gives it back."""
+
+    def __init__(self, life: bytes) -> None:
+        self._incarnation = life
+        self.view = WitnessView()
+        self.deadline = inf
+        """The time at which the next report to the daemon is due."""
+        self.blocked_since = inf
+        """The time at which the replicas found that writes need the witness's vote; infinity if they do not."""
+        self._reported = StoreState.SYNCING
+        self._awaits_reply = False
+        self._has_old_peer = False
+        self._goal = 0
+        """A version on this node's disk that the other replica has yet to save."""
+        self._peer_late_at = inf
+
+    @property
+    def status(self) -> str:
+        """The value of `witness` in the reply to `files_status`."""
+        if not self.view.ident:
+            return ""
+        if self.view.has_vote:
+            return "alone"
+        if self._has_old_peer:
+            return "upgrade"
+        return "ready" if self.view.covers and self._reported is StoreState.SETTLED else "pending"
+
+    def round_ended(self) -> None:
+        """Stop timing the other replica, because the replicas are about to compare their states again."""
+        self.blocked_since = self._peer_late_at = inf
+        self._goal = 0
+
+    def blocked(self, now: float) -> None:
+        """Record that writes cannot resume without the witness's vote."""
+        self.blocked_since = now
+        self.report_soon(now)
+
+    def report_soon(self, now: float) -> None:
+        """Make the next report to the daemon due now, unless the last one is still unanswered."""
+        if not self._awaits_reply:
+            self.deadline = min(self.deadline, now)
+
+    def report(
+        self, me: Member, peers: Mapping[Member, Peer], store: bytes, state: State, committed: int, now: float
+    ) -> StoreReport:
+        """Return the next report for the daemon. Stop using the vote if the other replica has caught up."""
+        # With one report in flight, a reply always answers `_reported`.
+        assert not self._awaits_reply
+        self._awaits_reply, self.deadline = True, inf
+        self._has_old_peer = any(not peer.hello.features & FEATURE_WITNESS for peer in peers.values())
+        self._reported = self._assess(me, peers, state, committed, now)
+        view = self.view
+        if self._reported is not StoreState.ALONE:
+            self.view = WitnessView(view.ident, view.covers, view.floor, False)
+        has_locks = any(lock.holder.life == self._incarnation for lock in state.locks.all().values())
+        return StoreReport(view.ident, 1, self._reported, store, committed, has_locks)
+
+    def _assess(self, me: Member, peers: Mapping[Member, Peer], state: State, committed: int, now: float) -> StoreState:
+        """Return the state to report to the daemon, judging by how much the other replica has saved."""
+        needs_vote = self.view.has_vote or self.blocked_since <= now
+        own = peers.get(me)
+        if own is not None and own.promised and own.hello.copy in state.copies:
+            others = [peer for member, peer in peers.items() if member[0] != me[0] and peer.hello.copy in state.copies]
+            saved = min((peer.stored if peer.synced else 0 for peer in others), default=0)
+            # `copies_since` is at least the first version of this round.
+            has_joined = saved >= max(1, state.copies_since)
+            if self._peer_late_at == inf or (has_joined and saved >= self._goal):
+                self._goal, self._peer_late_at = own.stored, now + PEER_STUCK_S
+            if self._peer_late_at <= now:
+                needs_vote = True
+            elif has_joined and own.synced:
+                agreed = all(peer.hello.witness.ident == self.view.ident for peer in peers.values())
+                on_both_disks = state.copies_since <= committed <= saved and self.view.floor <= state.version
+                is_pair = len(state.copies) == WITNESSED_REPLICAS
+                return StoreState.SETTLED if agreed and is_pair and on_both_disks else StoreState.SYNCING
+        return StoreState.ALONE if needs_vote and self.view.covers else StoreState.SYNCING
+
+    def replied(self, reply: StoreView, store: bytes, now: float) -> None:
+        """Handle the daemon's reply to the last report. `store` is the id of this replica's file system."""
+        covers = store != b"" and reply.store == store
+        # After any other report, the daemon may release the vote at any time.
+        is_reserved = self._reported is StoreState.ALONE and reply.witness == self.view.ident
+        has_vote = reply.granted != 0 and is_reserved and covers
+        self.view = WitnessView(reply.witness, covers, reply.floor if covers else 0, has_vote)
+        self._awaits_reply = False
+        if reply.witness:
+            is_urgent = self.blocked_since <= now < self.blocked_since + VOTE_WAIT_S
+            self.deadline = now + (URGENT_REPORT_S if is_urgent else REPORT_S)

@@ -1,0 +1,21 @@
+"""Marks an operator's takeover in the floor, the version of the shared files that the witness has recorded.
+
+A version consists of an epoch and a counter. A takeover raises the floor above all epochs that the absent node can have
+used, and sets the counter to its maximum. The file store recognizes such a floor, and continues in the next epoch.
+"""
+
+from typing import Final
+
+_COUNTER_MAX: Final = (1 << 36) - 1
+_SKIPPED_EPOCHS: Final = 100_000
+_FLOOR_MAX: Final = 2**63 - 1
+
+
+def takeover_floor(floor: int) -> int:
+    """Return the floor that the witness records at a takeover, given the current one."""
+    return min(_FLOOR_MAX, (floor | _COUNTER_MAX) + _SKIPPED_EPOCHS * (_COUNTER_MAX + 1))
+
+
+def is_takeover(floor: int) -> bool:
+    """Return whether `floor` comes from a takeover, and is not the version of a committed write."""
+    return floor & _COUNTER_MAX == _COUNTER_MAX
