@@ -40,6 +40,7 @@ SECTIONS: Final = {
     "quorum": "The quorum provider and its options. See votequorum(5).",
     "quorum.device": "The quorum device, inside `quorum`. corosync-qdevice reads the other keys of this section "
     "itself.",
+    "quorum.witness": "The witness of a two-node cluster, inside `quorum`. `totemctl cluster invite --witness` adds it.",
     "logging": "Log destinations and levels.",
     "logging.logger_subsys": "Overrides for one subsystem, such as `TOTEM`, `QUORUM` or `CPG`, inside `logging`.",
     "system": "Settings of the daemon process.",
@@ -157,6 +158,10 @@ MEANINGS: Final = {
     "quorum.device.timeout": "ms after which the votes of an unresponsive device stop counting",
     "quorum.device.sync_timeout": "replaces `timeout` during a membership change",
     "quorum.device.master_wins": "1: a node that has the device's votes is quorate, regardless of the other nodes",
+    "quorum.witness.id": OWN + "id under which the witness keeps this cluster's record",
+    "quorum.witness.address": OWN + "host name or IP address of the witness",
+    "quorum.witness.port": OWN + "TCP port of the witness",
+    "quorum.witness.fingerprint": OWN + "SHA-256 hash of the witness's TLS certificate",
     "logging.timestamp": "`off`: no timestamps in the log file and on standard error",
     "logging.to_stderr": "log to standard error, which is the journal under systemd",
     "logging.to_syslog": "log to syslog",

@@ -33,6 +33,7 @@ NO_METHOD = {
     "cpg_multicast": "Group.multicast and Group.post",
     "presence_watch": "only the file store sends it",
     "presence_confirm": "only the file store sends it",
+    "witness_report": "only the file store sends it",
     "untrack": "the end of a subscription's `with`",
 }
 SUBSCRIBING = ("track", "join", "cmap_track", "history_track")

@@ -93,6 +93,7 @@ if TYPE_CHECKING:
         Votes,
         Welcome,
         Whispered,
+        WitnessStatus,
     )
     from totemd.ids import RingId
 
@@ -168,6 +169,7 @@ __all__ = [
     "Votes",
     "Welcome",
     "Whispered",
+    "WitnessStatus",
     "open_client",
     "open_files",
     "open_files_async",

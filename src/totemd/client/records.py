@@ -417,6 +417,29 @@ class PathEvidence:
 
 
 @record
+class WitnessStatus:
+    """The local node's view of the witness, the third voter of a two-node cluster."""
+
+    id: str
+    address: str
+    port: int
+    state: str
+    """One of connecting, unreachable, unknown (the witness has no record of this node), enrolling, ready, holding
+    (this node has the witness's vote), stale (this node cannot get it), retiring and observer (this node has no vote).
+    """
+    message: str
+    """An explanation of `state` for users, with the fix if one is needed."""
+    reachable: bool
+    error: str
+    """The reason why the witness is unreachable; empty otherwise."""
+    holder: NodeId | None
+    """The node that had the witness's vote at the last contact; None if both nodes were up to date."""
+    covers_files: bool
+    """Whether both file stores have registered with the witness, so that files and locks survive a node's failure."""
+    round_trip_s: float | None
+
+
+@record
 class Status:
     """The local node's view of the ring and of quorum. `ring` is None until the first ring is installed."""
 
@@ -463,6 +486,8 @@ class Status:
     """Measurements for the health checks. None if the daemon is too old to report them."""
     paths: tuple[PathEvidence, ...] = ()
     """Probe results for absent nodes and suspect members. Empty in a healthy cluster."""
+    witness: WitnessStatus | None = None
+    """The state of the witness. None if the cluster has none."""
 
 
 @record

@@ -4,9 +4,10 @@ The async and blocking clients send the same request objects, and build their me
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import asdict
 from typing import Any, Generic, TypeVar
 
-from totemd.client import config_records, records
+from totemd.client import _decoding, config_records, records
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
 from totemd.client.metrics import Metric, decode_metrics
 from totemd.client.records import (
@@ -21,6 +22,7 @@ from totemd.client.records import (
     Status,
 )
 from totemd.ids import NodeId
+from totemd.wire.witness import StoreReport, StoreView
 
 T = TypeVar("T")
 
@@ -222,6 +224,12 @@ def pause(seconds: int) -> Request[None]:
     The other members do not declare this node failed for `seconds`, counted from when this call returns.
     """
     return Request("pause", {"seconds": seconds}, records.nothing)
+
+
+def witness_report(report: StoreReport) -> Request[StoreView]:
+    """Report the file store's state, and ask whether the witness lets it write without the other replica."""
+    arguments = {**asdict(report), "state": report.state.value}
+    return Request("witness_report", arguments, lambda value: _decoding.decode(StoreView, value))
 
 
 def presence_watch(timeout_s: float) -> Request[None]:

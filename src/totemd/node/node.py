@@ -76,6 +76,7 @@ from totemd.wire.groups import SERVICE_GROUP, SYNC_GROUP
 from totemd.wire.packets import (
     FEATURE_AT_ONCE,
     FEATURE_GAPS,
+    FEATURE_WITNESS,
     HEADER_SIZE,
     PLAIN_TOKEN_HEAD,
     PLAIN_TOKEN_SIZE,
@@ -83,6 +84,7 @@ from totemd.wire.packets import (
     PacketType,
 )
 from totemd.wire.service import decode_service_header
+from totemd.wire.witness import Reply
 
 if TYPE_CHECKING:
     from totemd.knet.link import Link
@@ -90,6 +92,7 @@ if TYPE_CHECKING:
     from totemd.node.links.knet_links import KnetLinks, KnetMaker
     from totemd.node.replication import OpenBox
     from totemd.node.reporting.reporter import Reporter
+    from totemd.node.witness.service import WitnessService
     from totemd.services.changes.service import ReplicatedConfiguration
     from totemd.services.link_trials import LinkTrials
 
@@ -282,6 +285,7 @@ class Node:
     def _make_managed_services(self, stored_changes: Mapping[str, bytes], open_box: "OpenBox | None") -> None:
         # Imported lazily, because only managed clusters need them.
         from totemd.node.replication import Replication
+        from totemd.node.witness import service as witness
         from totemd.services import link_trials
 
         host = self.service_host("CHANGES")
@@ -291,6 +295,11 @@ class Node:
         self._registry.add(self.changes)
         self.trials = link_trials.LinkTrials(self.service_host("TRIALS"))
         self._registry.add(self.trials)
+        self.voting.witness = witness.WitnessService(
+            self.context, self.service_host("WITNESS"), self.ring.core, self.changes, self.voting.count_witness
+        )
+        self._registry.add_internal(ServiceId.WITNESS, self.voting.witness)
+        self.ring.core.membership.announce(FEATURE_WITNESS)
 
     def _make_internal_services(self) -> None:
         self.nodelists: Nodelists = Nodelists(
@@ -353,6 +362,7 @@ class Node:
             keepalives=Keepalives(self.service_host("MAIN"), self._failure_timeout_s),
             history=None if self.reporter is None else self.reporter.history,
         )
+        self.api.witness = self.witness
         if self.api.history is not None:
             cluster = configuration.cluster_id or configuration.cluster_name.encode(errors="replace")
             self.api.tokens = ApiTokens(self.service_host("TOKENS"), cluster, self.api.history.unix_time)
@@ -639,7 +649,27 @@ class Node:
         """
         self.context.now = now
         if self.changes is not None:
+            # A stored vote to remove the witness must take effect before it is multicast.
+            self.voting.review_witness()
             self.changes.change_stored(ident, error)
+            self.voting.review_witness()
+
+    @property
+    def witness(self) -> "WitnessService | None":
+        """The client of the witness; None unless the cluster is managed."""
+        return self.voting.witness
+
+    def witness_answered(self, reply: Reply, now: float) -> None:
+        """Handle the witness's reply to an `AskWitness` effect."""
+        self.set_time(now)
+        if self.witness is not None:
+            self.witness.answered(reply)
+
+    def witness_failed(self, reason: str, now: float) -> None:
+        """Handle a connection to the witness that could not be made or has broken."""
+        self.set_time(now)
+        if self.witness is not None:
+            self.witness.failed(reason)
 
     def file_stored(self, name: str, ticket: int, error: str | None, now: float) -> None:
         """Handle the result of writing the state file `name`. `error` is None if the data is safely on disk.
@@ -945,6 +975,7 @@ class Node:
         self.access.settings = configuration.access
         if self.votequorum is not None:
             self.votequorum.reconfigure(configuration.quorum, configuration.votes if self.changes is not None else None)
+        self.voting.review_witness()
 
     def _use_timing(self, totem: TotemParameters) -> None:
         self.ring.set_parameters(self.ring_parameters(totem))

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from typing import Final
 
+from totemd.config.model import WITNESS_EXPECTED_VOTES
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES, LOCKS
 from totemd.node.context import NodeContext
@@ -43,6 +44,7 @@ class Presence:
 
         A lease is a member's time-limited promise not to help form a quorum that excludes this node.
         """
+        self._witness_holder: NodeId = 0
         self._last_term = 0
         self._terms: dict[int, int] = {}
         """A generation number (term) for each local file system daemon (totemd-files), by pid.
@@ -51,6 +53,11 @@ class Presence:
         number proves to the process that this has not happened.
         """
         self._evict: dict[int, Callable[[], None]] = {}
+
+    def witness_changed(self, holder: NodeId, granted: Collection[NodeId] | None) -> None:
+        """Record which member has the witness's vote (0: none). `granted` is as for `grants_changed`."""
+        self._witness_holder = holder
+        self.grants_changed(granted)
 
     def grants_changed(self, granted: Collection[NodeId] | None) -> None:
         """Record which members now grant this node a quorum lease: those in `granted`, or all if it is None.
@@ -64,7 +71,10 @@ class Presence:
         votes = self._votes()
         # The vote of a quorum device has no lease, so it may count for the other side.
         total = sum(votes.values()) + configured_device_votes(self._context.configuration.quorum)
-        self._granted = nodes if 2 * sum(votes.get(nodeid, 0) for nodeid in nodes) > total else ()
+        present = sum(votes.get(nodeid, 0) for nodeid in nodes)
+        if self._context.configuration.quorum.witness is not None:
+            present, total = present + (self._witness_holder in nodes), WITNESS_EXPECTED_VOTES
+        self._granted = nodes if 2 * present > total else ()
         if not self._granted:
             self._terms = {pid: self._new_term() for pid in self._terms}
 

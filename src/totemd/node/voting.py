@@ -5,9 +5,9 @@ excludes them.
 """
 
 from collections.abc import Callable, Collection, Mapping
-from math import ceil
+from math import ceil, inf
 from struct import Struct
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from totemd.config.model import Configuration
 from totemd.config.timing import FAILURE_TIMEOUT_MAX_S
@@ -18,6 +18,9 @@ from totemd.node.presence import Presence
 from totemd.services.pauses import PAUSE_MAX_S
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.ring import Ring
+
+if TYPE_CHECKING:
+    from totemd.node.witness.service import WitnessService
 
 # After a restart, the file tells the node how long its old promises (quorum leases) may still be valid. The time is the
 # longest failure timeout plus any announced pause.
@@ -64,6 +67,8 @@ class NodeVoting:
         self._presence = presence
         self._active_configuration = active_configuration
         self._restarted = restarted
+        self.witness: WitnessService | None = None
+        """The client of the witness; None unless the cluster is managed."""
         self._configuration: Configuration | None = None
         self._votes: Mapping[NodeId, int] = {}
         self._granted: Collection[NodeId] | None = None
@@ -88,6 +93,7 @@ class NodeVoting:
             self._ring.assume_previous_grants(bound_s, context.now)
         self._ring.bound_stored(self._stored_s, context.now)
         self.store_bound(bound_s)
+        self.review_witness()
 
     def votes(self) -> Mapping[NodeId, int]:
         configuration = self._active_configuration()
@@ -114,6 +120,22 @@ class NodeVoting:
         self._presence.grants_changed(granted)
         if self._votequorum is not None:
             self._votequorum.count_only(granted, withheld)
+        if self.witness is not None:
+            self.witness.review_soon()
+
+    def seek_vote(self, candidates: Collection[NodeId]) -> float:
+        return -inf if self.witness is None else self.witness.seek_vote(candidates)
+
+    def review_witness(self) -> None:
+        """Update the witness's vote after a change of the active or the stored configuration."""
+        if self.witness is not None:
+            self.witness.review()
+
+    def count_witness(self, holder: NodeId) -> None:
+        """Count the witness's vote together with that of member `holder`. With 0, stop counting it."""
+        self._presence.witness_changed(holder, self._granted)
+        if self._votequorum is not None:
+            self._votequorum.set_witness_holder(holder)
 
     def store_bound(self, seconds: float) -> None:
         if seconds > self._asked_s:

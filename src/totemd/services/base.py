@@ -30,6 +30,7 @@ class ServiceId(IntEnum):
     HISTORY = 35
     VERSIONS = 36
     API_TOKENS = 37
+    WITNESS = 38
 
 
 class Listener(Protocol):

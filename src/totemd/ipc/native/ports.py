@@ -12,6 +12,7 @@ from totemd.ids import NodeId, RingId
 from totemd.record import record
 from totemd.services.base import Listener
 from totemd.totem.api import RingMembership
+from totemd.wire.witness import StoreReport, StoreView
 
 
 @record
@@ -72,6 +73,16 @@ class PresencePort(Protocol):
     def unwatch(self, pid: int) -> None: ...
 
     def confirm(self, pid: int, timeout_s: float) -> tuple[int, tuple[NodeId, ...]]: ...
+
+
+class WitnessPort(Protocol):
+    """The node's client of the witness, as request handlers use it. Implemented in `node.witness.service`."""
+
+    def report(self, store_report: StoreReport) -> StoreView: ...
+
+    def take_over(self, done: Callable[[str | None], None]) -> None: ...
+
+    def status(self) -> dict[str, object] | None: ...
 
 
 class NodePort(Protocol):

@@ -1,15 +1,15 @@
-"""Handlers for the requests with which totemd-files reports that it is alive and checks that the cluster has not
-declared it failed.
-"""
+"""Handlers for the requests with which totemd-files reports its state and learns what it may do without its peers."""
 
+from dataclasses import asdict
 from typing import Final
 
 from totemd.errors import Code, ServiceError
-from totemd.ipc.native.arguments import Argument, Arguments, integer
+from totemd.ipc.native.arguments import BOOLEAN, BYTES, Argument, Arguments, BadRequest, choice, integer
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.ports import PresencePort
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import Request
+from totemd.wire.witness import IDENT_SIZE, NUMBER_MAX, StoreReport, StoreState, StoreView
 
 _TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
 
@@ -53,7 +53,24 @@ def _confirm(services: Services, client: Client, ident: int, given: Arguments) -
     return {"term": term, "nodes": list(nodes)}
 
 
+def _report(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    if len(given["store"]) not in (0, IDENT_SIZE):
+        raise BadRequest(f'witness_report: argument "store" must be empty or have {IDENT_SIZE} bytes')
+    given["state"] = StoreState(given["state"])
+    return asdict(StoreView() if services.witness is None else services.witness.report(StoreReport(**given)))
+
+
+_REPORT: Final = (
+    Argument("witness", BYTES),
+    Argument("serial", integer(0, NUMBER_MAX)),
+    Argument("state", choice(*StoreState)),
+    Argument("store", BYTES),
+    Argument("floor", integer(0, NUMBER_MAX)),
+    Argument("has_locks", BOOLEAN),
+)
+
 PRESENCE_REQUESTS = (
     Request("presence_watch", (_TIMEOUT,), _watch, administrative=True),
     Request("presence_confirm", (_TIMEOUT,), _confirm, administrative=True),
+    Request("witness_report", _REPORT, _report, administrative=True),
 )

@@ -17,6 +17,7 @@ from totemd.ipc.native.ports import (
     PresencePort,
     SharedBuffer,
     SharedBuffers,
+    WitnessPort,
 )
 from totemd.limits import READERS_MAX
 from totemd.services.api_tokens import ApiTokens
@@ -87,6 +88,7 @@ class Services:
         self.keepalives = keepalives
         self.history = history
         self.tokens: ApiTokens | None = None
+        self.witness: WitnessPort | None = None
         # This default rejects every file. The daemon replaces it with a real implementation.
         self.shared_buffers: SharedBuffers = NoSharedBuffers()
         """The object that opens clients' shared-memory files for zero-copy multicasts."""

@@ -16,6 +16,7 @@ from totemd.config.model import Configuration, NodeEntry, QuorumSettings, TieBre
 from totemd.ids import NodeId
 from totemd.managed.node_status import joining_votes
 from totemd.record import record
+from totemd.services.changes.witness import witness_problem, witness_terms
 from totemd.wire.votequorum import DEVICE_NODEID
 
 # With more votes, a cheaper approximation is used, which may refuse some safe changes.
@@ -49,7 +50,9 @@ def voting_rights(configuration: Configuration) -> VotingRights:
     quorum = configuration.quorum
     if quorum.device_model is not None:
         votes[DEVICE_NODEID] = quorum.device_votes
-    return VotingRights(votes, max(quorum.expected_votes, sum(votes.values())) // 2 + 1, quorum)
+    # A witness is left out, because it never votes against a change that adds or removes it (see `witness.py`).
+    expected = quorum.expected_votes if quorum.witness is None else 0
+    return VotingRights(votes, max(expected, sum(votes.values())) // 2 + 1, quorum)
 
 
 def overlap(old: VotingRights, new: VotingRights) -> bool:
@@ -87,6 +90,9 @@ def problem(old: Configuration, new: Configuration, members: Collection[NodeId])
 
     `members` are the nodes in the current ring.
     """
+    objection = witness_problem(old, new, members)
+    if objection is not None or new.quorum.witness is not None:
+        return objection
     before, after = voting_rights(old), voting_rights(new)
     total = after.total + sum(_pending_votes(new, node) for node in new.nodes)
     if new.quorum.provider is not None and "quorum.expected_votes" in new.entries and new.quorum.expected_votes < total:
@@ -163,7 +169,7 @@ def can_go_back(old: Configuration, new: Configuration) -> bool:
     before, after = voting_rights(old), voting_rights(new)
     if before.quorum != after.quorum or _quorum_options(old.quorum) != _quorum_options(new.quorum):
         return False
-    return _nonzero_votes(before.votes) == _nonzero_votes(after.votes)
+    return _nonzero_votes(before.votes) == _nonzero_votes(after.votes) and witness_terms(old) == witness_terms(new)
 
 
 def _nonzero_votes(votes: Mapping[NodeId, int]) -> dict[NodeId, int]:

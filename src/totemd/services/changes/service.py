@@ -23,7 +23,7 @@ from totemd.services.changes.attempt import PREPARE_TIMEOUT_S, Attempt
 from totemd.services.changes.attempts import Attempts
 from totemd.services.changes.confirmation import Confirmation
 from totemd.services.changes.dry_runs import DryRuns
-from totemd.services.changes.ledger import Ledger, decode_record, encode_record
+from totemd.services.changes.ledger import Accepted, Ledger, decode_record, encode_record
 from totemd.services.changes.listed import lists_node
 from totemd.services.changes.proposals import CLIENT_DISCONNECTED, DECIDE_S, Proposal, Proposals
 from totemd.services.changes.store import ChangeStore, ParseResult
@@ -147,6 +147,17 @@ class ReplicatedConfiguration:
     def settled(self) -> bool:
         """Whether corosync.conf is stable: no change is in progress, and no automatic rollback can still happen."""
         return self._store.ledger.confirmed and not self._has_pending_work
+
+    @property
+    def accepted(self) -> Accepted | None:
+        """This node's latest vote on the successor of the committed version, even if it is not on disk yet."""
+        return self._store.ledger.accepted
+
+    @property
+    def stored_version(self) -> int:
+        """The committed version, if it is on this node's disk and no later change is undecided; otherwise 0."""
+        undecided = self._attempts.current is not None or self._synchronization.in_doubt is not None
+        return self.current().version if self._store.is_stored and not (undecided or self._host.sync_in_progress) else 0
 
     def pending(self) -> dict[str, object] | None:
         """Return the change being decided, with each member's progress; None if there is none."""
@@ -296,6 +307,15 @@ class ReplicatedConfiguration:
         self._attempts.synchronized(spares=self._synchronization.spares)
         self._confirmation.ring_formed()
         self._finish_decided_proposals()
+        self._discard_superseded_vote()
+
+    def _discard_superseded_vote(self) -> None:
+        """In a cluster with a witness, withdraw this node's vote for a change that the other node knows to be dead."""
+        # This node may later decide alone, without the node whose higher ballot has superseded the change.
+        configuration = self._environment.configuration()
+        complete = configuration.quorum.witness is not None and configuration.voter_keys.keys() <= set(self._members)
+        if complete and self._synchronization.in_doubt is None and not self._store.gone:
+            self._store.discard_accepted(self._own_ring.seq, self._members)
 
     def sync_abort(self) -> None:
         """Do nothing when synchronization is aborted, because the next one starts from scratch."""

@@ -173,6 +173,16 @@ class ChangeStore:
 
         self._store_ledger(stored)
 
+    def discard_accepted(self, ring_seq: int, members: tuple[NodeId, ...]) -> None:
+        """Replace this node's vote for a change with a vote for no change, in the first ballot of a new ring."""
+        if self.remembers:
+            self.accept(Accepted(ring_seq, 0, members, False, None), self._retry_on_error)
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether the committed version is on disk, and no vote for a later change is."""
+        return self._on_disk[0].current.ident == self.ledger.current.ident and not self.remembers
+
     def _store_ledger(self, done: Callable[[str | None], None]) -> None:
         ledger = self.ledger
         self._on_disk.append(ledger)

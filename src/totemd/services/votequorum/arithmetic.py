@@ -71,7 +71,7 @@ class Tally:
 def tally(electorate: Electorate) -> Tally:
     """Count the members' votes; a quorum device that casts its vote for this node counts as one more node."""
     voters = electorate.voters
-    votes, nodes = voters.votes, len(voters.present)
+    votes, nodes = voters.votes + electorate.witness_votes, len(voters.present)
     if electorate.own.flags & NODE_QDEVICE_CAST_VOTE:
         votes += electorate.device_vote
         nodes += 1

@@ -126,6 +126,14 @@ class Electorate:
 
     If so, other nodes may still apply the option, even if a reload has turned it off on this node.
     """
+    witness_holder: NodeId = 0
+    """The member that has the witness's vote, or 0."""
+
+    @property
+    def witness_votes(self) -> int:
+        """1 if the witness's vote counts, which requires its holder to be present; otherwise 0."""
+        holder = None if self.settings.witness is None else self.voter(self.witness_holder)
+        return int(holder is not None and holder.state is VoterState.MEMBER)
 
     @property
     def two_node(self) -> bool:

@@ -237,6 +237,7 @@ def apply_settings(electorate: Electorate, settings: QuorumSettings) -> Electora
         uncast_votes=settings.uncast_votes,
         device_timeout_s=settings.device_timeout_s,
         device_sync_timeout_s=settings.device_sync_timeout_s,
+        witness=settings.witness,
     )
     # A quorate cluster must not start waiting because an option was enabled.
     waiting = merged.wait_for_all and (electorate.waiting_for_all or not electorate.quorate)

@@ -208,7 +208,14 @@ class VoteQuorum:
         alone = enter_configuration(electorate, tuple(sorted({me, *members})))
         if me in members:
             return alone.quorate
-        return alone.quorate and tally(alone).votes - electorate.own.votes >= alone.quorum
+        own_votes = electorate.own.votes + (alone.witness_votes if electorate.witness_holder == me else 0)
+        return alone.quorate and tally(alone).votes - own_votes >= alone.quorum
+
+    def set_witness_holder(self, holder: NodeId) -> None:
+        """Count the witness's vote whenever the vote of member `holder` counts. With 0, stop counting it."""
+        self._electorate = replace(self._electorate, witness_holder=holder)
+        if not (holder and self._host.sync_in_progress):
+            self._recount()
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
         """Count only the votes of the members in `granted` towards quorum; None means all members.
@@ -668,11 +675,11 @@ class VoteQuorum:
             return False
         self._keys_changed()
         if before & ~self._electorate.own.flags & NODE_QDEVICE_CAST_VOTE:
-            self._lost_device_vote()
+            self._recount()
         return True
 
-    def _lost_device_vote(self) -> None:
-        """Recompute quorum as soon as the quorum device stops voting for this node."""
+    def _recount(self) -> None:
+        """Recompute quorum after a quorum device or witness changed its vote. Report a loss of quorum at once."""
         # Do not wait for the ring to deliver this node's NODEINFO: the device may already vote for another partition.
         if not self._host.sync_in_progress:
             self._adopt(recalculate(self._electorate))

@@ -118,6 +118,10 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
     # not needed for safety. It avoids a brief loss of quorum in the new ring, and lets the other side notice the
     # partition first.
     detector = core.detector
+    # For the same reason it waits for a witness's vote, while the grants of the nodes left out last.
+    until = detector.voting.seek_vote(candidates)
+    if until > core.now and detector.voting.claims_quorum():
+        return until
     until = detector.lease.owes(candidates)
     if until <= core.now or not detector.voting.claims_quorum():
         return -inf

@@ -33,6 +33,9 @@ class Voting(Protocol):
         These members have promised not to vote in a ring without this node, and that promise has not expired.
         """
 
+    def seek_vote(self, candidates: Collection[NodeId]) -> float:
+        """Ask for a witness's vote if a ring of `candidates` needs it. Return until when to wait for it, or -inf."""
+
     def store_bound(self, seconds: float) -> None:
         """Start saving to disk how long this node may allow peers to count its vote without hearing from it.
 
@@ -55,6 +58,9 @@ class NoVoting:
 
     def count_only(self, granted: Collection[NodeId] | None, withheld: Collection[NodeId]) -> None:
         """Do nothing, because no votes are counted without a quorum service."""
+
+    def seek_vote(self, candidates: Collection[NodeId]) -> float:
+        return -inf
 
     def store_bound(self, seconds: float) -> None:
         """Do nothing, because a ring without a quorum service has no voting state to save."""

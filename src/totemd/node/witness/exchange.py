@@ -1,0 +1,89 @@
+"""A node's requests to the witness and their replies, from which the node knows whether it holds the witness's vote."""
+
+from collections.abc import Iterator
+from math import inf
+
+from totemd.managed.witness import ANSWER_TIMEOUT_S, POLL_INTERVAL_S
+from totemd.record import replace
+from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
+
+
+class Exchange:
+    """The state of one node's dialogue with one witness. Only the reply to the latest request is accepted."""
+
+    def __init__(self, witness: bytes, own_key: bytes, serials: Iterator[int]) -> None:
+        self.witness = witness
+        self._own_key = own_key
+        self._serials = serials
+        self.holds = False
+        """Whether this node has the witness's vote: a claim has succeeded, and no release was sent since."""
+        self.record: WitnessRecord | None = None
+        """The witness's record from the latest reply that had one."""
+        self.result: Result | None = None
+        """The result in the latest reply; None before the first reply and while the witness is unreachable."""
+        self.error = ""
+        """The reason why the witness is unreachable; empty otherwise."""
+        self.round_trip_s = 0.0
+        self.pending: Request | None = None
+        self.deadline = -inf
+        """The time at which the pending request times out, or at which the next request is due."""
+        self._sent_at = 0.0
+        self._purpose: tuple[Action, int, bytes, bool] | None = None
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether the witness answered the latest request and knows this node."""
+        return self.result not in (None, Result.UNKNOWN)
+
+    @property
+    def is_recorded_holder(self) -> bool:
+        """Whether the record names this node. That is not enough to count the vote: a release may be in flight."""
+        return self.record is not None and self.record.holder == self._own_key
+
+    @property
+    def peer_holds(self) -> bool:
+        """Whether the record names the other node as the holder."""
+        return self.record is not None and self.record.holder not in (b"", self._own_key)
+
+    @property
+    def claim_was_refused(self) -> bool:
+        """Whether the latest request was a claim, and the witness has refused it."""
+        claimed = self._purpose is not None and self._purpose[0] is Action.CLAIM
+        return claimed and self.pending is None and self.result not in (Result.OK, Result.CONFLICT)
+
+    def begin(self, request: Request, now: float) -> Request | None:
+        """Fill in the serial and record numbers of `request` and return it for sending. Return None if it must wait.
+
+        A repeated request waits for the poll interval. A pending poll is abandoned for any other kind of request.
+        """
+        purpose = request.action, request.config_version, request.store, request.files_alone
+        if self.pending is not None:
+            if self.pending.action is not Action.POLL or request.action is Action.POLL:
+                return None
+        elif purpose == self._purpose and now < self.deadline:
+            return None
+        if request.action is Action.RELEASE:
+            self.holds = False
+        number = 0 if self.record is None else self.record.number
+        self.pending = replace(request, serial=next(self._serials), number=number)
+        self._purpose, self._sent_at, self.deadline = purpose, now, now + ANSWER_TIMEOUT_S
+        return self.pending
+
+    def answered(self, reply: Reply, now: float) -> Action | None:
+        """Accept a reply, and return the kind of request that it answers. Return None if the reply is outdated."""
+        if self.pending is None or reply.serial != self.pending.serial:
+            return None
+        action, self.pending = self.pending.action, None
+        self.result, self.error, self.round_trip_s = reply.result, "", now - self._sent_at
+        self.deadline = now if reply.result is Result.CONFLICT else now + POLL_INTERVAL_S
+        # A witness that has lost the record grants nothing to the other node, so the holder keeps its vote.
+        self.record = reply.record or self.record
+        won = reply.result is Result.OK and action in (Action.CLAIM, Action.TAKEOVER)
+        self.holds = (self.holds or won) and self.is_recorded_holder
+        return action
+
+    def failed(self, reason: str, now: float) -> None:
+        """Mark the witness as unreachable and abandon the pending request, which may still take effect."""
+        # After a broken connection, try a new one at once: the witness may only have restarted.
+        self.deadline = now + POLL_INTERVAL_S if self.error else now
+        self.pending, self.result, self.error = None, None, reason

@@ -1,0 +1,74 @@
+"""The daemon's knowledge of the local replica of the shared files, as far as the witness depends on it."""
+
+from math import inf
+from typing import Final
+
+from totemd.node.witness.exchange import Exchange
+from totemd.record import replace
+from totemd.wire.witness import StoreReport, StoreState, StoreView
+
+REPORT_VALID_S: Final = 3.0
+"""How long after its last report the file store is assumed to be running."""
+FLOOR_INTERVAL_S: Final = 5.0
+"""The minimum time between updates of the files' version while both nodes work. Each costs the witness a disk write."""
+
+
+class LocalReplica:
+    """Keeps the file store's latest report, and decides whether the store may write without the other replica."""
+
+    def __init__(self, exchange: Exchange) -> None:
+        self._exchange = exchange
+        self._report = StoreReport()
+        self._valid_until = -inf
+        self._floor = 0
+        self._floor_due_at = -inf
+
+    def reported(self, report: StoreReport, now: float) -> None:
+        """Replace the previous report. A report about another witness counts as an empty one."""
+        if report.witness != self._exchange.witness:
+            report = StoreReport()
+        if self._exchange.holds or report.store != self._report.store or now >= self._floor_due_at:
+            self._floor, self._floor_due_at = report.floor, now + FLOOR_INTERVAL_S
+        self._report, self._valid_until = report, now + REPORT_VALID_S
+
+    def taken_over(self) -> None:
+        """Discard a report that the replicas are equal, because the previous holder may have written since."""
+        if self._report.state is StoreState.SETTLED:
+            self._report = replace(self._report, state=StoreState.SYNCING)
+
+    def is_registered(self, now: float) -> bool:
+        """Return whether the store is running, and has the file system that the witness has recorded."""
+        record = self._exchange.record
+        return now < self._valid_until and record is not None and record.store == self._report.store != b""
+
+    def wants_vote(self, now: float) -> bool:
+        """Return whether the store is asking to write without the other replica."""
+        return self.is_registered(now) and self._report.state is StoreState.ALONE
+
+    def has_locks(self, now: float) -> bool:
+        """Return whether local clients hold cluster locks."""
+        return now < self._valid_until and self._report.has_locks
+
+    @property
+    def permits_release(self) -> bool:
+        """Whether the other node's replica is known to have every write that the local one accepted alone."""
+        # A SETTLED report never expires, because the store has to send another one before it can write alone.
+        record = self._exchange.record
+        return record is not None and (not record.files_alone or self._report.state is StoreState.SETTLED)
+
+    def position(self, now: float) -> tuple[bytes, int]:
+        """Return the file system id and version for the witness to record, or (b"", 0) if there are none."""
+        settled = now < self._valid_until and self._report.state is StoreState.SETTLED
+        if settled or (self._exchange.holds and self.is_registered(now)):
+            return self._report.store, min(self._floor, self._report.floor)
+        return b"", 0
+
+    def view(self, now: float) -> StoreView:
+        """Return the reply to the latest report."""
+        exchange, record = self._exchange, self._exchange.record
+        if record is None:
+            return StoreView(exchange.witness)
+        permitted = exchange.holds and self.is_registered(now) and not self.permits_release
+        granted = self._report.serial if permitted else 0
+        forced = exchange.holds and record.forced
+        return StoreView(exchange.witness, record.store, record.floor, granted, forced, exchange.peer_holds)

@@ -1,0 +1,89 @@
+"""Describes the witness's state for the log and for the reply to `status`."""
+
+from typing import Final
+
+from totemd.config.model import Configuration
+from totemd.ids import NodeId
+from totemd.node.context import NodeContext
+from totemd.node.witness.exchange import Exchange
+from totemd.wire.witness import Result
+
+UNKNOWN: Final = (
+    "the witness has no record of this node, so it cannot vote for it; with both nodes running, run "
+    "`totemctl cluster witness remove` and add the witness again"
+)
+HOLDER_IS_RUNNING: Final = (
+    "the other node holds the witness's vote and is still in contact with the witness; "
+    "repair the link between the nodes, or stop the other node and try again after a few seconds"
+)
+_RETIRING: Final = "a change that removes the witness is undecided; until it is decided, quorum needs both nodes"
+
+
+def describe(
+    context: NodeContext, exchange: Exchange, peer: NodeId, config_version: int, *, suspended: bool
+) -> tuple[str, str]:
+    """Return the name of this node's state, and a sentence that explains it. `peer` is the other voting node, or 0."""
+    entry, record = context.configuration.node(peer), exchange.record
+    other = "a second node" if entry is None else f"node {entry.name or peer}"
+    if not context.configuration.local.quorum_votes:
+        return "observer", "this node has no vote, so it does not contact the witness"
+    if suspended:
+        return "retiring", _RETIRING
+    if exchange.holds:
+        return (
+            "holding",
+            f"this node holds the witness's vote until {_release_condition(context, exchange, peer, other)}",
+        )
+    if exchange.error:
+        return (
+            "unreachable",
+            f"the witness is unreachable ({exchange.error}); until it is back, quorum needs both nodes",
+        )
+    if exchange.result is Result.UNKNOWN:
+        return "unknown", UNKNOWN
+    if record is None:
+        return "connecting", "waiting for the first reply from the witness"
+    if exchange.peer_holds and context.in_ring(peer):
+        return "stale", f"{other} holds the witness's vote; this node cannot continue alone until it has caught up"
+    if exchange.peer_holds or (config_version < record.config_version):
+        cause = (
+            f"{other} holds the witness's vote and may have accepted writes that this node lacks"
+            if exchange.peer_holds
+            else f"it has configuration version {config_version}, but the witness has recorded {record.config_version}"
+        )
+        return "stale", (
+            f"this node is stale: {cause}. Start or reconnect {other}. If it is lost for good, "
+            "`totemctl cluster witness takeover --yes` continues without its latest writes"
+        )
+    if not record.config_version:
+        return "enrolling", "the witness cannot vote until both nodes have stored the configuration that adds it"
+    return "ready", "both nodes are up to date, and the witness lets either one continue if the other fails"
+
+
+def _release_condition(context: NodeContext, exchange: Exchange, peer: NodeId, other: str) -> str:
+    if not context.in_ring(peer):
+        return f"{other} has joined the ring and caught up"
+    if not exchange.is_usable:
+        return f"it can tell the witness that {other} is back"
+    if exchange.record is not None and exchange.record.files_alone:
+        return f"{other} has caught up, which needs totemd-files running on both nodes"
+    return f"{other} has caught up"
+
+
+def status(configuration: Configuration, exchange: Exchange, state: str, message: str) -> dict[str, object]:
+    """Return the `witness` field of the reply to `status`. Its keys are documented in `totemd.client.WitnessStatus`."""
+    settings, record = configuration.quorum.witness, exchange.record
+    assert settings is not None
+    by_key = {key: nodeid for nodeid, key in configuration.voter_keys.items()}
+    return {
+        "id": settings.ident.hex(),
+        "address": settings.address,
+        "port": settings.port,
+        "state": state,
+        "message": message,
+        "reachable": exchange.result is not None,
+        "error": exchange.error,
+        "holder": None if record is None else by_key.get(record.holder),
+        "covers_files": record is not None and bool(record.store),
+        "round_trip_s": None if exchange.result is None else round(exchange.round_trip_s, 4),
+    }

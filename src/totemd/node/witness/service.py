@@ -1,0 +1,280 @@
+"""Decides when this node claims and releases the witness's vote (service 38; protocol/, chapter "Witness").
+
+Every input updates a few facts and then calls `review`, which derives the next request and the vote from all of them.
+"""
+
+from collections.abc import Callable, Collection
+from itertools import count
+from math import inf
+from typing import Final
+
+from totemd.errors import BadPacket, printable
+from totemd.ids import NodeId
+from totemd.managed.witness import ANSWER_TIMEOUT_S
+from totemd.node.context import NodeContext
+from totemd.node.effects import AskWitness
+from totemd.node.witness import report
+from totemd.node.witness.exchange import Exchange
+from totemd.node.witness.replica import LocalReplica
+from totemd.services.base import Host, ServiceId
+from totemd.services.changes.service import ReplicatedConfiguration
+from totemd.services.changes.witness import suspends_witness
+from totemd.totem.api import RingMembership
+from totemd.totem.core import Core
+from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
+from totemd.wire.witness import Action, PeerState, Reply, Request, Result, StoreReport, StoreView
+
+STATE_FUNCTION: Final = 0
+
+CLAIM_MARGIN_S: Final = 0.3
+"""Time allowed for the witness's disk write. A node claims this long, plus a round trip, before its lease expires."""
+HEAD_START_S: Final = 0.3
+"""How much earlier a node with lock holders claims the vote, so that it wins a partition."""
+
+_TIMER: Final = "witness"
+
+
+class WitnessService:
+    """One node's side of the witness protocol. It is idle while the configuration has no witness.
+
+    `count_vote` is called with the member whose vote the witness's vote is added to, or with 0 for none.
+    """
+
+    def __init__(
+        self,
+        context: NodeContext,
+        host: Host,
+        core: Core,
+        changes: ReplicatedConfiguration,
+        count_vote: Callable[[NodeId], None],
+    ) -> None:
+        self._context = context
+        self._host = host
+        self._core = core
+        self._changes = changes
+        self._count_vote = count_vote
+        self._serials = count(1)
+        self._states: dict[NodeId, PeerState] = {}
+        """The latest multicast of each voting member of the current ring."""
+        self._announced: PeerState | None = None
+        self._counted: NodeId = 0
+        self._takeover_done: Callable[[str | None], None] | None = None
+        self._logged = ""
+        self._use_witness(b"")
+
+    def _use_witness(self, ident: bytes) -> None:
+        self.exchange = Exchange(ident, self._context.configuration.local.public_key or b"", self._serials)
+        self._replica = LocalReplica(self.exchange)
+        self._end_takeover("the witness was removed from the configuration")
+
+    # Inputs
+
+    def answered(self, reply: Reply) -> None:
+        """Handle a reply from the witness."""
+        if self.exchange.answered(reply, self._context.now) is Action.TAKEOVER:
+            if reply.result is Result.OK:
+                self._replica.taken_over()
+                self._end_takeover(None)
+            elif reply.result is not Result.CONFLICT:
+                self._end_takeover(report.HOLDER_IS_RUNNING if reply.result is Result.HELD else report.UNKNOWN)
+        self.review()
+
+    def failed(self, reason: str) -> None:
+        """Handle a failed connection to the witness."""
+        self._mark_unreachable(printable(reason) or "connection failed")
+        self.review()
+
+    def _mark_unreachable(self, reason: str) -> None:
+        self.exchange.failed(reason, self._context.now)
+        self._end_takeover(f"the witness is unreachable ({reason}); check `totemctl cluster witness status`")
+
+    def report(self, store_report: StoreReport) -> StoreView:
+        """Record the local file store's state, and tell it whether it may write without the other replica."""
+        self._replica.reported(store_report, self._context.now)
+        self.review()
+        return self._replica.view(self._context.now)
+
+    def take_over(self, done: Callable[[str | None], None]) -> None:
+        """Take the witness's vote although this node may be stale. Call `done` with None, or with an error text."""
+        if not self.exchange.witness:
+            done("this cluster has no witness")
+        elif not self._is_voter or self._is_suspended:
+            done(self._describe()[1])
+        elif self._context.in_ring(self._peer):
+            done(f"node {self._peer} is a member of this node's ring, so no takeover is needed")
+        elif self._takeover_done is not None:
+            done("another takeover is in progress")
+        else:
+            self._takeover_done = done
+            self.review()
+
+    def _end_takeover(self, error: str | None) -> None:
+        done, self._takeover_done = self._takeover_done, None
+        if done is not None:
+            done(error)
+
+    def seek_vote(self, candidates: Collection[NodeId]) -> float:
+        """Claim the vote if a ring of `candidates` needs it. Return until when that ring should wait for the reply."""
+        exchange = self.exchange
+        if self._peer in candidates or exchange.holds or not exchange.is_usable or exchange.claim_was_refused:
+            return -inf
+        self.review_soon()
+        return -inf if self._is_suspended else self._lease_ends_at
+
+    def receive(self, function: int, sender: NodeId, message: bytes) -> None:
+        """Record a member's state. Raise BadPacket if the message is invalid."""
+        if function != STATE_FUNCTION:
+            raise BadPacket("witness function unknown", f"node {sender} sent unknown witness message type {function}")
+        state = PeerState.decode(message[SERVICE_HEADER_SIZE:])
+        if state.ring_seq == self._ring_seq:
+            self._states[sender] = state
+            self.review_soon()
+
+    def membership_changed(self, change: RingMembership) -> None:
+        """Forget the members' states, which are valid in one ring only."""
+        self._states, self._announced = {}, None
+        self.review_soon()
+
+    def retry_pending(self) -> None:
+        """Announce this node's state after synchronization, or once the send queue has room."""
+        self.review_soon()
+
+    def status(self) -> dict[str, object] | None:
+        """Return the `witness` field of the reply to `status`."""
+        if not self.exchange.witness:
+            return None
+        return report.status(self._context.configuration, self.exchange, *self._describe())
+
+    # Facts
+
+    @property
+    def _is_voter(self) -> bool:
+        return self._context.configuration.local.quorum_votes > 0
+
+    @property
+    def _peer(self) -> NodeId:
+        """The other node that has a vote; 0 if there is none, as while a node is being replaced."""
+        return next((each for each in self._context.configuration.voter_keys if each != self._context.nodeid), 0)
+
+    @property
+    def _ring_seq(self) -> int:
+        return 0 if self._context.membership is None else self._context.membership.ring.seq
+
+    @property
+    def _is_suspended(self) -> bool:
+        return suspends_witness(self._changes.accepted, self._peer)
+
+    @property
+    def _lease_ends_at(self) -> float:
+        return self._core.detector.lease.held_until().get(self._peer, -inf)
+
+    def _claim_at(self) -> float:
+        """Return when this node has to claim the vote in order to keep quorum without the other node."""
+        if self._peer in self._core.membership.failed:
+            return -inf
+        # In a healthy ring, more than the failure timeout is always left of the lease.
+        timeout_s = self._core.detector.timing.timeout_s
+        lead_s = min(self.exchange.round_trip_s + CLAIM_MARGIN_S, 0.7 * timeout_s)
+        if self._replica.has_locks(self._context.now):
+            lead_s += min(HEAD_START_S, 0.3 * timeout_s)
+        return self._lease_ends_at - lead_s
+
+    def _shared_version(self) -> int:
+        """Return the configuration version if both nodes have it on disk and no change is undecided; otherwise 0."""
+        state, own = self._states.get(self._peer), self._changes.stored_version
+        return own if state is not None and state.stored_version == own and not self._host.between_rings else 0
+
+    def _describe(self) -> tuple[str, str]:
+        version = self._changes.current().version
+        return report.describe(self._context, self.exchange, self._peer, version, suspended=self._is_suspended)
+
+    # Decisions
+
+    def review_soon(self) -> None:
+        """Schedule `review`. Use this from inside the ring or a service, which `review` may call."""
+        if self.exchange.witness:
+            self._context.timers.set(_TIMER, self._context.now, self.review)
+
+    def review(self) -> None:
+        """Bring the counted vote up to date, and send whichever request and multicast are due."""
+        context, settings = self._context, self._context.configuration.quorum.witness
+        ident = b"" if settings is None else settings.ident
+        if ident != self.exchange.witness:
+            self._use_witness(ident)
+        if settings is None or not self._is_voter or context.stopping:
+            self._update_vote()
+            return
+        exchange = self.exchange
+        if exchange.pending is not None and context.now >= exchange.deadline:
+            self._mark_unreachable(f"no reply within {ANSWER_TIMEOUT_S:g} s")
+        request = exchange.begin(self._request(self._next_action()), context.now)
+        claim_at = self._claim_at()
+        context.timers.set(_TIMER, min(exchange.deadline, claim_at if claim_at > context.now else inf), self.review)
+        # The vote must stop counting before a release is sent.
+        self._update_vote()
+        if request is not None:
+            context.emit(AskWitness(settings, request))
+        self._announce()
+        self._log_state()
+
+    def _next_action(self) -> Action:
+        exchange, now = self.exchange, self._context.now
+        if self._takeover_done is not None:
+            return Action.TAKEOVER
+        if self._context.membership is None or self._is_suspended:
+            return Action.POLL
+        for_files = self._replica.wants_vote(now)
+        needed = for_files or now >= self._claim_at()
+        if exchange.is_recorded_holder and not needed and self._may_release():
+            return Action.RELEASE
+        if exchange.holds:
+            assert exchange.record is not None
+            return Action.CLAIM if for_files and not exchange.record.files_alone else Action.POLL
+        return Action.CLAIM if needed or exchange.is_recorded_holder else Action.POLL
+
+    def _may_release(self) -> bool:
+        """Return whether the other node is up to date, and both nodes' votes count in this ring."""
+        votes_count = self._core.detector.lease.withheld.isdisjoint((self._context.nodeid, self._peer))
+        up_to_date = self._shared_version() > 0 and self._replica.permits_release
+        return votes_count and up_to_date and self.exchange.is_usable
+
+    def _request(self, action: Action) -> Request:
+        exchange, now = self.exchange, self._context.now
+        if action in (Action.CLAIM, Action.TAKEOVER):
+            version, files = self._changes.current().version, self._replica.is_registered(now)
+            return Request(exchange.witness, 0, action, 0, config_version=version, files_alone=files)
+        version = self._changes.stored_version if exchange.holds else self._shared_version()
+        nodes = tuple(self._context.configuration.voter_keys.values())
+        return Request(exchange.witness, 0, action, 0, nodes, version, *self._replica.position(now))
+
+    def _update_vote(self) -> None:
+        holder = self._holder() if self.exchange.witness else 0
+        if holder != self._counted:
+            self._counted = holder
+            self._count_vote(holder)
+
+    def _holder(self) -> NodeId:
+        """Return the member for which this node counts the witness's vote, or 0."""
+        context = self._context
+        if self._core.detector.lease.forfeited:
+            return 0
+        if self._is_voter:
+            return context.nodeid if self.exchange.holds and not self._is_suspended else 0
+        # A member without a vote can rely on the holder's announcement only in a ring in which it cannot release.
+        voters = [nodeid for nodeid in context.configuration.voter_keys if context.in_ring(nodeid)]
+        state = self._states.get(voters[0]) if len(voters) == 1 else None
+        return voters[0] if state is not None and state.holds else 0
+
+    def _announce(self) -> None:
+        state = PeerState(self._ring_seq, self._changes.stored_version, self._counted == self._context.nodeid)
+        if state != self._announced and len(self._context.members) > 1 and not self._context.synchronizing:
+            body = state.encode()
+            header = encode_service_header(ServiceId.WITNESS, STATE_FUNCTION, SERVICE_HEADER_SIZE + len(body))
+            if self._host.multicast(header + body):
+                self._announced = state
+
+    def _log_state(self) -> None:
+        state, message = self._describe()
+        if state not in (self._logged, "connecting"):
+            self._logged = state
+            self._host.log("warning" if state in ("unreachable", "unknown", "stale") else "notice", message)

@@ -1,0 +1,53 @@
+"""The rules for configuration changes that add, keep or remove a witness (protocol/, chapter "Witness")."""
+
+from collections.abc import Collection
+from functools import lru_cache
+
+from totemd.config.document import Document
+from totemd.config.model import Configuration
+from totemd.config.witness import SECTION
+from totemd.ids import NodeId
+from totemd.services.changes.ledger import Accepted
+
+
+def witness_problem(old: Configuration, new: Configuration, members: Collection[NodeId]) -> str | None:
+    """Return why the ring of `members` must not switch from `old` to `new` because of a witness; None if it may."""
+    before, after = old.quorum.witness, new.quorum.witness
+    voters = old.voter_keys
+    present = {nodeid: key for nodeid, key in voters.items() if nodeid in members}
+    absent = ", ".join(str(nodeid) for nodeid in voters if nodeid not in members)
+    if after is None:
+        if before is not None and absent and new.voter_keys != present:
+            return f"removing the witness needs both nodes, but node {absent} is not in the ring; start or remove it"
+    elif before is None:
+        if len(voters) != 2 or sum(old.votes.values()) != 2 or new.voter_keys != voters:
+            return "a witness can be added only to two nodes with one vote each, in a change that keeps those votes"
+        if absent:
+            return f"adding a witness needs both nodes, but node {absent} is not in the ring; start it first"
+    elif before.ident != after.ident:
+        return "quorum.witness.id cannot change; run `totemctl cluster witness remove`, then add the new witness"
+    elif dropped := [nodeid for nodeid, key in present.items() if new.voter_keys.get(nodeid) != key]:
+        # That node could become the holder before it learns of the commit, and would then never release the vote.
+        return (
+            f"node {dropped[0]} cannot lose its vote or identity while it is running in a cluster with a witness; "
+            "stop it first, or run `totemctl cluster witness remove`"
+        )
+    return None
+
+
+def witness_terms(configuration: Configuration) -> tuple[bytes, dict[NodeId, bytes]] | None:
+    """Return the witness's id and the nodes that it serves. An automatic rollback must not change either."""
+    witness = configuration.quorum.witness
+    return None if witness is None else (witness.ident, configuration.voter_keys)
+
+
+def suspends_witness(accepted: Accepted | None, peer: NodeId) -> bool:
+    """Return whether this node has accepted a removal of the witness that node `peer` may already have committed."""
+    if accepted is None or accepted.change is None or peer not in accepted.members:
+        return False
+    return not _has_witness(accepted.change.text)
+
+
+@lru_cache(maxsize=2)
+def _has_witness(text: str) -> bool:
+    return bool(Document(text, "configuration").table(SECTION).values)
