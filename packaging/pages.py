@@ -40,7 +40,7 @@ SECTIONS: Final = {
     "quorum": "The quorum provider and its options. See votequorum(5).",
     "quorum.device": "The quorum device, inside `quorum`. corosync-qdevice reads the other keys of this section "
     "itself.",
-    "quorum.witness": "The witness of a two-node cluster, inside `quorum`. `totemctl cluster invite --witness` adds it.",
+    "quorum.witness": "The witness of a two-node cluster, inside `quorum`; see `totemctl cluster invite --witness`.",
     "logging": "Log destinations and levels.",
     "logging.logger_subsys": "Overrides for one subsystem, such as `TOTEM`, `QUORUM` or `CPG`, inside `logging`.",
     "system": "Settings of the daemon process.",

@@ -676,6 +676,7 @@ Runs of seconds, mostly with short timeouts:
   machines             hosts lose power or stall (a long run if combined)
 
 Runs of minutes with production timeouts:
+  witness              two nodes and a witness, with faults of all three
   disturbed            healthy nodes stall or are cut off briefly (runs alone)
   sick                 one node is lossy, slow, flapping or half reachable,
                        then healed

@@ -3,6 +3,7 @@
 from typing import Final
 
 from totemd.record import replace
+from totemd.wire.takeover import takeover_floor
 from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
 
 POLL_INTERVAL_S: Final = 1.0
@@ -42,9 +43,9 @@ def _apply(record: WitnessRecord, sender: bytes, request: Request) -> WitnessRec
         return _raise_versions(record, sender, request)
     record = replace(record, number=record.number + 1)
     if request.action is Action.RELEASE:
-        return replace(_raise_versions(record, sender, request), holder=b"", files_alone=False, forced=False)
+        return replace(_raise_versions(record, sender, request), holder=b"", files_alone=False)
     if request.action is Action.TAKEOVER:
-        record = replace(record, config_version=request.config_version, floor=0, forced=True)
+        record = replace(record, config_version=request.config_version, floor=takeover_floor(record.floor))
     return replace(record, holder=sender, files_alone=record.files_alone or request.files_alone)
 
 

@@ -30,7 +30,9 @@ from totemd.sim.seals import Seals
 from totemd.sim.simulation import CLEAR_S, Simulation, running
 from totemd.sim.stores import FileChecker
 from totemd.sim.trace import Trace
+from totemd.sim.witness.server import SimulatedWitness
 from totemd.totem.core import RING_SEQ_MARGIN, State
+from totemd.wire.witness import Request
 
 # Each simulation picks one. With a small value, the reserve runs out and new rings must wait for a disk write, which is
 # rare with the production value.
@@ -61,6 +63,9 @@ WORKLOAD: Final = frozenset(
         "edit",
         "revote",
         "unlist",
+        "witness_add",
+        "witness_remove",
+        "survivor",
         "work",
     ]
 )
@@ -77,6 +82,7 @@ class Cluster(Simulation):
         self.lives: dict[NodeId, Incarnation] = {}
         """The most recently started daemon of each node, even if it has exited. A "life" is one run of a daemon."""
         self.arbiter = Arbiter(self, self.lives) if configured_votes(schedule) else None
+        self.witness_server = SimulatedWitness(self, self.lives) if schedule.has_witness else None
         self.network = Network(schedule.seed, schedule.nodes, schedule.path)
         self.impairments = Impairments(schedule.seed)
         self.links: Links | None = None
@@ -231,6 +237,10 @@ class Cluster(Simulation):
                 back = self.now + 2 * routes[0].path.delay_s + delay_s
                 if not (delay_s and back > self.schedule.calm_s + CLEAR_S):
                     self.at(back, asker.host_probe_answered, target, has_daemon)
+
+    def ask_witness(self, asker: Incarnation, request: Request) -> None:
+        assert self.witness_server is not None
+        self.witness_server.ask(asker, request)
 
     def node_at(self, where: str) -> NodeId | None:
         """Return the node with this address, or None."""

@@ -1,5 +1,6 @@
 """The configuration files of the simulated nodes, and the edits that a schedule makes to them."""
 
+from collections.abc import Callable
 from dataclasses import replace
 from functools import lru_cache
 from random import Random
@@ -11,6 +12,7 @@ from totemd.knet.cipher import KEY_SIZE_MIN
 from totemd.sim.device import device_lines
 from totemd.sim.links import link_address
 from totemd.sim.schedules.schedule import Schedule
+from totemd.sim.witness.configuration import key_line, witness_lines
 
 
 def address(nodeid: NodeId) -> str:
@@ -31,15 +33,17 @@ def configuration_text(
     `listed` restricts the nodelist to the given nodes. `renumbered` is a pair (real id, false id) that lists one node
     under a false id. A nonzero `links` selects knet with that many links.
     """
+    keys = {i: key_line(i) if "witness" in dict(quorum) else "" for i in range(1, len(votes) + 1)}
+    sections: dict[str, Callable[[int], str]] = {"device": device_lines, "witness": witness_lines}
     ids = {renumbered[0]: renumbered[1]}
     nodes = "".join(
-        f"node {{\n{_addresses(i, links)} nodeid: {ids.get(i) or i}\n quorum_votes: {n}\n}}\n"
+        f"node {{\n{_addresses(i, links)} nodeid: {ids.get(i) or i}\n quorum_votes: {n}\n{keys[i]}}}\n"
         for i, n in enumerate(votes, 1)
         if listed is None or i in listed
     )
     totem_lines = "".join(f" {key}: {value}\n" for key, value in totem)
     quorum_lines = "".join(
-        device_lines(int(value)) if key == "device" else f" {key}: {value}\n" for key, value in quorum
+        sections[key](int(value)) if key in sections else f" {key}: {value}\n" for key, value in quorum
     )
     transport = "knet" if links else "udp"
     return (

@@ -18,6 +18,7 @@ from totemd.managed.change import Change
 from totemd.node import Node
 from totemd.node.catching_up import CatchingUp
 from totemd.node.effects import (
+    AskWitness,
     ConfigureLogs,
     Exit,
     NodeEffect,
@@ -43,9 +44,11 @@ from totemd.sim.replicated import CONFIGURATION_EFFECTS, Replicated, stored_on
 from totemd.sim.seals import Seals
 from totemd.sim.simulation import Daemon, Simulation
 from totemd.sim.stores import FileChecker, SimulatedStore
+from totemd.sim.witness.configuration import identity_of
 from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
 from totemd.totem.membership.stored_number import stored_at_start
+from totemd.wire.witness import Request
 
 BATCH_MAX: Final = 256
 DATA_BUFFER_BYTES: Final = 1024 * 1024
@@ -72,6 +75,9 @@ class Transport(Protocol):
 
     def transmit(self, host: Host, target: NodeId, data: bytes, *, unicast: bool) -> None:
         """Send a packet from `host` to node `target`."""
+
+    def ask_witness(self, asker: "Incarnation", request: Request) -> None:
+        """Send a request to the simulated witness."""
 
     def node_at(self, where: str) -> NodeId | None:
         """Return the node with this address, or None."""
@@ -141,7 +147,8 @@ class Incarnation(Daemon):
         )
         host.ring_seq = stored_seq
         if stored and self.node.sealing is not None:
-            CatchingUp(self.node, None, Random(f"{sim.schedule.seed} catching up {number}").randbytes)
+            identity = identity_of(self.nodeid) if sim.schedule.has_witness else None
+            CatchingUp(self.node, identity, Random(f"{sim.schedule.seed} catching up {number}").randbytes)
         self.process.connect()
         self.store = SimulatedStore(self, env.witness) if env.witness is not None else None
 
@@ -381,6 +388,8 @@ class Incarnation(Daemon):
         elif isinstance(effect, ProbeHosts):
             for nodeid in effect.nodes:
                 self.env.transport.probe_host(self, nodeid, wants_daemon=bool(effect.data))
+        elif isinstance(effect, AskWitness):
+            self.env.transport.ask_witness(self, effect.request)
         elif isinstance(effect, PersistRingSeq):
             self._held.persist(effect)
         elif isinstance(effect, PersistFile):

@@ -9,6 +9,7 @@ from math import inf
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
 from totemd.node.effects import (
+    AskWitness,
     CheckConfiguration,
     ConfigureLogs,
     Exit,
@@ -149,6 +150,8 @@ def effect_line(effect: NodeEffect) -> str:
         return f"store {effect.name}, {len(effect.data)} bytes"
     if isinstance(effect, WriteConfiguration):
         return f"write the configuration, {len(effect.text)} characters"
+    if isinstance(effect, AskWitness):
+        return f"to the witness: {effect.request.action.name.lower()} at record number {effect.request.number}"
     assert isinstance(effect, Exit)
     return f"exit {effect.status}: {effect.reason}"
 

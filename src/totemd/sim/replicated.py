@@ -23,6 +23,7 @@ from totemd.sim.config_files import ConfigFiles
 from totemd.sim.history import ChangeAnswered, VersionInForce
 from totemd.sim.host import Host
 from totemd.sim.simulation import Daemon, Simulation
+from totemd.sim.witness.configuration import with_witness
 
 CHECK_S: Final = 0.002
 CHANGE_S: Final = 30.0
@@ -156,6 +157,13 @@ class Replicated:
             self._propose(remove_node(base.text, nodeid, base.version + 1), 2)
         except OperatorError:
             return
+
+    def set_witness(self, number: int) -> None:
+        """Propose to add the witness with the id `number`. With 0, remove the witness and give every node one vote."""
+        node = self.life.node
+        assert node.changes is not None
+        text = with_witness(node.changes.current().text, number)
+        self._propose(text if number else text.replace("quorum_votes: 0", "quorum_votes: 1"), 2)
 
     def _propose(self, text: str, rollback_after_s: int) -> None:
         life = self.life

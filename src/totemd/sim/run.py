@@ -173,7 +173,7 @@ def constant_votes(schedule: Schedule) -> tuple[int, ...]:
     """Return each node's number of quorum votes, or () if votes or expected votes can change in this simulation."""
     verbs = {action.verb for action in schedule.actions}
     changed = verbs & {"expect", "force", "vote", "revote", "unlist", "list", "renumber", "device"}
-    return () if changed or configured_votes(schedule) else schedule.votes
+    return () if changed or configured_votes(schedule) or schedule.has_witness else schedule.votes
 
 
 def quorum_gives_up(schedule: Schedule) -> str:

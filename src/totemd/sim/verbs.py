@@ -1,6 +1,7 @@
 """The implementation of the actions in a simulation's schedule, which affect the network, a host or its daemon."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from totemd.sim.cluster import Cluster
@@ -12,6 +13,7 @@ from totemd.sim.links import PROTECTIONS
 from totemd.sim.lock_holders import Holder
 from totemd.sim.network import Network
 from totemd.sim.wills import send_will
+from totemd.sim.witness.server import SimulatedWitness
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import State
 from totemd.totem.membership.gather import give_up
@@ -314,10 +316,23 @@ def _revote(world: Cluster, life: Incarnation, nodeid: float, votes: float) -> N
         life.replicated.revote(int(nodeid), int(votes))
 
 
+def _set_witness(world: Cluster, life: Incarnation, *, adds: bool) -> None:
+    if life.replicated is not None and world.witness_server is not None:
+        voters = list(life.node.configuration.voter_keys)
+        life.replicated.set_witness(world.witness_server.enrol(voters) if adds else 0)
+
+
 def _unlist(world: Cluster, life: Incarnation, nodeid: float) -> None:
     if life.replicated is not None:
         life.replicated.unlist(int(nodeid))
 
+
+WITNESS_ACTIONS: Final[dict[str, Callable[..., None]]] = {
+    "witness_stop": SimulatedWitness.stop,
+    "witness_cut": SimulatedWitness.cut,
+    "witness_lag": SimulatedWitness.lag,
+    "survivor": SimulatedWitness.expect_survivor,
+}
 
 LINK_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "cut": Network.cut,
@@ -368,6 +383,8 @@ LIFE_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "edit": _edit,
     "revote": _revote,
     "unlist": _unlist,
+    "witness_add": partial(_set_witness, adds=True),
+    "witness_remove": partial(_set_witness, adds=False),
     "crash": crash,
     "off": off,
     "will": will,

@@ -35,6 +35,7 @@ from totemd.sim.verbs import (
     LIFE_ACTIONS,
     LINK_ACTIONS,
     NETWORK_ACTIONS,
+    WITNESS_ACTIONS,
     interface_up,
     leave,
     links_seen,
@@ -104,12 +105,14 @@ class World(Cluster):
             if not self.settled():
                 self.instability = self.unfinished()
             elif not self.apart:
+                if self.witness_server is not None:
+                    self.witness_server.check_released(self.settled)
                 self._check_group()
                 if self.schedule.history:
                     self._check_histories()
                 if self.witness is not None:
                     self.witness.check()
-                if self.arbiter is None and "auto_tie_breaker" not in dict(self.schedule.quorum):
+                if self.arbiter is None and not {"auto_tie_breaker", "witness"} & dict(self.schedule.quorum).keys():
                     self._check_votes()
                 if self.schedule.managed and self.schedule.stops and self.living:
                     # In a schedule without stops, nothing may follow the calm.
@@ -219,6 +222,9 @@ class World(Cluster):
                 NETWORK_ACTIONS[action.verb](network, *action.arguments)
             if self.links is not None:
                 self.links.changed()
+        elif action.verb in WITNESS_ACTIONS:
+            nodes = [action.node] if action.node else []
+            WITNESS_ACTIONS[action.verb](self.witness_server, *nodes, *map(float, action.arguments))
         elif action.verb in LINK_VERBS:
             self._act_on_link(action)
         elif action.verb in IMPAIRMENT_ACTIONS or action.verb == "cure":

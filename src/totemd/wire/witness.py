@@ -70,13 +70,11 @@ class WitnessRecord:
     """The lowest version of the shared files that an up-to-date replica can have."""
     files_alone: bool = False
     """Whether the holder's file store may have accepted writes without the other replica."""
-    forced: bool = False
-    """Whether the holder got the vote through an operator's takeover."""
 
     def encode(self) -> bytes:
         """Serialize the record, for a reply or for the witness's disk."""
         versions = self.config_version, self.store, self.floor
-        return _pack(self.nodes, self.number, self.holder, *versions, self.files_alone, self.forced)
+        return _pack(self.nodes, self.number, self.holder, *versions, self.files_alone)
 
     @staticmethod
     def decode(data: bytes) -> "WitnessRecord":
@@ -85,7 +83,7 @@ class WitnessRecord:
         nodes, number, holder = fields.nodes(), fields.number(), fields.blob(0, KEY_SIZE)
         if holder and holder not in nodes:
             raise fields.invalid("the holder is not one of the nodes")
-        return WitnessRecord(nodes, number, holder, *fields.versions(), fields.flag(), fields.flag())
+        return WitnessRecord(nodes, number, holder, *fields.versions(), fields.flag())
 
 
 @record
@@ -200,10 +198,6 @@ class StoreView:
     """The lowest version of the shared files with which a replica may write alone."""
     granted: int = 0
     """The serial number of the store's request to write alone, if that is permitted; otherwise 0."""
-    forced: bool = False
-    """Whether an operator gave this node the witness's vote, although the other replica may have newer writes."""
-    stale: bool = False
-    """Whether the other node holds the witness's vote."""
 
 
 def _pack(*fields: object) -> bytes:

@@ -29,7 +29,7 @@ def test_hello_identifies_the_daemon() -> None:
                 "nodeid": 1,
                 "cluster_name": "lab",
                 "incarnation": "a1b2",
-                "features": ["quiet", "whisper", "presence", "link_matrix", "keepalive", "api_tokens"],
+                "features": ["quiet", "whisper", "presence", "link_matrix", "keepalive", "api_tokens", "witness"],
             }
         }
     ]

@@ -70,5 +70,4 @@ class LocalReplica:
             return StoreView(exchange.witness)
         permitted = exchange.holds and self.is_registered(now) and not self.permits_release
         granted = self._report.serial if permitted else 0
-        forced = exchange.holds and record.forced
-        return StoreView(exchange.witness, record.store, record.floor, granted, forced, exchange.peer_holds)
+        return StoreView(exchange.witness, record.store, record.floor, granted)

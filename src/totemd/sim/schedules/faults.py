@@ -39,6 +39,12 @@ Network faults of one node (`impairments.py`) add up, and last until `cure N` or
                                   traffic; that host rejects it with ICMP (1) or is silent (0)
     reject N OUT                  a firewall rejects the ring's port with ICMP, and drops outbound packets (1) or not
 
+With a witness (`witness/server.py`):
+
+    witness_stop SECONDS WIPED    the witness refuses connections, and comes back with its records (0) or without (1)
+    witness_cut N SECONDS REPLIES a node's requests (0) or the replies to them (1) vanish
+    witness_lag N SECONDS DELAY   a node's requests and replies arrive twice, up to DELAY seconds late
+
 On knet, where each node has several links, these verbs name one link:
 
     cut, mend                     block the link from some nodes to others (`1>2,2>1`); repair it
@@ -166,6 +172,8 @@ class Faults:
     If False, each of them decides at random. The field `managed` also turns replication on, but unlike this one it adds
     clients that change the file.
     """
+    witness: bool = False
+    """Whether the cluster has two voting nodes and a witness, whatever number of nodes was requested."""
 
 
 _ALL: Final = Faults(
@@ -227,6 +235,7 @@ PRESETS: Final[dict[str, Faults]] = {
     "lies": replace(_ALL, counts=(1, 6), lies=True),
     "files": replace(_ALL, counts=(1, 6), files=True),
     "locks": Faults(locks=True),
+    "witness": replace(_ALL, counts=(4, 14), wills=2, dislikes=1, managed=True, witness=True),
     "programs": replace(_ALL, counts=(1, 6), programs=True),
     "device": replace(_ALL, counts=(1, 6), device=True),
     "sealed": replace(_ALL, counts=(3, 12), attacks=10, sealed=True),
@@ -280,6 +289,8 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
         return "'disturbed' checks that healthy nodes are never evicted, so it must run alone"
     if union.locks and union != PRESETS["locks"]:
         return "the fault set 'locks' checks the timing of lock renewal and failover, so it must run alone"
+    if union.witness and not chosen.keys() <= {"witness", "files", "sealed"}:
+        return "the fault set 'witness' has its own cluster and faults; it combines only with 'files' and 'sealed'"
     if len(transports) > 1:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:

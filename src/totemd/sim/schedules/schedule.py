@@ -41,6 +41,9 @@ The fault verbs are described in `faults.py`. The workload verbs are:
                              back if quorum is then missing for SECONDS
     unlist N NODE            a client proposes to remove NODE from the cluster, running or not (managed clusters)
     revote N NODE VOTES      a client proposes other votes for NODE (managed clusters)
+    witness_add N            a client proposes to add a new witness (needs the line `quorum witness 0` or `1`)
+    witness_remove N         a client proposes to remove the witness, and to give every node one vote
+    survivor SECONDS         within SECONDS exactly one node must continue alone, without having lost quorum
     list N NODES VERSION     the configuration file lists NODES (1,2,3) and N, has config_version VERSION, and is
                              reloaded
     renumber N NODE ID       the configuration file gives NODE another id (0: its own again), and is reloaded
@@ -158,6 +161,11 @@ class Schedule:
         return int(dict(self.totem).get("token_coefficient", DEFAULTS["token_coefficient"])) * max(0, self.nodes - 2)
 
     @property
+    def has_witness(self) -> bool:
+        """Whether a witness is simulated. With `quorum witness 0` it exists, but the cluster has not added it yet."""
+        return "witness" in dict(self.quorum)
+
+    @property
     def managed(self) -> bool:
         """Whether totemd itself replicates corosync.conf among the simulated nodes. Setting totem.cluster_id enables
         this.
@@ -229,6 +237,12 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "steal": (True, 1),
     "reject": (True, 1),
     "cure": (True, 0),
+    "witness_stop": (False, 2),
+    "witness_cut": (True, 2),
+    "witness_lag": (True, 2),
+    "witness_add": (True, 0),
+    "witness_remove": (True, 0),
+    "survivor": (False, 1),
 }
 """The syntax of each schedule action by name: whether it takes a node id, and how many further arguments follow."""
 
@@ -359,6 +373,8 @@ class _Reader:
         for action in self.actions:
             if action.node > nodes:
                 raise self.error(f"invalid node id in 'at {action}': there are only {nodes} nodes")
+            if action.verb.startswith(("witness_", "survivor")) and "witness" not in dict(self.sections["quorum"]):
+                raise self.error(f"'at {action}' needs a witness: add the line 'quorum witness 1'")
             if action.verb in LINK_VERBS and int(float(action.arguments[0])) >= links:
                 raise self.error(f"invalid link number in 'at {action}': there are only {links} links, numbered from 0")
         for stop in self.stops:

@@ -1,0 +1,30 @@
+"""The parts of a simulated corosync.conf that a witness needs. The schedule line `quorum witness 1` enables them."""
+
+import re
+from base64 import b64encode
+from functools import cache
+from random import Random
+
+from totemd.ids import NodeId
+from totemd.managed.identity import Identity, new_identity
+
+
+@cache
+def identity_of(nodeid: NodeId) -> Identity:
+    """Return a simulated node's key pair, which is the same in every run."""
+    return new_identity(Random(f"identity {nodeid}").randbytes)
+
+
+def key_line(nodeid: NodeId) -> str:
+    """Return the line with a node's public key, for its section of the nodelist."""
+    return f" public_key: {b64encode(identity_of(nodeid).public_key).decode()}\n"
+
+
+def witness_lines(number: int) -> str:
+    """Return the section `witness` with the id `number`, or nothing if that is 0."""
+    return f" witness {{\n  id: {number:032x}\n  address: witness\n  fingerprint: {0:064x}\n }}\n" if number else ""
+
+
+def with_witness(text: str, number: int) -> str:
+    """Return the configuration `text` with the witness `number`, or without any if that is 0."""
+    return re.sub(r" witness \{[^}]*\}\n", "", text).replace("quorum {\n", f"quorum {{\n{witness_lines(number)}")
