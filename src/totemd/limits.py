@@ -187,3 +187,14 @@ API_TOKENS_MAX: Final = 1000
 
 API_TOKEN_TTL_MAX_S: Final = 3650 * 86400
 """The longest lifetime of an API token that expires."""
+
+WITNESS_PORT_DEFAULT: Final = 5407
+
+WITNESS_CLUSTERS_MAX: Final = 32
+"""Maximum number of clusters that one witness serves."""
+
+WITNESS_HANDSHAKES_MAX: Final = 16
+"""Maximum number of connections to a witness from peers that it has not recognized as nodes."""
+
+WITNESS_CONNECTIONS_PER_NODE_MAX: Final = 2
+"""Maximum connections of one node to its witness: the permanent one, and one that tests a new address."""

@@ -61,6 +61,7 @@ DAEMONS: Final = (
     "tests/cli/",
     "tests/web/",
     "tests/alerts/",
+    "tests/witness/",
     "tests/bench/",
 )
 """Beginnings of tests' names, in the order in which they are handed out; the longest counts. Whatever starts daemons or

@@ -18,7 +18,7 @@ REPLACING = Path(__file__).parents[2] / "src" / "totemd" / "cli" / "corosync.ser
 UNITS = (
     *("totemd.service", "totemd-files.service", "totemd-quorum.service", "totemd-quorum.target", "corosync.service"),
     *("totemd-files-mount.service", "totemd-files-guard.service", "totemd-files-wait.service", "totemd-files.target"),
-    *("totemd-metrics.service", "totemd-metrics.timer", "totemd-web.service"),
+    *("totemd-metrics.service", "totemd-metrics.timer", "totemd-web.service", "totemd-witness.service"),
     *("totemd-alerts.service", "totemd-alerts-run.socket", "totemd-alerts-run@.service"),
 )
 pytestmark = pytest.mark.systemd
@@ -61,7 +61,7 @@ def test_verify_finds_nothing(units: Path) -> None:
     [
         *(("totemd.service", 2.0), ("totemd-quorum.service", 1.0), ("totemd-files.service", 1.0)),
         *(("totemd-metrics.service", 1.0), ("totemd-web.service", 2.0), ("totemd-alerts.service", 1.0)),
-        ("totemd-files-wait.service", 1.0),
+        *(("totemd-files-wait.service", 1.0), ("totemd-witness.service", 1.5)),
     ],
 )
 def test_security(units: Path, unit: str, most: float) -> None:
@@ -136,7 +136,7 @@ def test_sysusers_makes_users_who_cannot_log_in(tmp_path: Path) -> None:
     result = run_in(tmp_path, "systemd-sysusers", PACKAGING / "sysusers.d" / "totemd.conf")
     assert result.returncode == 0, result.stderr
     users = [line.split(":") for line in (tmp_path / "etc/passwd").read_text().splitlines()]
-    assert [user[0] for user in users] == ["totemd", "totemd-web", "totemd-alerts"]
+    assert [user[0] for user in users] == ["totemd", "totemd-web", "totemd-alerts", "totemd-witness"]
     for name, password, uid, _, _, home, shell in users:
         assert (password, home, shell) == ("x", f"/var/lib/{name}", "/usr/sbin/nologin")
         assert 0 < int(uid) < 1000

@@ -115,7 +115,7 @@ examples:
 
 
 _COMMAND_GROUPS: Final = {
-    "cluster management": ("cluster", "reload", "votes", "token", "replace-corosync"),
+    "cluster management": ("cluster", "witness", "reload", "votes", "token", "replace-corosync"),
     "monitoring": ("health", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "node control": ("shutdown", "kill", "pause"),
     "shared data": ("files", "lock", "cpg", "cmap"),
@@ -165,6 +165,7 @@ def build_parser(words: Collection[str] | None = None) -> Parser:
     _add_web_commands(commands, fill=words is None or "web" in words)
     _add_token_commands(commands, common, fill=words is None or "token" in words)
     _add_alerts(commands, common, fill=words is None or "alerts" in words)
+    _add_witness_commands(commands, fill=words is None or "witness" in words)
     _add_offline_commands(commands)
     return parser
 
@@ -583,6 +584,21 @@ The same service offers the HTTP API. To start it: systemctl enable --now totemd
         from totemd.web.parsers import add_commands
 
         add_commands(Commands(web, common_options(default=False), "actions"))
+
+
+def _add_witness_commands(commands: Commands, *, fill: bool) -> None:
+    witness = commands.add(
+        "witness",
+        None,
+        "run this host as the witness of two-node clusters",
+        "A witness is a third host that lets one of two nodes continue alone, with quorum, shared files and locks.\n"
+        "It is outside the ring, and never has the cluster's key or file contents.",
+        "Run these commands on the witness. On a node, use `totemctl cluster witness`.",
+    )
+    if fill:
+        from totemd.witness.parsers import add_host_commands
+
+        add_host_commands(witness)
 
 
 def _add_token_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:

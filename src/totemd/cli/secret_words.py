@@ -21,7 +21,7 @@ _SECRETS: Final = (
     (re.compile(rf"(?im)((?:^|[\s.{{,]){_NAMES}\s*[:=][ \t]*)[^\n]+"), "***"),
     (re.compile(rf"""(?i)(["'.]{_NAMES}["']\s*:\s*)("(?:[^"\\\n]|\\.)*"|[^\s,}}]+)"""), '"***"'),
     # A ticket allows a host to join the cluster.
-    (re.compile(r"(totemdt?[0-9]+-)[A-Za-z0-9_-]{20,}"), "***"),
+    (re.compile(r"(totemd[tw]?[0-9]+-)[A-Za-z0-9_-]{20,}"), "***"),
     (re.compile(r"(-----BEGIN [A-Z ]*PRIVATE KEY-----)[^-]*"), "***"),
 )
 """Patterns that match secrets in configuration files, logs and JSON, each with its replacement."""

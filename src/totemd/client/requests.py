@@ -287,6 +287,21 @@ def cluster_invite(ttl_s: int, node_name: str | None = None, votes: int = 1) -> 
     return Request("cluster_invite", {"ttl_s": ttl_s, "node_name": node_name, "votes": votes}, records.as_map)
 
 
+def cluster_invite_witness(ttl_s: int) -> Request[dict[str, Any]]:
+    """Create a ticket for `totemctl witness join`. Returns the same map as `cluster_invite`."""
+    return Request("cluster_invite_witness", {"ttl_s": ttl_s}, records.as_map)
+
+
+def cluster_remove_witness() -> Request[dict[str, Any]]:
+    """Remove the cluster's witness. Returns a map with its `id` and `address`, and the new configuration `version`."""
+    return Request("cluster_remove_witness", {}, records.as_map)
+
+
+def cluster_witness_takeover() -> Request[dict[str, Any]]:
+    """Give this node the witness's vote, and discard what the other node wrote alone. That node must be powered off."""
+    return Request("cluster_witness_takeover", {}, records.as_map)
+
+
 def cluster_tickets() -> Request[dict[str, Any]]:
     """List the tickets that this node has issued, and who used them. Returns a map with `tickets`.
 

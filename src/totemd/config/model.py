@@ -13,7 +13,6 @@ from totemd.limits import NET_MTU_DEFAULT
 from totemd.record import record
 
 JOIN_PORT_DEFAULT = 5406
-WITNESS_PORT_DEFAULT: Final = 5407
 WITNESS_EXPECTED_VOTES: Final = 3
 """The expected votes of a cluster with a witness, even while one of its two nodes is being replaced."""
 

@@ -6,7 +6,8 @@ from typing import Final
 
 from totemd.config.document import Document
 from totemd.config.identity import read_ident
-from totemd.config.model import WITNESS_PORT_DEFAULT, NodeEntry, TotemParameters, WitnessSettings
+from totemd.config.model import NodeEntry, TotemParameters, WitnessSettings
+from totemd.limits import WITNESS_PORT_DEFAULT
 
 SECTION: Final = "quorum.witness"
 

@@ -44,6 +44,7 @@ from totemd.host.state import StateDirectory
 from totemd.ids import NodeId
 from totemd.node import Node
 from totemd.node.effects import (
+    AskWitness,
     CheckConfiguration,
     ConfigureLogs,
     Exit,
@@ -389,7 +390,7 @@ class Daemon:
             self._logger.reopen()
         elif isinstance(effect, ConfigureLogs):
             self._configure_logs(effect.settings)
-        elif isinstance(effect, CheckConfiguration | StoreChange | WriteConfiguration):
+        elif isinstance(effect, CheckConfiguration | StoreChange | WriteConfiguration | AskWitness):
             assert self._managed is not None, "only managed nodes emit these effects"
             self._managed.perform(effect)
         else:

@@ -1,4 +1,4 @@
-"""Self-signed TLS certificates for joining nodes and for the web UI.
+"""Self-signed TLS certificates for joining nodes, the witness and the web UI.
 
 Peers verify a certificate by its fingerprint, which is part of a join ticket or printed by `totemctl web login`.
 """
@@ -24,12 +24,12 @@ CERTIFICATE_FILE: Final = "join_certificate.pem"
 FILE_SIZE_MAX: Final = 65536
 
 
-def open_certificate(state_dir: Path) -> tuple[ssl.SSLContext, bytes]:
-    """Return the TLS context for accepting joining nodes, and its certificate's SHA-256 fingerprint.
+def open_certificate(state_dir: Path, name: str = CERTIFICATE_FILE) -> tuple[ssl.SSLContext, bytes]:
+    """Return a TLS server context for the certificate in the file `name`, and its SHA-256 fingerprint.
 
     Blocks on disk IO. Raises MachineError if the certificate cannot be created or loaded.
     """
-    file = state_dir / CERTIFICATE_FILE
+    file = state_dir / name
     found = own_certificate(file)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3

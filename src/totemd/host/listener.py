@@ -33,13 +33,15 @@ class Listener:
     # Checking whether the path exists would be racy. The lock is not, and the kernel releases it even after a crash.
     # Other users cannot open the lock file.
 
-    def __init__(self, path: Path, mode: int = 0o666) -> None:
+    def __init__(self, path: Path, mode: int = 0o666, option: str = "--run-dir") -> None:
         """Take the lock file and listen on the Unix socket `path`, or raise MachineError.
 
         The default `mode` lets everyone connect; authorization uses the peer credentials that the kernel reports.
+        `option` is the command-line option that moves the socket, for error messages.
         """
         self.path = path
         self._mode = mode
+        self._option = option
         with ExitStack() as opened:
             try:
                 self.socket = self._open(path, opened)
@@ -50,8 +52,8 @@ class Listener:
     def _open(self, path: Path, opened: ExitStack) -> socket.socket:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o755)
         if not _lock_file(path.with_name(path.name + LOCK_SUFFIX), opened) or not _lock_directory(path, opened):
-            raise MachineError(f"another totemd serves {path}; stop it or choose another --run-dir")
-        _remove_stale(path)
+            raise MachineError(f"another totemd serves {path}; stop it or choose another {self._option}")
+        _remove_stale(path, self._option)
         listener = opened.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         listener.setblocking(False)
         listener.bind(str(path))
@@ -116,13 +118,13 @@ def _is_served(path: Path) -> bool:
         return client.connect_ex(str(path)) in (0, errno.EAGAIN)
 
 
-def _remove_stale(path: Path) -> None:
+def _remove_stale(path: Path, option: str) -> None:
     try:
         mode = os.lstat(path).st_mode
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
-        raise MachineError(f"{path} exists and is not a socket; remove it or choose another --run-dir")
+        raise MachineError(f"{path} exists and is not a socket; remove it or choose another {option}")
     path.unlink()
 
 

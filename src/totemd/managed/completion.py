@@ -27,6 +27,7 @@ from totemd.managed.editing.nodelist import (
     set_votes,
     setting,
 )
+from totemd.managed.editing.witness import drop_witness
 from totemd.managed.join.joiner import JOIN_TIMEOUT_S
 from totemd.managed.node_status import is_leaving, joining_votes
 from totemd.record import record
@@ -67,6 +68,8 @@ class Completion:
     # Removing two_node in a separate change could cost the running nodes their quorum.
     ends_two_node: bool = False
     """Whether the edit also removes the two_node option, because a third node gets a vote."""
+    ends_witness: bool = False
+    """Whether the edit also retires the witness, because the nodes now have three votes."""
 
     @property
     def what(self) -> str:
@@ -75,6 +78,7 @@ class Completion:
         if self.kind == "count":
             verb = "joins" if self.joins else "has joined"
             more = "; two_node has ended, as there are more than two nodes" if self.ends_two_node else ""
+            more += "; the witness is retired" if self.ends_witness else ""
             return f"{label} {verb} with {self.votes} vote{'' if self.votes == 1 else 's'}{more}"
         if self.kind == "leave":
             return f"{label} has left"
@@ -88,6 +92,7 @@ class Completion:
         self._check_pending(text)
         if self.kind == "count":
             text = set_votes(text, self.nodeid, self.votes, joins=self.joins)
+            text = drop_witness(text) if self.ends_witness else text
             return drop_two_node(text) if self.ends_two_node else text
         if self.kind == "leave":
             return remove_node(text, self.nodeid, version)
@@ -181,4 +186,6 @@ class CompletionPlanner:
             votes = min(wanted, node.quorum_votes + 1)
             others = sum(not other.votes_later for other in configuration.nodes if other is not node)
             ends = others >= 2 and f"quorum.{TWO_NODE}" in configuration.entries
-            self._due.append((-inf, Completion("count", nodeid, name, votes, votes < wanted, ends)))
+            total = votes + sum(other.quorum_votes for other in configuration.nodes if other is not node)
+            retires = configuration.quorum.witness is not None and total > 2
+            self._due.append((-inf, Completion("count", nodeid, name, votes, votes < wanted, ends, retires)))

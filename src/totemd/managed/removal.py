@@ -83,11 +83,18 @@ def removal_advice(configuration: Configuration, nodeid: NodeId) -> str:
     """Return a warning if removing `nodeid` leaves two nodes that are both needed for quorum; else an empty string."""
     left = [node for node in configuration.nodes if node.nodeid != nodeid]
     quorum = configuration.quorum
-    if len(left) != 2 or quorum.provider is None or quorum.two_node or quorum.device_model is not None:
+    if (
+        len(left) != 2
+        or quorum.provider is None
+        or quorum.two_node
+        or quorum.witness
+        or quorum.device_model is not None
+    ):
         return ""
     return (
-        "Two nodes are left: if one fails, the other loses quorum. Add a third node or, if failed nodes are fenced, "
-        "set two_node: 1 in the quorum section (totemctl cluster config edit) so that one node is enough"
+        "Two nodes are left: if one fails, the other loses quorum. Add a third node, or a witness (totemctl cluster "
+        "invite --witness) or, if failed nodes are fenced, set two_node: 1 in the quorum section (totemctl cluster "
+        "config edit) so that one node is enough"
     )
 
 

@@ -12,7 +12,6 @@ import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from hashlib import sha256
 from ipaddress import ip_address
 from typing import Final
 
@@ -31,13 +30,14 @@ from totemd.daemon.managed.node_files import load_identity
 from totemd.errors import BadPacket, OperatorError
 from totemd.host.addresses import machine_subnets
 from totemd.host.core_files import disable_core_dumps
+from totemd.host.tls_frames import is_pinned, pinning_context, receive_frame
 from totemd.ids import NodeId
 from totemd.managed.change import Change
 from totemd.managed.editing.nodelist import JOINING_VOTES, Links, check_node_name
 from totemd.managed.identity import Identity, new_identity
 from totemd.managed.join.joiner import JOIN_TIMEOUT_S, Fail, Finish, Joiner, JoinerAction, Probe, Send, Store
 from totemd.managed.join.link_addresses import choose_links
-from totemd.managed.join.messages import FROM_MEMBER_MAX, LENGTH_SIZE, TEXTS_MAX, Message, Report, decode, encode
+from totemd.managed.join.messages import FROM_MEMBER_MAX, TEXTS_MAX, Report, decode, encode
 from totemd.managed.join.probe import ProbeOrder, Proofs
 from totemd.managed.join.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
 from totemd.seal.keys import KeyRing
@@ -246,7 +246,7 @@ class _Attempt:
 
     def run(self) -> Finish:
         """Make one attempt to join. Raise JoinFailed or MachineError on failure."""
-        with _connect(self._ticket, self._report_once) as connection:
+        with connect_to_member(self._ticket, self._report_once) as connection:
             address, *_ = *given_addresses(self._arguments), str(connection.getsockname()[0]).partition("%")[0]
             joiner = Joiner(
                 self._ticket,
@@ -264,7 +264,7 @@ class _Attempt:
                     if finish is not None:
                         return finish
                 try:
-                    actions = joiner.receive(_receive(connection))
+                    actions = joiner.receive(decode(receive_frame(connection, FROM_MEMBER_MAX)))
                 except BadPacket as error:
                     raise JoinFailed(f"the inviting node sent an invalid message: {error}") from None
                 except OSError as error:
@@ -296,7 +296,7 @@ class _Attempt:
         elif isinstance(action, Finish):
             return action
         else:
-            raise _failure(action)
+            raise rejection(action)
         return None
 
     def _probe(self, order: ProbeOrder, address: str) -> tuple[tuple[str, ...], Proofs, Links]:
@@ -340,23 +340,20 @@ class _Attempt:
         self.files.write_joined(reservation.record, text, keys)
 
 
-def _failure(fail: Fail) -> JoinFailed:
+def rejection(fail: Fail) -> JoinFailed:
+    """Return the error to raise when the inviting node refuses this host."""
     text = "\n  ".join([f"the cluster rejected this host ({fail.code}):", *fail.reasons])
     if fail.code == "no_quorum":
         return JoinLacksQuorum(text)
     return JoinFailed(text, again=fail.again)
 
 
-def _connect(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
+def connect_to_member(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
     """Open a TLS connection to the cluster member that invited this host to join. Raise JoinFailed on failure.
 
     `ticket` is the invitation. It holds the member's addresses, and the fingerprint that its certificate must match.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    # The certificate is pinned by the fingerprint in the ticket, which is checked below.
-    context.verify_mode = ssl.CERT_NONE
-    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context = pinning_context()
     # The member's clock may be behind ours, so try even with an expired ticket, but do not retry.
     has_expired = ticket.expires <= time.time()
     failures = []
@@ -374,7 +371,7 @@ def _connect(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
             plain.close()
             failures.append(f"{address} TCP port {port}: {error.strerror or error}")
             continue
-        if sha256(connection.getpeercert(binary_form=True) or b"").digest() != ticket.fingerprint:
+        if not is_pinned(connection.getpeercert(binary_form=True), ticket.fingerprint):
             connection.close()
             raise JoinFailed(
                 f"the server at {address} TCP port {port} is not the member that issued the ticket: its certificate "
@@ -386,30 +383,13 @@ def _connect(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSocket:
         until, now = (time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(unix_s)) for unix_s in (ticket.expires, None))
         raise JoinFailed(
             f"this ticket has expired: it was valid until {until}, and now it is {now}; ask for a new one "
-            "(totemctl cluster invite)"
+            f"(totemctl cluster invite{' --witness' if ticket.witness else ''})"
         )
     raise JoinFailed(
         f"cannot reach the member that issued the ticket: {'; '.join(failures)}. Check that its daemon is running, "
         "the ticket is not revoked or used, and no firewall blocks the port",
         again=True,
     )
-
-
-def _receive(connection: ssl.SSLSocket) -> Message:
-    size = int.from_bytes(_receive_exactly(connection, LENGTH_SIZE), "big")
-    if size > FROM_MEMBER_MAX:
-        raise BadPacket("invalid message during cluster join", f"{size} bytes, expected at most {FROM_MEMBER_MAX}")
-    return decode(_receive_exactly(connection, size))
-
-
-def _receive_exactly(connection: ssl.SSLSocket, size: int) -> bytes:
-    data = bytearray()
-    while len(data) < size:
-        part = connection.recv(min(65536, size - len(data)))
-        if not part:
-            raise ConnectionResetError(104, "the peer closed the connection before sending a complete message")
-        data += part
-    return bytes(data)
 
 
 def _start(arguments: Namespace, files: NodeFiles) -> str | None:

@@ -82,6 +82,9 @@ examples:
     )
     about = invite.add_mutually_exclusive_group()
     about.add_argument(
+        "--witness", action="store_true", help="invite a witness for a two-node cluster; see `totemctl witness join`"
+    )
+    about.add_argument(
         "--list", action="store_true", help="list the join tickets that this node has issued, and who used them"
     )
     about.add_argument(

@@ -6,11 +6,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 from totemd.cli.cluster import replica_setup
 from totemd.cli.command import CommandError, NoQuorumError, connect, counted, print_result, progress
+from totemd.cli.command_line import WrongUsage
 from totemd.cli.interrupted import report_pending_change
 from totemd.cli.secret_words import read_secret
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
-from totemd.managed.join.ticket import PREFIX, TICKET_SIZE_MAX, parse_ticket
+from totemd.managed.join.ticket import PREFIX, TICKET_SIZE_MAX, WITNESS_PREFIX, parse_any_ticket
 
 if TYPE_CHECKING:
     from totemd.client.requests import Request
@@ -31,17 +32,31 @@ def invite(arguments: Namespace) -> int:
         return 0
     if arguments.revoke is not None:
         return _revoke(arguments)
-    request = requests.cluster_invite(int(arguments.ttl), arguments.node_name, arguments.votes)
+    if arguments.witness:
+        if arguments.node_name is not None or arguments.votes != 1:
+            raise WrongUsage("--node-name and --votes apply to nodes and cannot be combined with --witness")
+        check_witness_support(arguments)
+        request = requests.cluster_invite_witness(int(arguments.ttl))
+    else:
+        request = requests.cluster_invite(int(arguments.ttl), arguments.node_name, arguments.votes)
     found = ask(arguments, request, INVITE_TIMEOUT_S)
     until = _local_time(found["expires"])
     address, port = found["contacts"][0]
+    command = "witness" if arguments.witness else "cluster"
     text = (
-        f"{found['ticket']}\n\nOn the new host, before {until}, run:\n  totemctl cluster join\nIt prompts for the "
+        f"{found['ticket']}\n\nOn the new host, before {until}, run:\n  totemctl {command} join\nIt prompts for the "
         f"ticket and must be able to reach {address} at TCP port {port}. Anyone who has the ticket can join with it, "
         f"once. To revoke it: totemctl cluster invite --revoke {found['id']}"
     )
     print_result(arguments, text, **found)
     return 0
+
+
+def check_witness_support(arguments: Namespace) -> None:
+    """Raise CommandError if the local daemon is too old to use a witness."""
+    with connect(arguments) as client:
+        if "witness" not in client.welcome.features:
+            raise CommandError("the running daemon is too old for a witness: upgrade and restart it")
 
 
 def _revoke(arguments: Namespace) -> int:
@@ -66,12 +81,13 @@ def _ticket_id(given: str) -> str:
     The argument `given` is a whole ticket or just an id. If it is "-", the value is read from standard input.
     """
     if given == "-":
-        given = read_secret(given, "Ticket", 2 * TICKET_SIZE_MAX, parse_ticket).strip()
-    return parse_ticket(given).ident if PREFIX in given else given
+        given = read_secret(given, "Ticket", 2 * TICKET_SIZE_MAX, parse_any_ticket).strip()
+    return parse_any_ticket(given).ident if PREFIX in given or WITNESS_PREFIX in given else given
 
 
 def _ticket_text(ticket: dict[str, Any]) -> str:
     whom = f"for {ticket['node_name']}" if ticket["node_name"] else "for any node"
+    whom = "for a witness" if ticket.get("witness") else whom
     until = f"{'until' if ticket['state'] == 'open' else 'was valid until'} {_local_time(ticket['expires'])}"
     lines = [f"{ticket['id']}  {ticket['state']}, {until}, {whom}, {counted(ticket['votes'], 'vote')}"]
     lines += [f"          {_local_time(use['when'])}  {use['who']} {use['what']}" for use in ticket["uses"]]

@@ -9,6 +9,7 @@ from totemd.cli.cluster import config_parsers as cluster_config_parsers
 from totemd.cli.cluster import join_parsers as cluster_join_parsers
 from totemd.cli.cluster import link_parsers as cluster_link_parsers
 from totemd.cli.command_line import Commands, add_config_option, add_file_options, number, seconds, time_up_to
+from totemd.witness.parsers import add_cluster_commands as add_witness_commands
 
 _QUORUM_EXIT = "Exit status: 0 quorate, 2 not quorate, 1 error (no daemon ...), 64 usage error."
 _KEYFILE = "the key file, if the daemon is started with --keyfile"
@@ -19,6 +20,7 @@ def add_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
     cluster_join_parsers.add(commands, common)
     _add_views(commands)
     _add_quorum(commands)
+    add_witness_commands(commands, common)
     cluster_link_parsers.add(commands, common)
     cluster_config_parsers.add(commands, common)
     _add_maintenance(commands)

@@ -18,6 +18,7 @@ from totemd.daemon.managed.invitations import Invitations
 from totemd.daemon.managed.link_trials import LinkTester
 from totemd.daemon.managed.proposals import Proposer, explained
 from totemd.daemon.managed.slow_requests import answer
+from totemd.daemon.witness.enrolment import WitnessEnroller
 from totemd.errors import Code, OperatorError, ServiceError
 from totemd.ids import NodeId
 from totemd.ipc.native.cluster_requests import Done
@@ -25,6 +26,7 @@ from totemd.managed.change import Change, Kind
 from totemd.managed.completion import AlreadyCompleted, Completion, CompletionPlanner
 from totemd.managed.editing.links import NewLink, check_removable, link_numbers, plan_link, without_link
 from totemd.managed.editing.nodelist import check_node_name, mark_leaving, set_votes
+from totemd.managed.editing.witness import drop_witness
 from totemd.managed.join.issued_tickets import IssuedTicket, Tickets
 from totemd.managed.join.joiner import SponsorAction
 from totemd.managed.join.probe import (
@@ -38,6 +40,7 @@ from totemd.managed.join.probe import (
     targets,
 )
 from totemd.managed.join.sponsor import Sponsor
+from totemd.managed.join.ticket import Ticket
 from totemd.managed.link_trial import Trial
 from totemd.managed.removal import Removal, plan_leaving, plan_removal, removal_advice
 from totemd.node import Node
@@ -90,6 +93,10 @@ class ClusterFront:
             new_sponsor=self._new_sponsor,
             carry=self._propose_join_change,
             log=self._log,
+            enrol=lambda hello: self._enroller.answer(hello),
+        )
+        self._enroller: WitnessEnroller = WitnessEnroller(
+            node, self._invitations, proposer, self._check_quorum, self._name_of
         )
         cluster_id = node.configuration.cluster_id
         assert cluster_id is not None, "managed"
@@ -129,10 +136,31 @@ class ClusterFront:
                 check_node_name(node_name)
             await self._check_quorum()
             ticket = await self._invitations.invite(self.configuration.cluster_name, ttl_s, node_name, votes)
-            contacts = [list(contact) for contact in ticket.contacts]
-            return {"ticket": ticket.to_text(), "id": ticket.ident, "expires": ticket.expires, "contacts": contacts}
+            return _invite_reply(ticket)
 
         self._answer(invite, done)
+
+    def invite_witness(self, ttl_s: int, done: Done) -> None:
+        async def invite() -> dict[str, object]:
+            await self._check_quorum()
+            self._enroller.check_cluster()
+            name = self.configuration.cluster_name
+            return _invite_reply(await self._invitations.invite(name, ttl_s, None, 1, witness=True))
+
+        self._answer(invite, done)
+
+    def remove_witness(self, who: str, done: Done) -> None:
+        async def remove() -> dict[str, object]:
+            await self._check_quorum()
+            witness = self.configuration.quorum.witness
+            if witness is None:
+                raise OperatorError("this cluster has no witness")
+            what = f"the witness at {witness.address} is removed"
+            outcome = await self._proposer.propose("edit", lambda base: drop_witness(base.text), who=who, what=what)
+            self._check_accepted(outcome)
+            return {"id": witness.ident.hex(), "address": witness.address, "version": outcome.version}
+
+        self._answer(remove, done)
 
     def tickets(self, done: Done) -> None:
         now = int(time.time())
@@ -521,6 +549,11 @@ class ClusterFront:
         raise ServiceError(Code.FAILED_OPERATION if outcome.quorate else NO_QUORUM, text)
 
 
+def _invite_reply(ticket: Ticket) -> dict[str, object]:
+    contacts = [list(contact) for contact in ticket.contacts]
+    return {"ticket": ticket.to_text(), "id": ticket.ident, "expires": ticket.expires, "contacts": contacts}
+
+
 def _describe_ticket(ticket: IssuedTicket, now: int) -> dict[str, object]:
     """Describe a join ticket (a new node's one-time credential) for listings, without its secret."""
     uses = [{"when": use.when, "who": use.who, "what": use.what, "nodeid": use.nodeid or None} for use in ticket.uses]
@@ -530,6 +563,7 @@ def _describe_ticket(ticket: IssuedTicket, now: int) -> dict[str, object]:
         "expires": ticket.expires,
         "node_name": ticket.node_name,
         "votes": ticket.votes,
+        "witness": ticket.witness,
         "uses": uses,
     }
 

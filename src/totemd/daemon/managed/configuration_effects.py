@@ -14,6 +14,7 @@ import trio
 
 from totemd.config.model import Configuration
 from totemd.daemon.managed.configuration_files import ConfigurationFiles, FileState
+from totemd.daemon.witness.client import WitnessClient
 from totemd.errors import MachineError, TotemdError
 from totemd.host.logs import Logger
 from totemd.node import Node
@@ -56,6 +57,7 @@ class ConfigurationWriter:
         *,
         changed: Callable[[], None],
         pump: Callable[[], None],
+        witness: WitnessClient | None = None,
     ) -> None:
         self.state = FileState(str(files.file), edited=False, problem="")
         """Whether corosync.conf on disk still matched the cluster's agreed version when it was last checked."""
@@ -65,6 +67,7 @@ class ConfigurationWriter:
         self._logger = logger
         self._changed = changed
         self._pump = pump
+        self._witness = witness
         self._send, self._receive = trio.open_memory_channel[StoreChange | WriteConfiguration](WAITING_MAX)
         self._send_check, self._receive_check = trio.open_memory_channel[CheckConfiguration](WAITING_MAX)
         self._disk_lock = trio.Lock()
@@ -124,6 +127,10 @@ class ConfigurationWriter:
 
     async def _check(self, effect: CheckConfiguration) -> None:
         found = await trio.to_thread.run_sync(self._checked, effect.text, abandon_on_cancel=True)
+        if isinstance(found, Configuration) and self._witness is not None:
+            objection = await self._witness.objection(self._node.configuration, found)
+            if objection:
+                found = replace(found, objections=(*found.objections, objection))
         self._node.configuration_checked(effect.ident, found, trio.current_time())
         self._pump()
 

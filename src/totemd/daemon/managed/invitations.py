@@ -13,14 +13,14 @@ from typing import Final
 import trio
 
 from totemd.config.addresses import needs_zone
-from totemd.daemon.managed.join_server import JoinServer, ProposeJoinChange
+from totemd.daemon.managed.join_server import EnrolWitness, JoinServer, ProposeJoinChange
 from totemd.errors import MachineError, OperatorError
 from totemd.host.certificates import open_certificate
 from totemd.host.state import read_file, replace_file
 from totemd.managed.join.issued_tickets import ALL, TICKETS_FILE, IssuedTicket, Tickets, TooManyTickets
 from totemd.managed.join.joiner import SponsorAction
 from totemd.managed.join.sponsor import Sponsor
-from totemd.managed.join.ticket import SECRET_SIZE, Ticket, secret_digest
+from totemd.managed.join.ticket import SECRET_SIZE, Ticket
 
 FILE_SIZE_MAX: Final = 256 * 1024
 BACKLOG: Final = 16
@@ -45,6 +45,7 @@ class Invitations:
         carry: ProposeJoinChange,
         log: Callable[[str, str], None],
         unix_now: Callable[[], int] = lambda: int(time.time()),
+        enrol: EnrolWitness | None = None,
     ) -> None:
         """Load the join tickets (one-time credentials for new nodes) that this node saved in its state directory.
 
@@ -54,11 +55,13 @@ class Invitations:
         - `where()` returns the address and TCP port to listen on.
         - `new_sponsor(tickets, certificate fingerprint)` creates a state machine for the dialogue with one new node.
         - `carry` asks the cluster to add that node to corosync.conf, or to take it out again if its join fails.
+        - `enrol` answers a host that presents a witness ticket.
         """
         self._state_dir = state_dir
         self._listen_address = where
         self._new_sponsor = new_sponsor
         self._propose = carry
+        self._enrol = enrol
         self._log = log
         self._unix_now = unix_now
         self._changed = trio.Event()
@@ -73,8 +76,10 @@ class Invitations:
         self._tls: tuple[ssl.SSLContext, bytes] | None = None
         self.tickets = self._load()
 
-    async def invite(self, cluster: str, ttl_s: int, node_name: str | None, votes: int) -> Ticket:
-        """Create, store and return a ticket with which one new node can join the cluster.
+    async def invite(
+        self, cluster: str, ttl_s: int, node_name: str | None, votes: int, *, witness: bool = False
+    ) -> Ticket:
+        """Create, store and return a ticket with which one new node, or a witness, can join the cluster.
 
         Raises OperatorError or MachineError, for example if the TCP port for joining nodes cannot be opened.
         """
@@ -86,9 +91,9 @@ class Invitations:
         now = self._unix_now()
         # Prefer the open listener, as in earlier tickets, even if the configured port has changed since.
         where = self._open_at or self._listen_address()
-        ticket = Ticket((where,), fingerprint, os.urandom(SECRET_SIZE), cluster, now + ttl_s, votes)
+        ticket = Ticket((where,), fingerprint, os.urandom(SECRET_SIZE), cluster, now + ttl_s, votes, witness=witness)
         try:
-            issued = IssuedTicket(secret_digest(ticket.secret), ticket.expires, node_name, votes=votes)
+            issued = IssuedTicket(ticket.digest, ticket.expires, node_name, votes=votes, witness=witness)
             self.tickets.add(issued, now)
         except TooManyTickets:
             raise OperatorError(
@@ -155,7 +160,11 @@ class Invitations:
 
     async def _keep_open(self, listener: trio.SocketListener, context: ssl.SSLContext, fingerprint: bytes) -> None:
         server = JoinServer(
-            context, lambda: self._new_sponsor(self.tickets, fingerprint), self._propose_and_store, self._log
+            context,
+            lambda: self._new_sponsor(self.tickets, fingerprint),
+            self._propose_and_store,
+            self._log,
+            self._enrol,
         )
         address, port = self._listen_address()
         self._log("info", f"listening for joining nodes at {address} TCP port {port} while a ticket is valid")

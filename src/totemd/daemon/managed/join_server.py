@@ -12,12 +12,14 @@ from typing import Final
 
 import trio
 
+from totemd.daemon.net.frame_reader import FrameReader
 from totemd.errors import BadPacket
 from totemd.managed.join.joiner import Close, Propose, Send, SponsorAction
 from totemd.managed.join.messages import (
     FIRST_MAX,
     FROM_JOINER_MAX,
-    LENGTH_SIZE,
+    Message,
+    WitnessHello,
     decode,
     encode,
 )
@@ -40,6 +42,8 @@ Log = Callable[[str, str], None]
 # Takes the join's state machine and the kind of change, and returns the state machine's next actions.
 ProposeJoinChange = Callable[[Sponsor, str], Awaitable[list[SponsorAction]]]
 """A callback that proposes a configuration change for a new node: either to add it or to abort its join."""
+EnrolWitness = Callable[[WitnessHello], Awaitable[Message]]
+"""A callback that answers a joining witness. It must not wait if the ticket is unknown."""
 
 
 class _Connection:
@@ -48,26 +52,36 @@ class _Connection:
     def __init__(self) -> None:
         self.scope = trio.CancelScope()
         self.sponsor: Sponsor | None = None
+        self.enrols_witness = False
+
+    @property
+    def authenticated(self) -> bool:
+        """Whether the peer has presented a valid ticket."""
+        return self.enrols_witness or (self.sponsor is not None and self.sponsor.authenticated)
 
 
 class JoinServer:
     """The TLS server to which new nodes connect to join the cluster. It listens while `serve` runs."""
 
     def __init__(
-        self, context: ssl.SSLContext, new_sponsor: Callable[[], Sponsor], carry: ProposeJoinChange, log: Log
+        self,
+        context: ssl.SSLContext,
+        new_sponsor: Callable[[], Sponsor],
+        carry: ProposeJoinChange,
+        log: Log,
+        enrol: EnrolWitness | None = None,
     ) -> None:
         self._context = context
         self._new_sponsor = new_sponsor
         self._propose = carry
+        self._enrol = enrol
         self._log = log
         self._connections: dict[_Connection, None] = {}
 
     @property
     def busy(self) -> bool:
         """Whether a join is in progress, meaning that a connected host has presented a valid join ticket."""
-        return any(
-            connection.sponsor is not None and connection.sponsor.authenticated for connection in self._connections
-        )
+        return any(connection.authenticated for connection in self._connections)
 
     async def serve(self, listener: trio.SocketListener) -> None:
         """Accept and serve joining nodes until cancelled. Cancelling also disconnects nodes in the middle of a join."""
@@ -94,7 +108,7 @@ class JoinServer:
         if len(self._connections) < CONNECTIONS_MAX:
             return True
         for connection in self._connections:
-            if connection.sponsor is None or not connection.sponsor.authenticated:
+            if not connection.authenticated:
                 connection.scope.cancel()
                 del self._connections[connection]
                 return True
@@ -127,9 +141,16 @@ class JoinServer:
     async def _run_join(self, connection: _Connection, stream: "trio.SSLStream[trio.SocketStream]") -> None:
         with trio.fail_after(GREETING_TIMEOUT_S):
             await stream.do_handshake()
-            reader = _Reader(stream)
+            reader = FrameReader(stream)
             body = await reader.take(FIRST_MAX)
         message = decode(body)
+        if isinstance(message, WitnessHello) and self._enrol is not None:
+            connection.enrols_witness = True
+            reply = await self._enrol(message)
+            connection.enrols_witness = False
+            with trio.fail_after(GREETING_TIMEOUT_S):
+                await stream.send_all(encode(reply))
+            return
         sponsor = connection.sponsor = self._new_sponsor()
         continues = await self._perform(sponsor, stream, sponsor.receive(message))
         while continues:
@@ -160,35 +181,6 @@ class JoinServer:
                         await stream.receive_some(1)
                 return False
         return True
-
-
-class _Reader:
-    """A reader of length-prefixed messages."""
-
-    def __init__(self, stream: "trio.SSLStream[trio.SocketStream]") -> None:
-        self._stream = stream
-        self._buffer = bytearray()
-
-    async def take(self, size_max: int) -> bytes:
-        """Return the next message's body. Raise BadPacket if it exceeds `size_max`, and BrokenResourceError at EOF."""
-        await self._fill(LENGTH_SIZE)
-        size = int.from_bytes(self._buffer[:LENGTH_SIZE], "big")
-        if size > size_max:
-            raise BadPacket(
-                "invalid message during cluster join",
-                f"a joining node announced a message of {size} bytes; the limit is {size_max}",
-            )
-        await self._fill(LENGTH_SIZE + size)
-        body = bytes(self._buffer[LENGTH_SIZE : LENGTH_SIZE + size])
-        del self._buffer[: LENGTH_SIZE + size]
-        return body
-
-    async def _fill(self, size: int) -> None:
-        while len(self._buffer) < size:
-            data = await self._stream.receive_some(65536)
-            if not data:
-                raise trio.BrokenResourceError
-            self._buffer += data
 
 
 def _peer(stream: trio.SocketStream) -> str:

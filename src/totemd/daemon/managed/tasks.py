@@ -18,6 +18,7 @@ from totemd.daemon.managed.configuration_files import CHANGES_DIRECTORY, Configu
 from totemd.daemon.managed.configuration_requests import ConfigurationFront
 from totemd.daemon.managed.node_files import JOINING_FILE, load_identity, remove
 from totemd.daemon.managed.proposals import Proposer
+from totemd.daemon.witness.client import WitnessClient, node_name_of
 from totemd.errors import BadPacket, MachineError, OperatorError
 from totemd.host.logs import Logger
 from totemd.managed.boxes import open_box
@@ -26,7 +27,9 @@ from totemd.managed.identity import Identity
 from totemd.managed.node_status import joining_votes
 from totemd.node import Node
 from totemd.node.catching_up import CatchingUp
+from totemd.node.effects import AskWitness
 from totemd.services.changes.ledger import HISTORY_FILE, STATE_FILE, decode_entries, encode_entries, load
+from totemd.wire.witness import Reply
 
 # No valid state file name can end with this suffix.
 DAMAGED_SUFFIX: Final = ".damaged~"
@@ -47,6 +50,7 @@ class Managed:
         self._committed = committed
         self._parse = parse
         self._writer: ConfigurationWriter | None = None
+        self._witness: WitnessClient | None = None
         self._warnings: list[str] = []
         self._early: list[ConfigurationEffect] = []
         """Requests to store or validate corosync.conf that arrived during startup, before a worker existed to run them.
@@ -127,11 +131,17 @@ class Managed:
         def take() -> None:
             self._configuration = node.configuration
             self._end_joining(logger)
+            if self._witness is not None and node.configuration.quorum.witness is None:
+                self._witness.disconnect()
             changed()
             self._warn_of_forbidden_log_file(logger)
             self._cluster.notice()
 
-        self._writer = writer = ConfigurationWriter(node, self._files, self._parse, logger, changed=take, pump=pump)
+        if self.identity is not None:
+            self._witness = _witness_client(self.identity, node, pump)
+        self._writer = writer = ConfigurationWriter(
+            node, self._files, self._parse, logger, changed=take, pump=pump, witness=self._witness
+        )
         proposer = Proposer(node, node.changes, pump, self.identity)
         self._front = ConfigurationFront(node, node.changes, proposer, lambda: writer.state, self._parse, pump)
         self._cluster = ClusterFront(node, node.changes, self._state_dir, proposer, pump, os.urandom)
@@ -172,9 +182,12 @@ class Managed:
         except MachineError as error:
             logger.log("warning", "JOIN", str(error))
 
-    def perform(self, effect: ConfigurationEffect) -> None:
-        """Queue a request to write the replicated configuration to disk, or to validate a proposed configuration."""
-        if self._writer is None:
+    def perform(self, effect: ConfigurationEffect | AskWitness) -> None:
+        """Queue a write of the replicated configuration, a check of a proposed one, or a request to the witness."""
+        if isinstance(effect, AskWitness):
+            if self._witness is not None:
+                self._witness.send(effect.settings, node_name_of(self._configuration), effect.request)
+        elif self._writer is None:
             self._early.append(effect)
         else:
             self._writer.perform(effect)
@@ -195,6 +208,8 @@ class Managed:
         assert self._writer is not None, "attached"
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._writer.run)
+            if self._witness is not None:
+                nursery.start_soon(self._witness.run)
             await self._front.run(nursery)
             await self._cluster.run(nursery)
 
@@ -211,6 +226,18 @@ class Managed:
             )
         assert self._files.committed is not None, "opened"
         return self._files.committed.text
+
+
+def _witness_client(identity: Identity, node: Node, pump: Callable[[], None]) -> WitnessClient:
+    def answered(reply: Reply) -> None:
+        node.witness_answered(reply, trio.current_time())
+        pump()
+
+    def failed(reason: str) -> None:
+        node.witness_failed(reason, trio.current_time())
+        pump()
+
+    return WitnessClient(identity, answered, failed)
 
 
 def check_identity(configuration: Configuration, identity: Identity | None) -> None:

@@ -77,6 +77,24 @@ def _invite(services: Services, client: Client, ident: int, given: Arguments) ->
     return LATER
 
 
+def _invite_witness(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _cluster(services).invite_witness(given["ttl_s"], deferred_answer(client, ident))
+    return LATER
+
+
+def _remove_witness(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _cluster(services).remove_witness(describe_caller(services, client), deferred_answer(client, ident))
+    return LATER
+
+
+def _witness_takeover(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    if services.witness is None:
+        raise ServiceError(Code.FAILED_OPERATION, "this cluster has no witness")
+    answer = deferred_answer(client, ident)
+    services.witness.take_over(lambda error: answer(ServiceError(Code.FAILED_OPERATION, error) if error else {}))
+    return LATER
+
+
 def _tickets(services: Services, client: Client, ident: int, given: Arguments) -> object:
     _cluster(services).tickets(deferred_answer(client, ident))
     return LATER
@@ -130,6 +148,14 @@ CLUSTER_REQUESTS = (
         _invite,
         administrative=True,
     ),
+    Request(
+        "cluster_invite_witness",
+        (Argument("ttl_s", integer(1, TICKET_TTL_MAX_S), False, 600),),
+        _invite_witness,
+        administrative=True,
+    ),
+    Request("cluster_remove_witness", (), _remove_witness, administrative=True),
+    Request("cluster_witness_takeover", (), _witness_takeover, administrative=True),
     Request("cluster_tickets", (), _tickets, administrative=True),
     Request("cluster_revoke", (Argument("ticket", text(NAME_CHARACTERS_MAX)),), _revoke, administrative=True),
     Request(

@@ -155,6 +155,12 @@ class ClusterPort(Protocol):
         expires, contacts}.
         """
 
+    def invite_witness(self, ttl_s: int, done: Done) -> None:
+        """Create a one-time ticket with which a host becomes the witness. The reply is the same as for `invite`."""
+
+    def remove_witness(self, who: str, done: Done) -> None:
+        """Remove the witness from the configuration. Reply: {id, address, version}."""
+
     def tickets(self, done: Done) -> None:
         """List the tickets that this node has issued, and who used them. Reply: {tickets}."""
 

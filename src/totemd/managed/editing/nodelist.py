@@ -14,6 +14,7 @@ from totemd.errors import OperatorError
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX, REMOVED_NODES_MAX, VOTES_MAX
 from totemd.managed.editing.editor import BLANKS, INDENT, Block, EditedText, leading
+from totemd.managed.editing.witness import drop_witness
 from totemd.record import record
 
 CLUSTER_NAME_MAX: Final = 15
@@ -207,8 +208,10 @@ def drop_two_node(text: str) -> str:
 def mark_leaving(text: str, nodeid: NodeId) -> str:
     """Return the corosync.conf `text` with the node marked as leaving and its votes set to 0.
 
-    Raise OperatorError if the node is not in the nodelist.
+    If the node had a vote, the witness is retired too. Raise OperatorError if the node is not in the nodelist.
     """
+    if setting(text, nodeid, "quorum_votes") != "0":
+        text = drop_witness(text)
     file = EditedText(set_votes(text, nodeid, 0))
     file.set(file.node(nodeid), LEAVING, "yes")
     return file.checked()

@@ -72,6 +72,8 @@ class IssuedTicket:
     aborted: int = 0
     revoked: bool = False
     uses: tuple[TicketUse, ...] = ()
+    witness: bool = False
+    """Whether the ticket admits a witness instead of a node. `used_by` is then the witness id."""
 
     @property
     def ident(self) -> str:
@@ -194,6 +196,7 @@ class Tickets:
                 "votes": ticket.votes,
                 "aborted": ticket.aborted,
                 "revoked": ticket.revoked,
+                "witness": ticket.witness,
                 "uses": [[use.when, use.who, use.what, use.nodeid] for use in ticket.uses],
             }
             for ticket in self._tickets.values()
@@ -229,7 +232,9 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
     # Older versions write neither field.
     revoked, uses = row.get("revoked", False) is True, tuple(_read_use(use) for use in row.get("uses", [])[:USES_MAX])
     digest = bytes.fromhex(row["digest"])
-    return IssuedTicket(digest, row["expires"], name, uuid, row["votes"], aborted, revoked, uses)
+    return IssuedTicket(
+        digest, row["expires"], name, uuid, row["votes"], aborted, revoked, uses, witness=row.get("witness") is True
+    )
 
 
 def _read_use(use: Any) -> TicketUse:

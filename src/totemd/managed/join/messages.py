@@ -30,7 +30,7 @@ from totemd.managed.join.probe import (
     Proofs,
     Target,
 )
-from totemd.managed.join.ticket import CLUSTER_SIZE_MAX, SECRET_SIZE
+from totemd.managed.join.ticket import CLUSTER_SIZE_MAX, FINGERPRINT_SIZE, SECRET_SIZE
 from totemd.record import record
 
 VERSION: Final = 1
@@ -151,12 +151,60 @@ class Welcome:
     """The last message of a join, in which the admitting member tells the new node to start its daemon."""
 
 
-Message: TypeAlias = Hello | Refused | Prove | Proof | ProbeOrder | Report | Reservation | Stored | Welcome
+@record
+class WitnessHello:
+    """A host's request to become the cluster's witness, which the nodes will reach at `address` and `port`.
+
+    It is sent twice: to get the initial record, and with `stored` once that record is on the witness's disk.
+    """
+
+    secret: bytes
+    witness_id: bytes
+    address: str
+    port: int
+    fingerprint: bytes
+    stored: bool
+
+
+@record
+class WitnessOffer:
+    """The inviting node's first reply to a joining witness: the record to store, with the nodes' public keys."""
+
+    record: bytes
+
+
+@record
+class WitnessLogin:
+    """A node's first message on a connection to its witness, which answers with `Prove`. `name` is only displayed."""
+
+    witness_id: bytes
+    public_key: bytes
+    name: str
+
+
+Message: TypeAlias = (
+    Hello
+    | Refused
+    | Prove
+    | Proof
+    | ProbeOrder
+    | Report
+    | Reservation
+    | Stored
+    | Welcome
+    | WitnessHello
+    | WitnessOffer
+    | WitnessLogin
+)
 
 
 def encode(message: Message) -> bytes:
     """Serialize a join protocol message, with its length prefix."""
-    body: bytes = msgpack.packb({"do": _TYPE_NAMES[type(message)], **_fields(message)})
+    return framed(msgpack.packb({"do": _TYPE_NAMES[type(message)], **_fields(message)}))
+
+
+def framed(body: bytes) -> bytes:
+    """Return `body` with its length prefix."""
     return len(body).to_bytes(LENGTH_SIZE, "big") + body
 
 
@@ -347,6 +395,22 @@ def _reservation(fields: dict[str, Any]) -> Reservation:
     )
 
 
+def _witness_hello(fields: dict[str, Any]) -> WitnessHello:
+    return WitnessHello(
+        secret=_octets(fields["secret"], SECRET_SIZE),
+        witness_id=_octets(fields["witness_id"], UUID_SIZE),
+        address=_address(fields["address"]),
+        port=_number(fields["port"], 1, 65535),
+        fingerprint=_octets(fields["fingerprint"], FINGERPRINT_SIZE),
+        stored=fields["stored"] is True,
+    )
+
+
+def _witness_login(fields: dict[str, Any]) -> WitnessLogin:
+    witness_id = _octets(fields["witness_id"], UUID_SIZE)
+    return WitnessLogin(witness_id, _public_key(fields["public_key"]), _text(fields["name"], 256))
+
+
 _TYPE_NAMES: Final[dict[type, str]] = {
     Hello: "hello",
     Refused: "refused",
@@ -357,6 +421,9 @@ _TYPE_NAMES: Final[dict[type, str]] = {
     Reservation: "reserved",
     Stored: "stored",
     Welcome: "welcome",
+    WitnessHello: "witness",
+    WitnessOffer: "witness_offer",
+    WitnessLogin: "witness_login",
 }
 _READERS: Final[dict[object, Callable[[dict[str, Any]], Message]]] = {
     "hello": _hello,
@@ -368,4 +435,7 @@ _READERS: Final[dict[object, Callable[[dict[str, Any]], Message]]] = {
     "reserved": _reservation,
     "stored": lambda fields: Stored(),
     "welcome": lambda fields: Welcome(),
+    "witness": _witness_hello,
+    "witness_offer": lambda fields: WitnessOffer(_octets_up_to(fields["record"], FIRST_MAX)),
+    "witness_login": _witness_login,
 }

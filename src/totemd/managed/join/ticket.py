@@ -18,9 +18,10 @@ import msgpack
 from totemd.errors import OperatorError
 from totemd.limits import VOTES_MAX
 from totemd.managed.pasted_codes import candidates
-from totemd.record import record
+from totemd.record import record, replace
 
 PREFIX: Final = "totemd1-"
+WITNESS_PREFIX: Final = "totemdw1-"
 TICKET_SIZE_MAX: Final = 2048
 """Maximum length of a ticket's text in characters."""
 
@@ -51,6 +52,8 @@ class Ticket:
     cluster: str
     expires: int
     votes: int = 1
+    witness: bool = False
+    """Whether the ticket admits a witness instead of a node."""
 
     def to_text(self) -> str:
         """Encode the join ticket as one line of text for an operator to copy and paste."""
@@ -62,12 +65,13 @@ class Ticket:
             "e": self.expires,
             "v": self.votes,
         }
-        return PREFIX + base64.urlsafe_b64encode(msgpack.packb(fields)).decode().rstrip("=")
+        prefix = WITNESS_PREFIX if self.witness else PREFIX
+        return prefix + base64.urlsafe_b64encode(msgpack.packb(fields)).decode().rstrip("=")
 
     @property
     def digest(self) -> bytes:
         """The hash of the ticket's secret, by which the issuing member recognizes the ticket."""
-        return secret_digest(self.secret)
+        return secret_digest(self.secret, witness=self.witness)
 
     @property
     def ident(self) -> str:
@@ -75,9 +79,10 @@ class Ticket:
         return ticket_ident(self.digest)
 
 
-def secret_digest(secret: bytes) -> bytes:
+def secret_digest(secret: bytes, *, witness: bool = False) -> bytes:
     """Return the hash that is stored in place of a ticket's secret."""
-    return sha256(b"totemd ticket 1" + secret).digest()
+    # The labels differ so that no version of totemd accepts a witness's secret from a node, which would get the key.
+    return sha256((b"totemd witness ticket 1" if witness else b"totemd ticket 1") + secret).digest()
 
 
 def ticket_ident(digest: bytes) -> str:
@@ -85,18 +90,32 @@ def ticket_ident(digest: bytes) -> str:
     return digest.hex()[:8]
 
 
-def parse_ticket(text: str) -> Ticket:
-    """Parse the ticket in `text`, which may be line-wrapped or surrounded by other text. Raises BadTicket."""
+def parse_ticket(text: str, *, witness: bool = False) -> Ticket:
+    """Parse the ticket in `text`, which may be line-wrapped or surrounded by other text.
+
+    Raise BadTicket if it is invalid, or is not of the kind that `witness` selects.
+    """
+    ticket = parse_any_ticket(text, WITNESS_PREFIX if witness else PREFIX)
+    if ticket.witness and not witness:
+        raise BadTicket("this ticket is for a witness, not for a node; use it with totemctl witness join")
+    if witness and not ticket.witness:
+        raise BadTicket("this ticket is for a node, not for a witness; get one with totemctl cluster invite --witness")
+    return ticket
+
+
+def parse_any_ticket(text: str, expected_prefix: str = PREFIX) -> Ticket:
+    """Parse a ticket for either a node or a witness. Raises BadTicket."""
     if len(text) > 2 * TICKET_SIZE_MAX:
         raise BadTicket(f"invalid ticket: it has {len(text)} characters, but the maximum is {TICKET_SIZE_MAX}")
-    if PREFIX not in text:
+    prefix = next((known for known in (expected_prefix, PREFIX, WITNESS_PREFIX) if known in text), None)
+    if prefix is None:
         raise BadTicket(
-            f'invalid ticket: it does not begin with "{PREFIX}"; '
+            f'invalid ticket: it does not begin with "{expected_prefix}"; '
             "copy the whole line that totemctl cluster invite printed"
         )
-    for body in candidates(text, PREFIX):
+    for body in candidates(text, prefix):
         with suppress(ValueError, TypeError, OperatorError, binascii.Error):
-            return _read(_decoded(body))
+            return replace(_read(_decoded(body)), witness=prefix == WITNESS_PREFIX)
     raise BadTicket("this ticket is damaged or incomplete; copy the whole line that totemctl cluster invite printed")
 
 

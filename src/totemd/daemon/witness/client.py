@@ -1,0 +1,186 @@
+"""The daemon's TLS connection to its cluster's witness (protocol/, chapter "Joining", section "Witness")."""
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from totemd.config.model import Configuration, WitnessSettings
+from totemd.daemon.net.frame_reader import FrameReader
+from totemd.errors import BadPacket, OperatorError, printable
+from totemd.host.tls_frames import is_pinned, pinning_context
+from totemd.managed.identity import Identity
+from totemd.managed.join.authentication import Prover
+from totemd.managed.join.messages import FIRST_MAX, Prove, WitnessLogin, decode, encode, framed
+from totemd.managed.witness import ANSWER_TIMEOUT_S
+from totemd.wire.witness import MESSAGE_BYTES_MAX, Action, Reply, Request
+
+CONNECT_TIMEOUT_S: Final = 4.0
+"""The time for connecting and authenticating, which takes three round trips."""
+UNUSED_TIMEOUT_S: Final = 10.0
+"""A connection is closed after this long without a request."""
+QUEUE_MAX: Final = 16
+"""Maximum number of requests that wait for a connection. Further ones are dropped; the node repeats them."""
+
+_FAILURES: Final = (OSError, UnicodeError, trio.BrokenResourceError, BadPacket, OperatorError)
+
+
+class _Connection:
+    """One connection to a witness. It carries pipelined requests until it fails, and is never reopened."""
+
+    def __init__(self, settings: WitnessSettings, identity: Identity, node_name: str) -> None:
+        self.settings = settings
+        self._login = WitnessLogin(settings.ident, identity.public_key, node_name[:256])
+        # With the witness id in place of the uuid, the proof is valid only for this record on this server.
+        self._prover = Prover(Identity(settings.ident, identity.private_key), settings.fingerprint)
+        self._queue, self._queued = trio.open_memory_channel[Request](QUEUE_MAX)
+        self._unanswered = 0
+        self._scope = trio.CancelScope()
+
+    def send(self, request: Request) -> None:
+        with suppress(trio.WouldBlock):
+            self._queue.send_nowait(request)
+
+    def close(self) -> None:
+        self._scope.cancel()
+
+    async def run(self, answered: Callable[[Reply], None]) -> str:
+        """Connect and pass replies to `answered`. Return why the connection failed, or "" if it ended while unused."""
+        failure = f"no answer within {CONNECT_TIMEOUT_S:g} s"
+        self._set_timeout(CONNECT_TIMEOUT_S)
+        connected = False
+        try:
+            with self._scope:
+                async with await trio.open_tcp_stream(self.settings.address, self.settings.port) as plain:
+                    stream = trio.SSLStream(plain, pinning_context())
+                    reader = await self._authenticate(stream)
+                    connected = True
+                    async with trio.open_nursery() as nursery:
+                        nursery.start_soon(self._send_queued, stream)
+                        await self._receive(reader, answered)
+            if connected:
+                failure = f"no answer within {ANSWER_TIMEOUT_S:g} s" if self._unanswered else ""
+        except* _FAILURES as errors:
+            failure = _reason(errors)
+        return failure
+
+    async def _authenticate(self, stream: "trio.SSLStream[trio.SocketStream]") -> FrameReader:
+        await stream.do_handshake()
+        if not is_pinned(stream.getpeercert(binary_form=True), self.settings.fingerprint):
+            raise OperatorError(
+                "its certificate does not match quorum.witness.fingerprint (if it was reinstalled, remove the witness "
+                "and add it again)"
+            )
+        await stream.send_all(encode(self._login))
+        reader = FrameReader(stream)
+        challenge = decode(await reader.take(FIRST_MAX))
+        if not isinstance(challenge, Prove):
+            raise OperatorError("the server is not a witness")
+        await stream.send_all(encode(self._prover.answer(challenge)))
+        return reader
+
+    async def _send_queued(self, stream: trio.abc.SendStream) -> None:
+        async for request in self._queued:
+            if not self._unanswered:
+                self._set_timeout(ANSWER_TIMEOUT_S)
+            self._unanswered += 1
+            await stream.send_all(framed(request.encode()))
+
+    async def _receive(self, reader: FrameReader, answered: Callable[[Reply], None]) -> None:
+        while True:
+            reply = Reply.decode(await reader.take(MESSAGE_BYTES_MAX))
+            if not self._unanswered:
+                raise BadPacket("unsolicited reply")
+            self._unanswered -= 1
+            self._set_timeout(ANSWER_TIMEOUT_S if self._unanswered else UNUSED_TIMEOUT_S)
+            answered(reply)
+
+    def _set_timeout(self, seconds: float) -> None:
+        self._scope.deadline = trio.current_time() + seconds
+
+
+def _reason(error: BaseException) -> str:
+    """Describe why a connection failed, using the underlying system error if there is one."""
+    if isinstance(error, BaseExceptionGroup):
+        return _reason(error.exceptions[0])
+    if isinstance(error, trio.BrokenResourceError):
+        return "the connection was closed"
+    if isinstance(error, BadPacket):
+        return "it sent an invalid message"
+    if isinstance(error, OSError):
+        if error.errno is None and error.__cause__ is not None:
+            return _reason(error.__cause__)
+        if error.errno is not None and error.errno > 0:
+            return os.strerror(error.errno)
+    return printable(str(error))
+
+
+class WitnessClient:
+    """Sends a node's requests to its witness over a persistent connection, which it opens on demand."""
+
+    def __init__(self, identity: Identity, answered: Callable[[Reply], None], failed: Callable[[str], None]) -> None:
+        """Pass replies to `answered`, and the reason for each failed connection to `failed`."""
+        self._identity = identity
+        self._answered = answered
+        self._failed = failed
+        self._connection: _Connection | None = None
+        self._wanted = trio.Event()
+
+    def send(self, settings: WitnessSettings, node_name: str, request: Request) -> None:
+        """Send a request without waiting. It is lost if the connection fails."""
+        if self._connection is None or self._connection.settings != settings:
+            self.disconnect()
+            self._connection = _Connection(settings, self._identity, node_name)
+            self._wanted.set()
+        self._connection.send(request)
+
+    def disconnect(self) -> None:
+        """Close the connection, if there is one, without reporting a failure."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+    async def run(self) -> None:
+        """Run one connection after another, until cancelled."""
+        while True:
+            await self._wanted.wait()
+            self._wanted = trio.Event()
+            connection = self._connection
+            if connection is None:
+                continue
+            failure = await connection.run(self._answered)
+            if connection is self._connection:
+                self._connection = None
+                if failure:
+                    self._failed(failure)
+
+    async def objection(self, current: Configuration, proposed: Configuration) -> str:
+        """Test the witness of a proposed configuration if it is new or has moved. Return why it is unusable, or ""."""
+        old, new = current.quorum.witness, proposed.quorum.witness
+        if new is None or new == old or not proposed.local.quorum_votes:
+            return ""
+        connection = _Connection(new, self._identity, node_name_of(proposed))
+        replies: list[Reply] = []
+
+        def answered(reply: Reply) -> None:
+            replies.append(reply)
+            connection.close()
+
+        connection.send(Request(new.ident, 0, Action.POLL, 0))
+        failure = await connection.run(answered)
+        label = f"the witness at {new.address} TCP port {new.port}"
+        if not replies:
+            return f"cannot reach {label}: {failure}; check its address and the firewall"
+        record, fix = replies[0].record, "add it with totemctl cluster invite --witness"
+        if record is None:
+            return f"{label} has no record of this node; {fix}"
+        if record.config_version and (old is None or old.ident != new.ident):
+            return f"{label} was removed earlier, so its record is out of date; {fix}"
+        return ""
+
+
+def node_name_of(configuration: Configuration) -> str:
+    """Return the name under which the witness lists this node."""
+    return configuration.local.name or str(configuration.local.nodeid)

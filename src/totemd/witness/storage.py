@@ -1,0 +1,182 @@
+"""The witness's durable records: one file per cluster, STATE_DIR/ID.record.
+
+A file holds a SHA-256 checksum, then msgpack of [format, cluster name, ticket id, node names by public key, record].
+"""
+
+import threading
+import time
+from collections.abc import Callable, Mapping
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+import msgpack
+
+from totemd.errors import BadPacket, MachineError, OperatorError
+from totemd.host.state import read_file, replace_file, sync_directory
+from totemd.limits import WITNESS_CLUSTERS_MAX
+from totemd.managed.witness import HOLDER_ACTIVE_S, decide
+from totemd.wire.witness import IDENT_SIZE, Reply, Request, WitnessRecord
+
+FORMAT: Final = 1
+SUFFIX: Final = ".record"
+FILE_SIZE_MAX: Final = 16 * 1024
+CHECKSUM_SIZE: Final = 32
+
+Log = Callable[[str], None]
+Sources = Mapping[tuple[bytes, bytes], str]
+"""The addresses of the connected nodes, by witness id and public key."""
+
+
+class _Cluster:
+    """One cluster's record and its file. Methods that write must be called with `lock` held."""
+
+    def __init__(self, directory: Path, witness_id: bytes, name: str = "", ticket: str = "") -> None:
+        self.lock = threading.Lock()
+        self.file = directory / f"{witness_id.hex()}{SUFFIX}"
+        self.witness_id = witness_id
+        self.name = name
+        self.ticket = ticket
+        self.node_names: dict[bytes, str] = {}
+        self.record: WitnessRecord | None = None
+        """The last record that was written successfully; None if the file is damaged or deleted."""
+        self.problem = ""
+        """The error from reading the file or from the last write."""
+        # After a restart, assume that the holder is running until it has had time to reconnect.
+        self.holder_seen = time.monotonic()
+
+    def load(self) -> None:
+        try:
+            data = read_file(self.file, FILE_SIZE_MAX) or b""
+            body = data[CHECKSUM_SIZE:]
+            if data[:CHECKSUM_SIZE] != self._checksum(body):
+                raise ValueError("wrong checksum")
+            version, *fields = msgpack.unpackb(body)
+            if version != FORMAT:
+                self.problem = f"{self.file} has format {version}, expected {FORMAT}: install a newer totemd"
+                return
+            self.name, self.ticket, self.node_names, record = fields
+            self.record = WitnessRecord.decode(record)
+        except MachineError as error:
+            self.problem = f"{error}; fix that and restart the witness"
+        except (ValueError, TypeError, BadPacket) as error:
+            self.problem = f"{self.file} is damaged ({error}); remove the witness from that cluster and add it again"
+
+    def save(self, record: WitnessRecord, node_names: dict[bytes, str]) -> None:
+        body = msgpack.packb([FORMAT, self.name, self.ticket, node_names, record.encode()])
+        try:
+            replace_file(self.file, self._checksum(body) + body)
+        except MachineError as error:
+            self.problem = str(error)
+            raise
+        self.record, self.node_names, self.problem = record, node_names, ""
+
+    def describe(self, sources: Sources) -> dict[str, object]:
+        record = self.record or WitnessRecord(())
+        nodes = [
+            {
+                "name": self.node_names.get(key, ""),
+                "current": record.holder in (b"", key),
+                "holder": record.holder == key,
+                "connected_from": sources.get((self.witness_id, key)),
+            }
+            for key in record.nodes
+        ]
+        return {
+            "id": self.witness_id.hex(),
+            "name": self.name,
+            "ticket": self.ticket,
+            "enrolled": record.config_version > 0,
+            "covers_files": bool(record.store),
+            "nodes": nodes,
+            "problem": self.problem,
+        }
+
+    def _checksum(self, body: bytes) -> bytes:
+        return sha256(self.witness_id + body).digest()
+
+
+class Storage:
+    """The records of all clusters that a witness serves. Thread-safe; clusters do not wait for each other."""
+
+    def __init__(self, directory: Path, log: Log) -> None:
+        """Load the records in `directory`. A damaged record is logged, and its cluster gets no vote."""
+        self._directory = directory
+        self._log = log
+        self._table_lock = threading.Lock()
+        self._clusters: dict[bytes, _Cluster] = {}
+        # The previous process may have died between renaming a file and syncing the directory.
+        sync_directory(directory)
+        for file in sorted(directory.glob("[0-9a-f]" * 2 * IDENT_SIZE + SUFFIX)):
+            cluster = _Cluster(directory, bytes.fromhex(file.stem))
+            cluster.load()
+            self._clusters[cluster.witness_id] = cluster
+            if cluster.problem:
+                log(cluster.problem)
+
+    def add(self, witness_id: bytes, name: str, ticket: str, record: bytes) -> None:
+        """Store a new cluster's initial record. An existing record with this id is never replaced."""
+        with self._table_lock:
+            if witness_id in self._clusters:
+                return
+            if len(self._clusters) >= WITNESS_CLUSTERS_MAX:
+                raise OperatorError(
+                    f"this witness already has the maximum of {WITNESS_CLUSTERS_MAX} clusters; "
+                    "delete an unused record with totemctl witness forget"
+                )
+            cluster = _Cluster(self._directory, witness_id, name, ticket)
+            cluster.save(WitnessRecord(WitnessRecord.decode(record).nodes), {})
+            self._clusters[witness_id] = cluster
+        self._log(f"cluster {name}: created record {witness_id.hex()}")
+
+    def forget(self, witness_id: bytes) -> None:
+        """Delete a cluster's record, if there is one. Raises MachineError."""
+        with self._table_lock:
+            cluster = self._clusters.get(witness_id)
+            if cluster is None:
+                return
+            with cluster.lock:
+                try:
+                    cluster.file.unlink(missing_ok=True)
+                    sync_directory(self._directory)
+                except OSError as error:
+                    raise MachineError(f"cannot delete {cluster.file}: {error.strerror}") from error
+                cluster.record = None
+            del self._clusters[witness_id]
+        self._log(f"cluster {cluster.name}: deleted record {witness_id.hex()}")
+
+    def answer(self, sender: bytes, node_name: str, request: Request) -> Reply:
+        """Apply a request from the node with the public key `sender`, and return the reply once the record is durable.
+
+        Raises MachineError if the record cannot be written.
+        """
+        cluster = self._clusters.get(request.witness)
+        if cluster is None:
+            return decide(None, sender, request)
+        with cluster.lock:
+            before = cluster.record
+            active = time.monotonic() - cluster.holder_seen < HOLDER_ACTIVE_S
+            reply = decide(before, sender, request, holder_is_active=active)
+            after = reply.record
+            if before is None or after is None:
+                return reply
+            if sender in (before.holder, after.holder):
+                cluster.holder_seen = time.monotonic()
+            names = {key: node_name if key == sender else cluster.node_names.get(key, "") for key in after.nodes}
+            # After a failed write the file may hold either record, so even an unchanged record must be written.
+            if after != before or names != cluster.node_names or cluster.problem:
+                cluster.save(after, names)
+        if after.holder != before.holder:
+            verb = "released" if not after.holder else "took over by force" if after.forced else "holds"
+            self._log(f"cluster {cluster.name}: node {node_name} {verb} the witness's vote")
+        return reply
+
+    def describe(self, sources: Sources) -> list[dict[str, object]]:
+        """Return the clusters for `totemctl witness status`. This does not wait for the disk."""
+        return [cluster.describe(sources) for cluster in self._clusters.copy().values()]
+
+    def freeze(self) -> None:
+        """Wait for writes in progress and block all later ones, so that another process may use the directory."""
+        self._table_lock.acquire()
+        for cluster in self._clusters.values():
+            cluster.lock.acquire()
