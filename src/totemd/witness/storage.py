@@ -167,7 +167,7 @@ class Storage:
             if after != before or names != cluster.node_names or cluster.problem:
                 cluster.save(after, names)
         if after.holder != before.holder:
-            verb = "released" if not after.holder else "took over by force" if after.forced else "holds"
+            verb = "released" if not after.holder else "forcibly took" if before.holder else "holds"
             self._log(f"cluster {cluster.name}: node {node_name} {verb} the witness's vote")
         return reply
 
