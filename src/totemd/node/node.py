@@ -76,7 +76,6 @@ from totemd.wire.groups import SERVICE_GROUP, SYNC_GROUP
 from totemd.wire.packets import (
     FEATURE_AT_ONCE,
     FEATURE_GAPS,
-    FEATURE_WITNESS,
     HEADER_SIZE,
     PLAIN_TOKEN_HEAD,
     PLAIN_TOKEN_SIZE,
@@ -299,7 +298,6 @@ class Node:
             self.context, self.service_host("WITNESS"), self.ring.core, self.changes, self.voting.count_witness
         )
         self._registry.add_internal(ServiceId.WITNESS, self.voting.witness)
-        self.ring.core.membership.announce(FEATURE_WITNESS)
 
     def _make_internal_services(self) -> None:
         self.nodelists: Nodelists = Nodelists(

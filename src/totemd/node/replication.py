@@ -21,7 +21,6 @@ from totemd.services.changes.service import ReplicatedConfiguration
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.causes import Cause
 from totemd.totem.ring import Ring
-from totemd.wire.packets import FEATURE_WITNESS
 
 if TYPE_CHECKING:
     from totemd.seal.keys import KeyRing
@@ -86,17 +85,7 @@ class Replication:
 
     def objections(self, configuration: Configuration) -> tuple[str, ...]:
         errors = compare(self._context.configuration, configuration).errors
-        return (*map(str, errors), *configuration.objections, *self._too_old_for(configuration))
-
-    def _too_old_for(self, configuration: Configuration) -> list[str]:
-        """If `configuration` adds a witness, return an error text for each member whose release cannot use one."""
-        if configuration.quorum.witness is None or self._context.configuration.quorum.witness is not None:
-            return []
-        return [
-            f"node {nodeid} runs a totemd release that does not support a witness; upgrade and restart it first"
-            for nodeid in self._context.members
-            if not self._ring.core.membership.all_announced(FEATURE_WITNESS, (nodeid,))
-        ]
+        return (*map(str, errors), *configuration.objections)
 
     def activate(self, configuration: Configuration) -> str | None:
         self._set_digest(self.changes.active())

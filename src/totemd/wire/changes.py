@@ -35,6 +35,7 @@ FLAG_UNDERSTANDS_UNABLE: Final = 8
 
 Nodes set it in their `State` message during synchronization. UNABLE is sent only if all members have set it.
 """
+FLAG_SUPPORTS_WITNESS: Final = 16
 
 
 class ChangesFunction(IntEnum):

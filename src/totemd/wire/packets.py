@@ -101,8 +101,7 @@ FEATURE_AT_ONCE: Final = 64
 another."""
 FEATURE_GAPS: Final = 128
 """Feature bit: the sender accepts `Gap` packets, which request retransmissions without waiting for the token."""
-FEATURE_WITNESS: Final = 256
-"""Feature bit: the sender supports a witness (the section quorum.witness of a managed cluster)."""
+# The upper byte must stay 0: older releases read it as their failure timeout.
 
 # Header byte 4 of a join, which corosync and older versions leave 0 and ignore.
 JOIN_LEASE: Final = 1

@@ -39,6 +39,7 @@ class Attempts:
         self._send = send
         self._ring: RingId | None = None
         self._members: tuple[NodeId, ...] = ()
+        self._without_witness: tuple[NodeId, ...] = ()
         self._number = 0
         self._tolerates_disk_failure = False
 
@@ -50,13 +51,14 @@ class Attempts:
         self._tolerates_disk_failure = False
         self.current = None
 
-    def synchronized(self, *, spares: bool) -> None:
+    def synchronized(self, *, spares: bool, without_witness: tuple[NodeId, ...] = ()) -> None:
         """Record whether a change to corosync.conf may be committed even if some members fail to write it to disk.
 
         Pass `spares=True` to allow that, which requires support in every member's totemd release. Call this when a new
         ring has synchronized.
+        `without_witness` lists the members that are too old for a witness.
         """
-        self._tolerates_disk_failure = spares
+        self._tolerates_disk_failure, self._without_witness = spares, without_witness
 
     def open(self, change: Change, *, firm: bool, objection: str) -> None:
         """Start the two-phase commit of a change to the cluster configuration.
@@ -279,6 +281,12 @@ class Attempts:
         If `members` is empty, quorum votes are not checked.
         """
         objections = [*self._environment.objections(meaning)]
+        if meaning.quorum.witness is not None:
+            objections += [
+                f"node {nodeid} runs a totemd release that does not support a witness; upgrade and restart it first"
+                for nodeid in self._without_witness
+                if nodeid in members and nodeid in meaning.voter_keys
+            ]
         votes = problem(self._environment.configuration(), meaning, members) if members else None
         return clipped("; ".join([*objections, votes] if votes else objections))
 

@@ -304,7 +304,9 @@ class ReplicatedConfiguration:
 
     def sync_activate(self) -> None:
         self._synchronization.finish()
-        self._attempts.synchronized(spares=self._synchronization.spares)
+        self._attempts.synchronized(
+            spares=self._synchronization.spares, without_witness=self._synchronization.without_witness
+        )
         self._confirmation.ring_formed()
         self._finish_decided_proposals()
         self._discard_superseded_vote()

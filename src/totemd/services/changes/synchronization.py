@@ -23,6 +23,7 @@ from totemd.wire.changes import (
     FLAG_CONFIRMED,
     FLAG_FIRM,
     FLAG_REVERTED,
+    FLAG_SUPPORTS_WITNESS,
     FLAG_UNDERSTANDS_UNABLE,
     NO_IDENT,
     ChangesMessage,
@@ -84,6 +85,8 @@ class Synchronization:
 
         True only if every member runs a totemd release that supports this.
         """
+        self.without_witness: tuple[NodeId, ...] = ()
+        """The members whose totemd release does not support a witness."""
         self._host = host
         self._environment = environment
         self._store = store
@@ -165,6 +168,9 @@ class Synchronization:
             return
         conclusion = sync.conclusion
         self.highest, self.spares = conclusion.highest, conclusion.spares
+        self.without_witness = tuple(
+            each for each in sync.members if not sync.states[each].flags & FLAG_SUPPORTS_WITNESS
+        )
         if conclusion.conflict:
             self._host.log(
                 "err",
@@ -242,9 +248,8 @@ class Synchronization:
     def _state(self, ring: RingId, accepted: Accepted | None) -> State:
         ledger = self._store.ledger
         current = ledger.current
-        flags = FLAG_UNDERSTANDS_UNABLE | (
-            FLAG_CONFIRMED if ledger.confirmed else FLAG_REVERTED if ledger.reverted else 0
-        )
+        flags = FLAG_UNDERSTANDS_UNABLE | FLAG_SUPPORTS_WITNESS
+        flags |= FLAG_CONFIRMED if ledger.confirmed else FLAG_REVERTED if ledger.reverted else 0
         head = (ring, current.version, current.ident, digest(current.text))
         if accepted is None:
             return State(*head, flags, ledger.highest, 0, 0, 0, NO_IDENT, ())
